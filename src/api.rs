@@ -291,6 +291,12 @@ pub(crate) enum CursorUpdate {
 impl Response {
     /// Converts the response to a form that a caller with this format level (protocol version) can decode.
     pub(crate) fn at_level(mut self, level: Level) -> Self {
+        #[cfg(feature = "node")]
+        if let Self::Located(located) = &mut self
+            && level < Level::REPLICA_DETAILS
+        {
+            Arc::make_mut(located).callee.remove_details();
+        }
         if level > Level::new(2) {
             return self;
         }
@@ -372,6 +378,20 @@ impl Position {
 }
 
 impl Request {
+    /// The request to send instead, if a callee with this format level cannot decode this one.
+    pub(crate) fn at_level(&self, level: Level) -> Option<Self> {
+        match self {
+            _ if level >= Level::REPLICA_DETAILS => None,
+            #[cfg(feature = "node")]
+            Self::Locate(locate) => {
+                let mut locate = Locate::clone(locate);
+                locate.caller.remove_details();
+                Some(Self::Locate(Arc::new(locate)))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether the request may change the replicated state. Such a request may have taken effect even if it returns an
     /// error.
     pub(crate) fn is_write(&self) -> bool {

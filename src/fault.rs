@@ -116,6 +116,7 @@ named! {
         FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
+        SilenceBeginsAnew, ShutdownGivesUpEarly, SessionsAreNotAwaited, LostGroupIsKept,
         // A transaction as a closure.
         RangeMissesDeletes,
         // Shards, jobs and semaphores.

@@ -19,6 +19,7 @@
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
 //! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
+//! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -39,7 +40,7 @@ impl Level {
     /// The level of a new group, and of every group of version 0.1.0.
     pub(crate) const FIRST: Self = Self(1);
     /// The newest level that this version supports.
-    pub(crate) const NEWEST: Self = Self(3);
+    pub(crate) const NEWEST: Self = Self(4);
     /// The first level with users and roles.
     pub(crate) const AUTH: Self = Self(3);
     /// The first level at which a write may compare the number of keys in a range.
@@ -48,6 +49,10 @@ impl Level {
     pub(crate) const LEASE_TICKS: Self = Self(3);
     /// The first level at which a client accepts pushed steps of its watch stream.
     pub(crate) const PUSHES: Self = Self(3);
+    /// The first level at which `Locate` and its answer can end with `ReplicaDetails`.
+    pub(crate) const REPLICA_DETAILS: Self = Self(4);
+    /// The first level at which a goodbye frame can list the addresses of other members.
+    pub(crate) const GOODBYE_ADDRESSES: Self = Self(4);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

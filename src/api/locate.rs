@@ -3,12 +3,12 @@
 //!
 //! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
 
-use crate::codec::layout::layout;
+use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::Reason;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The longest group name, address or zone, in bytes.
+/// The longest group name, address, zone or host id, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 300;
 
 /// The request of a node.
@@ -110,6 +110,20 @@ pub(crate) struct ReplicaPresence {
     pub(crate) sees_two_groups: bool,
     /// Whether an operator has recently asked this replica to found the group again.
     pub(crate) is_told_to_refound: bool,
+    pub(crate) details: ReplicaDetails,
+}
+
+/// What level 4 adds to a [`ReplicaPresence`]. It is encoded at the end of the whole message, and
+/// is left out if it has the default value. A node of level 3 can decode only such a message.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ReplicaDetails {
+    /// The id of the replica's host. Empty if the application has given none.
+    pub(crate) host: String,
+    /// The longest time to live among the group's sessions, according to the latest leader.
+    pub(crate) longest_session: Duration,
+    /// The members that do not answer, each with the length of its silence. Only the leader lists
+    /// them.
+    pub(crate) silent: Vec<(u64, Duration)>,
 }
 
 /// The options of a replica that other replicas need to know. `Autopilot` explains them.
@@ -133,11 +147,13 @@ impl Locate {
     /// Refuses texts that are too long, because the callee keeps them in memory.
     pub(super) fn check(&self) -> Result<(), Reason> {
         let Presence { name, address, replica, .. } = &self.caller;
-        let zone = replica.as_ref().map(|it| &it.options.zone);
-        if [name, address].into_iter().chain(zone).all(|text| text.len() <= TEXT_BYTES_MAX) {
+        let place = replica.iter().flat_map(|it| [&it.options.zone, &it.details.host]);
+        if [name, address].into_iter().chain(place).all(|text| text.len() <= TEXT_BYTES_MAX) {
             return Ok(());
         }
-        Err(Reason::Malformed { what: "name, address or zone of a node: it is too long".into() })
+        Err(Reason::Malformed {
+            what: "name, address, zone or host of a node: it is too long".into(),
+        })
     }
 }
 
@@ -163,6 +179,25 @@ impl Presence {
     pub(crate) fn is_blank(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.is_blank)
     }
+
+    /// Removes what a node of level 3 cannot decode.
+    pub(super) fn remove_details(&mut self) {
+        self.replica.iter_mut().for_each(|it| it.details = ReplicaDetails::default());
+    }
+
+    fn write_details(&self, out: &mut Vec<u8>) {
+        let details = self.replica.iter().map(|it| &it.details);
+        details.filter(|it| **it != ReplicaDetails::default()).for_each(|it| it.write(out));
+    }
+
+    fn read_details(&mut self, input: &mut Input) -> Result<(), Malformed> {
+        let Some(replica) = self.replica.as_mut().filter(|_| input.remaining() > 0) else {
+            return Ok(());
+        };
+        replica.details = Layout::read(input)?;
+        // Each message has one encoding.
+        if replica.details == ReplicaDetails::default() { Err(Malformed) } else { Ok(()) }
+    }
 }
 
 impl GroupOrigin {
@@ -183,8 +218,41 @@ impl GroupOrigin {
     }
 }
 
-layout!(struct Locate { caller, reserve });
-layout!(struct Located { callee, members, founding, instruction });
+impl Layout for Locate {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.caller.write(out);
+        self.reserve.write(out);
+        self.caller.write_details(out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let mut locate = Self { caller: Layout::read(input)?, reserve: Layout::read(input)? };
+        locate.caller.read_details(input)?;
+        Ok(locate)
+    }
+}
+
+impl Layout for Located {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.callee.write(out);
+        self.members.write(out);
+        self.founding.write(out);
+        self.instruction.write(out);
+        self.callee.write_details(out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let mut located = Self {
+            callee: Layout::read(input)?,
+            members: Layout::read(input)?,
+            founding: Layout::read(input)?,
+            instruction: Layout::read(input)?,
+        };
+        located.callee.read_details(input)?;
+        Ok(located)
+    }
+}
+
 layout!(enum Instruction { 1 => Join, 2 => Wait, 3 => Leave, 4 => Stop });
 layout!(struct Presence { process, name, address, incarnation, group, member, replica });
 layout!(struct GroupOrigin { id, revision });
@@ -192,13 +260,44 @@ layout!(struct MemberPresence { id, leader, last_entry, voters, is_blank, has_fa
 layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
     options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
-});
+} without details);
+layout!(struct ReplicaDetails { host, longest_session, silent });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::layout::Layout;
+    use crate::api::level::Level;
+    use crate::api::{Request, Response};
+
+    #[test]
+    fn details_follow_the_bytes_of_level_3_and_are_not_sent_at_that_level() {
+        let node = |details| Presence {
+            replica: Some(ReplicaPresence { details, ..Default::default() }),
+            ..Default::default()
+        };
+        let old = node(ReplicaDetails::default());
+        let new = node(ReplicaDetails {
+            host: "h".into(),
+            longest_session: Duration::from_millis(1),
+            silent: vec![(2, Duration::from_millis(3))],
+        });
+        let long = u64::to_be_bytes;
+        let details = [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3)].concat();
+
+        let [old_request, request] = [&old, &new].map(|it| Locate::of(it.clone()));
+        assert_eq!(request.to_bytes(), [&old_request.to_bytes()[..], &details].concat());
+        assert_eq!(Locate::from_bytes(request.to_bytes()).as_ref(), Ok(&request));
+        let sent = Request::Locate(request.into()).at_level(Level::new(3));
+        assert_eq!(sent, Some(Request::Locate(old_request.into())));
+
+        let [old_answer, answer] =
+            [old, new].map(|callee| Located { callee, ..Default::default() });
+        assert_eq!(answer.to_bytes(), [&old_answer.to_bytes()[..], &details].concat());
+        assert_eq!(Located::from_bytes(answer.to_bytes()).as_ref(), Ok(&answer));
+        let sent = Response::Located(answer.into()).at_level(Level::new(3));
+        assert_eq!(sent.to_bytes(), Response::Located(old_answer.into()).to_bytes());
+    }
 
     #[test]
     fn only_a_later_descendant_replaces_a_group() {
@@ -244,6 +343,7 @@ mod tests {
                 leaderless_for: millis(19),
                 sees_two_groups: false,
                 is_told_to_refound: true,
+                details: ReplicaDetails::default(),
             }),
         };
         let (long, short) = (|n: u64| n.to_be_bytes().to_vec(), |n: u32| n.to_be_bytes().to_vec());

@@ -75,6 +75,11 @@ fn range_of(group: u64, node: u64) -> u64 {
     MARK | ((mixed ^ (mixed >> 31)) % MARK / NUMBERS * NUMBERS)
 }
 
+/// Whether the id has the form of a session's id, of any group and member.
+pub(crate) fn may_be_session(lease: LeaseId) -> bool {
+    lease.get() / MARK == 1
+}
+
 fn is_in(range: u64, lease: LeaseId) -> bool {
     lease.get() / NUMBERS == range / NUMBERS
 }

@@ -15,6 +15,7 @@
 //! from the others, or that has many more clients than another member ([`spreading`]).
 //!
 //! If the current endpoint is gone, another task at once looks for a member that answers ([`search`]).
+//! A member that leaves names the other members in its goodbye, which starts that search too.
 //!
 //! Invariants
 //! - The router sends each request once, to one endpoint. Its caller, the `RequestSender`, decides whether to retry.
@@ -78,6 +79,7 @@ pub(crate) struct Router(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    this: Weak<Self>,
     runtime: Handle,
     security: (Security, Option<Credentials>),
     is_simulated: bool,
@@ -110,8 +112,10 @@ impl Router {
     ) -> Self {
         stub.expect_group(status.group);
         let watch_endpoint = watch::Sender::new(address.clone());
-        let all = vec![KnownEndpoint { address, stub, failed: None }];
-        let router = Self(Arc::new(Inner {
+        let first = KnownEndpoint { address: address.clone(), stub: stub.clone(), failed: None };
+        let all = vec![first];
+        let router = Self(Arc::new_cyclic(|this| Inner {
+            this: this.clone(),
             runtime: runtime.clone(),
             security,
             is_simulated: crate::world::is_simulated(),
@@ -136,6 +140,7 @@ impl Router {
             search: Arc::default(),
             task: Mutex::default(),
         }));
+        router.0.follow_goodbyes(address, &stub);
         router.0.update_members(status, true);
         if status.members.is_empty() {
             // A member of a group that is being founded does not know the members yet. Ask again soon.
@@ -542,6 +547,7 @@ impl Inner {
             runtime,
             renewals,
         );
+        self.follow_goodbyes(address.to_owned(), &stub);
         KnownEndpoint { address: address.to_owned(), stub, failed: None }
     }
 }

@@ -204,8 +204,13 @@ impl RuntimeHandle {
         Self::with_leases(tokio, None, None)
     }
 
+    /// Whether this is the handle of a replica that has not found a group yet.
+    pub(super) fn awaits_group(&self) -> bool {
+        matches!(*self.0.sessions.replica_leases.lock().ignore_poison(), Some((0, _)))
+    }
+
     /// Makes the later sessions of a replica those of a remote client of `group`. The sessions then do not depend on
-    /// the role of the replica.
+    /// the role of the replica. The id 0 means that the replica has no group.
     pub(crate) fn set_group(&self, group: u128) {
         let mut leases = self.0.sessions.replica_leases.lock().ignore_poison();
         if leases.as_ref().is_none_or(|(before, _)| *before != group) {

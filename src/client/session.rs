@@ -217,6 +217,10 @@ impl Client {
 
     /// Grants the lease of a new session. Also returns when the successful attempt was sent.
     async fn grant_for_session(&self, ttl: Duration, until: Instant) -> Result<(Applied, Instant)> {
+        // The id of the lease depends on the group, so wait until the replica has one.
+        if self.sender().runtime().awaits_group() {
+            self.status().timeout(until.saturating_duration_since(Instant::now())).await?;
+        }
         let mut ids = (0..LEASE_IDS_TRIED).map_while(|_| self.sender().runtime().next_lease());
         loop {
             let id = ids.next();

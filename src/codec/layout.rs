@@ -299,10 +299,11 @@ impl<A: Layout, B: Layout> Layout for (A, B) {
 
 /// Implements [`Layout`] for a struct from its fields, or for an enum from its variants and their numbers.
 macro_rules! layout {
-    (struct $type:ident { $($field:ident),* $(,)? }) => {
+    // The field after `without` is not encoded, and is decoded as its default value.
+    (struct $type:ident { $($field:ident),* $(,)? } $(without $skipped:ident)?) => {
         impl $crate::codec::layout::Layout for $type {
             fn write(&self, out: &mut Vec<u8>) {
-                let Self { $($field),* } = self;
+                let Self { $($field,)* $($skipped: _)? } = self;
                 $($crate::codec::layout::Layout::write($field, out);)*
             }
             fn size_hint(&self) -> usize {
@@ -311,7 +312,10 @@ macro_rules! layout {
             fn read(
                 input: &mut $crate::codec::layout::Input,
             ) -> Result<Self, $crate::codec::layout::Malformed> {
-                Ok(Self { $($field: $crate::codec::layout::Layout::read(input)?),* })
+                Ok(Self {
+                    $($field: $crate::codec::layout::Layout::read(input)?,)*
+                    $($skipped: Default::default())?
+                })
             }
         }
     };

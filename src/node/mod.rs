@@ -426,6 +426,14 @@ impl RunningNode {
         // `GRACE`.
         member.context.state.watches.close();
         if let Some(server) = server {
+            let context = &member.context;
+            // A replica, or a member that has failed or was removed, may never return.
+            if context.roster.is_some()
+                || context.failure().is_some()
+                || context.is_removed(context.identity.node)
+            {
+                server.refer_clients_to(&context.other_addresses());
+            }
             server.shutdown(GRACE).await;
         }
         let (log, state) = member.stop(GRACE).await;

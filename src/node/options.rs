@@ -79,6 +79,8 @@ pub struct NodeOptions {
     pub learners: Option<u64>,
     /// The zone of this replica: [`Autopilot::zone`].
     pub zone: Option<String>,
+    /// The machine on which this replica runs: [`Autopilot::host_id`].
+    pub host_id: Option<String>,
     /// Declares that the folder of this replica outlives its process: [`Autopilot::durable_folder`].
     pub durable_folder: bool,
     /// How long a replica that shuts down may take to leave: [`Autopilot::leave_within`].

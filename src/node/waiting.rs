@@ -60,9 +60,11 @@ pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
                 voters(&context)
             ),
             None => format!(
-                "a leader, which a majority of the voters elects, in about {:?} once they run: {}. {IF_NO_MAJORITY}",
+                "a leader, which a majority of the voters elects, in about {:?} once they run: {}. {}",
                 context.timing.patience(),
-                voters(&context)
+                voters(&context),
+                // A replica logs its own advice, which depends on the other replicas.
+                if context.roster.is_some() { "Start those that are down" } else { IF_NO_MAJORITY }
             ),
         };
         tracing::warn!(node = context.identity.node, ?waited, "the start waits for {what}");

@@ -92,7 +92,8 @@ pub enum GroupEvent {
         /// A sentence that says what the leader has done, and why.
         decision: String,
     },
-    /// This replica's group had lost its majority and was founded again. The latest writes may be missing.
+    /// This replica's group had lost its majority, and another group has replaced it. The latest
+    /// writes may be missing, or all data if no replica had a copy.
     Refounded {
         /// The id of the new group.
         group: u128,

@@ -185,8 +185,8 @@ impl fmt::Display for Problem {
             Self::ReceivingSnapshot => f.write_str("a snapshot is being received"),
             Self::Behind { entries } => write!(f, "{entries} log entries are not applied yet"),
             Self::MajorityLost { copies: 0 } => f.write_str(
-                "no replica with a copy of the data is reached: if all are lost for good, restart the remaining \
-                 replicas, which then found an empty group",
+                "no replica with a copy of the data is reached: start the members with their folders. If \
+                 they are no longer listed, the remaining replicas found an empty group",
             ),
             Self::MajorityLost { .. } => f.write_str(
                 "no majority of the voters is reached: start them with their folders, or if they are lost for good, \

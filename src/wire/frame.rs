@@ -44,6 +44,7 @@ pub(super) enum FrameType {
     Cancel = 2,
     Response = 3,
     Hello = 4,
+    /// From level 4 on, the payload can be a list of the addresses of other members.
     Goodbye = 5,
     Push = 6,
 }

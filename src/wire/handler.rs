@@ -2,14 +2,15 @@
 
 use super::preamble::{Endpoint, Hello, PeerKind, Preamble, PreambleStatus};
 use super::shown::Shown;
+use crate::api::level::Level;
 use crate::api::{Call, Response};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::any::Any;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
@@ -109,22 +110,34 @@ pub(super) enum ShutdownPhase {
 
 /// Lets the tasks of a server read, or wait for, the current phase of the shutdown.
 #[derive(Clone, Debug)]
-pub(super) struct ShutdownSignal(watch::Receiver<ShutdownPhase>);
+pub(super) struct ShutdownSignal {
+    phase: watch::Receiver<ShutdownPhase>,
+    /// The payload of the goodbye frames for clients: the encoded addresses of other members.
+    pub(super) goodbye: Arc<OnceLock<Bytes>>,
+}
 
 impl ShutdownSignal {
     pub(super) fn new(phase: watch::Receiver<ShutdownPhase>) -> Self {
-        Self(phase)
+        Self { phase, goodbye: Arc::default() }
     }
 
     /// Whether the server has stopped accepting new requests.
     pub(super) fn is_draining(&self) -> bool {
-        *self.0.borrow() >= ShutdownPhase::Draining
+        *self.phase.borrow() >= ShutdownPhase::Draining
     }
 
     /// Waits until the server stops accepting new requests.
     #[boxed]
     pub(super) async fn draining(self) {
         self.reached(ShutdownPhase::Draining).await;
+    }
+
+    /// Like [`Self::draining`], and returns the payload of the goodbye for a client at `level`.
+    #[boxed]
+    pub(super) async fn goodbye(self, level: Level) -> Bytes {
+        let goodbye = Arc::clone(&self.goodbye);
+        self.reached(ShutdownPhase::Draining).await;
+        goodbye.get().filter(|_| level >= Level::GOODBYE_ADDRESSES).cloned().unwrap_or_default()
     }
 
     /// Waits until the grace period of the shutdown is over. The calling task must then end at once.
@@ -135,7 +148,7 @@ impl ShutdownSignal {
 
     async fn reached(mut self, phase: ShutdownPhase) {
         // Ignore the error: it means that the server was dropped, which counts as reaching every phase.
-        let _ = self.0.wait_for(|now| *now >= phase).await;
+        let _ = self.phase.wait_for(|now| *now >= phase).await;
     }
 }
 

@@ -38,6 +38,7 @@ use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use crate::api::level::{Level, Levels};
+use crate::codec::layout::Layout;
 use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
@@ -111,9 +112,10 @@ pub(crate) fn serve_with(
         shutdown: ShutdownSignal::new(shutdown),
     };
     context.spares.refill();
+    let signal = context.shutdown.clone();
     let mut tasks = Tasks::default();
     tasks.spawn(accept_connections(listener.port, Arc::new(context)));
-    Server { phase, tasks, local_address: listener.local_address, clients }
+    Server { phase, signal, tasks, local_address: listener.local_address, clients }
 }
 
 /// The slots for the connections of clients. Clones share them.
@@ -144,6 +146,7 @@ impl ClientSlots {
 #[derive(Debug)]
 pub(crate) struct Server {
     phase: watch::Sender<ShutdownPhase>,
+    signal: ShutdownSignal,
     /// The accepting task, which owns all other tasks.
     tasks: Tasks,
     local_address: SocketAddr,
@@ -154,6 +157,11 @@ impl Server {
     /// The IP address and port on which the server listens.
     pub(crate) fn local_address(&self) -> SocketAddr {
         self.local_address
+    }
+
+    /// Makes the goodbye of the shutdown tell each client to continue at these addresses.
+    pub(crate) fn refer_clients_to(&self, addresses: &Vec<String>) {
+        self.signal.goodbye.get_or_init(|| addresses.to_bytes());
     }
 
     /// Closes the port, and sends a goodbye on every connection. Waits up to `grace` for the calls in flight, and then

@@ -37,7 +37,8 @@ use self::batches::RequestBatches;
 use self::sender::CallSender;
 use super::preamble::Endpoint;
 use super::security::Security;
-use crate::api::{Call, Response};
+use crate::api::{Call, PushSink, Response};
+use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::Credentials;
@@ -86,6 +87,13 @@ impl RpcClient {
     /// id from a member's answer to a status request.
     pub(crate) fn expect_group(&self, group: u128) {
         self.0.sender.expect_group(group);
+    }
+
+    /// Calls `notify` with the addresses of the other members, whenever the server shuts down and
+    /// names them. Only the first call of this function has an effect.
+    pub(crate) fn on_goodbye(&self, notify: impl Fn(Vec<String>) + Send + Sync + 'static) {
+        let decode = move |payload| Layout::from_bytes(payload).map(&notify).is_ok();
+        self.0.sender.on_goodbye(PushSink::new(decode));
     }
 
     /// The id of the server's group, or 0 if it is not known yet.

@@ -21,7 +21,7 @@ use futures::{FutureExt, TryFutureExt};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpSocket;
@@ -179,6 +179,18 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
         sleep(pause).await;
         pause *= 2;
     }
+}
+
+/// The IP address from which this host sends packets to `peer`. Sends no packet itself.
+pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
+    if crate::world::is_simulated() {
+        return None;
+    }
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Whether the two addresses are equal, or resolve to at least one common IP address and port.

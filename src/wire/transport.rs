@@ -131,14 +131,14 @@ pub(super) fn is_silence(error: &ChannelError<ConnectionError>) -> bool {
 /// The client's end of tarpc's transport.
 pub(super) struct ClientTransport<S> {
     connection: Connection<S>,
-    /// Notified when the server sends a `Goodbye` frame, which says that it accepts no new requests.
-    goodbye: Option<oneshot::Sender<()>>,
+    /// Gets the payload of the `Goodbye` frame, which says that the server accepts no new requests.
+    goodbye: Option<oneshot::Sender<Bytes>>,
     /// The sinks of the waiting watch calls, with the ids of their requests. A client has one such call.
     pushes: Vec<(u64, PushSink)>,
 }
 
 impl<S> ClientTransport<S> {
-    pub(super) fn new(connection: Connection<S>, goodbye: oneshot::Sender<()>) -> Self {
+    pub(super) fn new(connection: Connection<S>, goodbye: oneshot::Sender<Bytes>) -> Self {
         Self { connection, goodbye: Some(goodbye), pushes: Vec::new() }
     }
 }
@@ -169,7 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for ClientTransport<S> {
                 }
                 FrameType::Goodbye => {
                     if let Some(goodbye) = self.goodbye.take() {
-                        let _ = goodbye.send(());
+                        let _ = goodbye.send(frame.payload);
                     }
                 }
                 other @ (FrameType::Request | FrameType::Cancel | FrameType::Hello) => {
@@ -233,8 +233,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<ClientMessage<OutgoingCall>> for Cl
 /// The server's end of tarpc's transport.
 pub(super) struct ServerTransport<S> {
     connection: Connection<S>,
-    /// Completes when the server begins to shut down. `None` once the transport has queued its `Goodbye` frame.
-    draining: Option<BoxFuture<'static, ()>>,
+    /// Returns the payload of the `Goodbye` frame when the server begins to shut down. `None` once
+    /// the transport has queued that frame.
+    draining: Option<BoxFuture<'static, Bytes>>,
     /// The encoded error that the server sends if tarpc rejects a request because too many calls are in flight.
     overloaded: Bytes,
     /// The pushes to send, with the ids of their requests.
@@ -244,7 +245,7 @@ pub(super) struct ServerTransport<S> {
 impl<S> ServerTransport<S> {
     pub(super) fn new(
         connection: Connection<S>,
-        draining: BoxFuture<'static, ()>,
+        draining: BoxFuture<'static, Bytes>,
         overloaded: Bytes,
         pushes: UnboundedReceiver<(u64, OutgoingReply)>,
     ) -> Self {
@@ -264,10 +265,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ServerTransport<S> {
 
     fn poll_draining(&mut self, cx: &mut Context<'_>) {
         if let Some(draining) = &mut self.draining
-            && draining.poll_unpin(cx).is_ready()
+            && let Poll::Ready(payload) = draining.poll_unpin(cx)
         {
             self.draining = None;
-            self.connection.push(&Frame::bare(FrameType::Goodbye));
+            self.connection.push(&Frame { payload, ..Frame::bare(FrameType::Goodbye) });
         }
     }
 }

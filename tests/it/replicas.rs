@@ -1,5 +1,9 @@
 //! Identical replicas in this process, which find each other through a shared list.
 
+mod healing;
+mod lists;
+mod rollouts;
+
 use crate::kit::{HEARTBEAT, PATIENCE, free_address};
 use futures::future::{join_all, try_join_all};
 use quorate::{Alarm, Autopilot, Client, Node, NodeBuilder, Problem, Reason, Replica};
@@ -48,6 +52,11 @@ impl Service {
         Pod { replica: builder.autopilot(self.autopilot(3)).await.unwrap(), address, folder }
     }
 
+    /// Starts a replica, and does not wait for its group.
+    async fn open(&self, (builder, address, folder): (NodeBuilder, String, PathBuf)) -> Pod {
+        Pod { replica: builder.open_replica(self.autopilot(3)).await.unwrap(), address, folder }
+    }
+
     async fn start(&self, count: usize) -> Vec<Pod> {
         join_all((0..count).map(|_| self.run(self.place()))).await
     }
@@ -82,6 +91,15 @@ async fn until_three_vote(pods: &[Pod]) {
         voters.len() == 3 && voters.iter().all(runs)
     })
     .await;
+}
+
+async fn until_majority_is_lost(pod: &Pod) {
+    let is_loss = |it: &Problem| matches!(it, Problem::MajorityLost { .. });
+    until("a lost majority", async || pod.replica.health().problems.iter().any(is_loss)).await;
+}
+
+async fn until_it_waits_for(replica: &Replica, words: &str) {
+    until(words, async || replica.rollout_waits_for().is_some_and(|it| it.contains(words))).await;
 }
 
 async fn count(client: &Client) -> u64 {

@@ -20,7 +20,7 @@ async fn start() -> Group {
     let group = Group::start(3).await.unwrap();
     assert_eq!(group.add_client().await.unwrap(), REMOTE);
     group.run_for(seconds(3)).await;
-    assert_eq!(group.on(0, async |it| it.status().await.unwrap().format_level).await, 3);
+    assert!(group.on(0, async |it| it.status().await.unwrap().format_level).await >= 3);
     group
 }
 

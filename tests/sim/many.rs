@@ -211,6 +211,10 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FoundsWithoutRecheck
         | Bug::ReadyWithoutVote
         | Bug::SurvivorIsForgotten
+        | Bug::SilenceBeginsAnew
+        | Bug::ShutdownGivesUpEarly
+        | Bug::SessionsAreNotAwaited
+        | Bug::LostGroupIsKept
         | Bug::InterruptedRefoundingIsEmpty
         | Bug::SecondGroupIsNotSought => "replicas",
         _ => "",

@@ -10,6 +10,7 @@
 //! scenarios test power losses.
 
 mod fleet;
+mod healing;
 mod process;
 mod traps;
 
@@ -52,7 +53,7 @@ enum Condition {
 type Plot = fn(&mut Run);
 
 /// The seeds take turns through these.
-const PLOTS: [(&str, Condition, Plot); 20] = [
+const PLOTS: [(&str, Condition, Plot); 24] = [
     ("faults during the founding", Condition::A, Run::founding),
     ("faults during the founding", Condition::B, Run::founding),
     ("faults during the founding", Condition::Neither, Run::founding),
@@ -73,6 +74,10 @@ const PLOTS: [(&str, Condition, Plot); 20] = [
     ("slow refounding", Condition::A, Run::refounding),
     ("faults during replacements", Condition::Neither, Run::replacing),
     ("late lists", Condition::A, Run::late_lists),
+    ("stall during shutdowns", Condition::A, Run::stalled_shutdowns),
+    ("dead learner", Condition::A, Run::dead_learner),
+    ("no copy is left", Condition::A, Run::no_copy_left),
+    ("member of a lost group", Condition::A, Run::late_member),
 ];
 
 struct Run {
@@ -355,6 +360,7 @@ impl Run {
     }
 
     fn random_faults(&mut self) {
+        self.fleet.may_keep_votes = true;
         for _ in 0..self.dice.within(1, 5) {
             let host = *self.dice.pick(&self.fleet.hosts());
             let beats = self.dice.within(1, 40);

@@ -45,6 +45,7 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("voters", "NUMBER", "How many replicas vote: 3 or 5"),
         ("learners", "NUMBER", "How many further replicas keep a copy"),
         ("zone", "NAME", "The zone of this replica"),
+        ("host_id", "NAME", "The machine on which this replica runs"),
         ("durable_folder", SWITCH, "The data folder outlives this process"),
         ("leave_within", "TIME", "How long a replica that stops may take to leave"),
         ("refound_after", "TIME", "Found a new group this long after the loss of the majority; can lose writes"),

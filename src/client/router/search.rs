@@ -4,10 +4,10 @@
 //! whose addresses may drop all packets. If requests tried these in turn, each would use up its timeout. So a
 //! background task asks the endpoints for their status, and the router switches to the first that is ready.
 
-use super::Inner;
-use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT, log_switch, request_status};
+use super::endpoints::{AVOIDED_FOR, KnownEndpoint, REFRESH_TIMEOUT, log_switch, request_status};
 use super::failures::is_permanent;
 use super::search_state::Search;
+use super::{Inner, MEMBERS_MAX};
 use crate::client::backoff::Backoff;
 use crate::erased::{Unordered, boxed};
 use crate::error::Reason;
@@ -31,8 +31,8 @@ const HEAD_START: Duration = Duration::from_millis(50);
 /// joined would make requests wait until it has the data. But no member is ready while the group elects a leader.
 const READY_PATIENCE: Duration = Duration::from_millis(200);
 
-/// The address of a member, and its status.
-type Found = (String, Arc<Status>);
+/// A member that has answered, and its status.
+type Found = (KnownEndpoint, Arc<Status>);
 
 impl Inner {
     /// Runs a search whenever one is wanted, without keeping the router alive.
@@ -52,13 +52,14 @@ impl Inner {
                 .chain(stream::once(looked_up).flat_map(stream::iter))
                 .chain(stream::iter(older))
                 .filter(move |address| ready(asked.insert(address.clone())));
-            let Some((address, status)) = best_to_answer(&router, candidates).await else {
+            let Some((found, status)) = best_to_answer(&router, candidates).await else {
                 sleep(backoff.next()).await;
                 continue;
             };
             backoff.reset();
             let Some(inner) = router.upgrade() else { return };
-            inner.adopt(&address, &status);
+            let address = found.address.clone();
+            inner.adopt(found, &status);
             search.is_pending.store(false, Ordering::SeqCst);
             search.found.send_replace(address);
         }
@@ -125,15 +126,41 @@ async fn first_to_answer<F: Future<Output = Option<Found>> + Send>(
 }
 
 /// Requests the status. If the router has just switched to `address`, this opens the connection that its requests will
-/// use. Any other endpoint gets a temporary connection.
+/// use. Any other endpoint gets a new connection.
 #[boxed]
 async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.stub_for_search(&address);
     let timeout = router.upgrade()?.endpoints().status_timeout();
-    Some((address, request_status(&stub, timeout).await.ok()?))
+    let status = request_status(&stub, timeout).await.ok()?;
+    Some((KnownEndpoint { address, stub, failed: None }, status))
 }
 
 impl Inner {
+    /// Starts a search whenever the member at `address` leaves. An idle client would otherwise ask
+    /// for the members only after all that it knows may have been replaced.
+    pub(super) fn follow_goodbyes(&self, address: String, stub: &RpcClient) {
+        let router = self.this.clone();
+        stub.on_goodbye(move |others| {
+            router.upgrade().inspect(|inner| inner.note_goodbye(&address, &others));
+        });
+    }
+
+    fn note_goodbye(&self, address: &str, others: &[String]) {
+        let mut endpoints = self.endpoints();
+        for other in others.iter().take(MEMBERS_MAX).filter(|_| self.uses_members) {
+            if endpoints.all.iter().all(|it| it.address != *other) {
+                endpoints.all.push(self.endpoint(other));
+            }
+        }
+        drop(endpoints);
+        let gone = Reason::Unreachable { detail: format!("{address}: it is shutting down") };
+        // Any other address is a name or a load balancer, which leads to another member next time.
+        if self.is_advertised(address) {
+            self.mark_failed(address, &gone.clone().into());
+        }
+        self.search.start_if_gone(&gone);
+    }
+
     fn stub_for_search(&self, address: &str) -> RpcClient {
         let endpoints = self.endpoints();
         match &endpoints.all[endpoints.current] {
@@ -172,8 +199,10 @@ impl Inner {
         failed.is_some_and(|(at, error)| at.elapsed() < AVOIDED_FOR && is_permanent(error.reason()))
     }
 
-    /// Switches to `address`, and takes over the member list that it has sent.
-    fn adopt(&self, address: &str, status: &Status) {
+    /// Switches to `found`, and takes over the member list that it has sent.
+    fn adopt(&self, found: KnownEndpoint, status: &Status) {
+        let address = found.address.as_str();
+        let has_watches = *self.watch_endpoint.borrow() == address;
         let mut endpoints = self.endpoints();
         let from = endpoints.all[endpoints.current].address.clone();
         let known = endpoints.all.iter().position(|it| it.address == address);
@@ -181,6 +210,11 @@ impl Inner {
             endpoints.all.push(self.endpoint(address));
             endpoints.all.len() - 1
         });
+        // Keep the open connection, on which the member's goodbye will arrive. Watches keep their
+        // own connection, or they would have to be registered again.
+        if !has_watches {
+            endpoints.all[at].stub = found.stub;
+        }
         endpoints.all[at].failed = None;
         endpoints.current = at;
         drop(endpoints);

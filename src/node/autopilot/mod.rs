@@ -9,7 +9,9 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`options`] | the options, and the lookup of the peers |
+//! | [`list_history`] | notices a name server that limits its answers |
 //! | [`pilot`] | the task that founds, joins and leaves |
+//! | [`rollout`] | whether a rolling update has to wait for this replica |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
 //! | [`route`] | sends the client's calls to the own member or to remote ones |
 //! | [`vacancy`] | the port of a replica that is not a member |
@@ -17,8 +19,10 @@
 //! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
 //! member and a majority of it has answered since.
 
+mod list_history;
 mod options;
 mod pilot;
+mod rollout;
 mod round;
 mod route;
 mod vacancy;
@@ -41,10 +45,12 @@ use crate::types::{GroupEvent, Health, NodeId, Problem};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use pilot::{Pilot, PilotShared};
+use rollout::{RolloutCheck, RolloutState};
 use route::CallRoute;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -70,6 +76,7 @@ struct ReplicaParts {
     shared: Arc<PilotShared>,
     client: Client,
     clients: RuntimeHandle,
+    patience: Duration,
     task: JoinSet<Result<()>>,
     runtime: PrivateRuntime,
 }
@@ -79,7 +86,7 @@ impl NodeBuilder {
     /// members by themselves. [Replicas](crate::_docs::replicas) says what that guarantees.
     ///
     /// The builder needs [`listen`](Self::listen) and [`group_name`](Self::group_name). A replica that listens on
-    /// `0.0.0.0` finds its own address among its peers. The folder may be empty, or hold a member of the group.
+    /// `0.0.0.0` finds its own address by itself. The folder may be empty, or hold a member of the group.
     ///
     /// The call returns when the replica is ready. It also returns if the folder holds a member whose group has had no
     /// leader for five seconds, or if a member is still catching up after [`patience`](Self::patience).
@@ -99,19 +106,59 @@ impl NodeBuilder {
     ///
     /// Dropping the future is the same as dropping the replica.
     pub async fn autopilot(self, autopilot: Autopilot) -> Result<Replica> {
-        self.boxed_autopilot(autopilot).await
+        self.boxed_replica(autopilot, |replica| replica.started().boxed()).await
     }
 
-    /// Boxes the future, so that its code is compiled once in this crate.
-    fn boxed_autopilot(self, autopilot: Autopilot) -> BoxFuture<'static, Result<Replica>> {
-        Box::pin(Replica::start(self, autopilot))
+    /// Like [`autopilot`](Self::autopilot), but returns as soon as the folder and the port are open.
+    /// The application can then answer probes with [`Replica::rollout_waits_for`], and can shut the
+    /// replica down in order, while the replica looks for its group. Requests wait for the group
+    /// until their timeout.
+    ///
+    /// # Errors
+    ///
+    /// As for `autopilot`, if an option, the folder or the port is at fault. [`Replica::started`]
+    /// returns the other errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is the same as dropping the replica.
+    ///
+    /// ```no_run
+    /// # async fn f(builder: quorate::NodeBuilder) -> quorate::Result<()> {
+    /// let replica = builder.open_replica(quorate::Autopilot::dns("billing-peers:7401", 3)).await?;
+    /// // Serve the probes from here on.
+    /// replica.started().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn open_replica(self, autopilot: Autopilot) -> Result<Replica> {
+        self.boxed_replica(autopilot, |replica| replica.opened().boxed()).await
+    }
+
+    /// Starts a replica, and returns it after `wait`. Boxes the future, so that its code is compiled
+    /// once in this crate.
+    fn boxed_replica(
+        self,
+        autopilot: Autopilot,
+        wait: fn(&Replica) -> BoxFuture<'_, Result<()>>,
+    ) -> BoxFuture<'static, Result<Replica>> {
+        Box::pin(async move {
+            let replica = Replica::spawn(self, autopilot)?;
+            if let Err(error) = wait(&replica).await {
+                // Release the port and the folder before the caller gets the error.
+                let _ = replica.shutdown().await;
+                return Err(error);
+            }
+            Ok(replica)
+        })
     }
 }
 
 impl Replica {
-    async fn start(mut builder: NodeBuilder, autopilot: Autopilot) -> Result<Self> {
+    fn spawn(mut builder: NodeBuilder, autopilot: Autopilot) -> Result<Self> {
         builder.check()?;
-        let roster = Arc::new(Roster::new(builder.name.clone(), autopilot.checked(&builder)?));
+        let options = autopilot.checked(&builder)?;
+        let roster =
+            Arc::new(Roster::new(builder.name.clone(), options, autopilot.host_id.clone()));
         let listen = builder.listen.as_deref().unwrap_or_default();
         if builder.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
             builder.own_address()?;
@@ -125,8 +172,11 @@ impl Replica {
             roster,
             route: watch::Sender::new(CallRoute::None),
             member: watch::Sender::new(None),
+            has_opened: watch::Sender::new(false),
             has_started: watch::Sender::new(false),
             stops: watch::Sender::new(false),
+            kept_vote: OnceLock::new(),
+            rollout: RolloutCheck::default(),
             events: EventLog::new(),
             awaited: Awaited::default(),
         });
@@ -134,13 +184,31 @@ impl Replica {
         let clients = RuntimeHandle::of_replica(runtime.handle());
         let client =
             Client::of_replica(route::service(shared.route.subscribe()), clients.clone(), TIMEOUT);
+        clients.set_group(0);
         let pilot = Pilot::new(builder, autopilot, Arc::clone(&shared), clients.clone());
         let mut task = JoinSet::new();
         task.spawn_on(run(pilot, Arc::clone(&shared)), &runtime.handle());
-        let replica = Self(ForkSafe::new(ReplicaParts { shared, client, clients, task, runtime }));
-        let reporter = StartReporter::start(replica.0.shared.awaited.clone());
-        let shared = Arc::clone(&replica.0.shared);
-        let started = replica.unless_failed(async move {
+        Ok(Self(ForkSafe::new(ReplicaParts { shared, client, clients, patience, task, runtime })))
+    }
+
+    async fn opened(&self) -> Result<()> {
+        let mut has_opened = self.0.shared.has_opened.subscribe();
+        self.unless_failed(async move { has_opened.wait_for(|it| *it).map(|_| Ok(())).await }).await
+    }
+
+    /// After [`NodeBuilder::open_replica`], waits until [`NodeBuilder::autopilot`] would return.
+    ///
+    /// # Errors
+    ///
+    /// As for `autopilot`. After [`Reason::Unreachable`] the replica still looks for its group.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again. Each call has the whole [`patience`](NodeBuilder::patience).
+    pub async fn started(&self) -> Result<()> {
+        let shared = Arc::clone(&self.0.shared);
+        let patience = self.0.patience;
+        let started = self.unless_failed(async move {
             let mut has_started = shared.has_started.subscribe();
             let is_late = timeout(patience, has_started.wait_for(|it| *it)).await.is_err();
             if is_late && shared.member.borrow().is_none() {
@@ -150,16 +218,7 @@ impl Replica {
             }
             Ok(())
         });
-        let started = started.await;
-        drop(reporter);
-        match started {
-            Ok(()) => Ok(replica),
-            Err(error) => {
-                // Release the port and the folder before the caller gets the error.
-                let _ = replica.shutdown().await;
-                Err(error)
-            }
-        }
+        started.await
     }
 
     /// The replica's client. It is the same whether the replica is a member or not, and its sessions and watches go on
@@ -176,8 +235,8 @@ impl Replica {
         self.0.shared.member.borrow().as_ref().map(|context| context.identity.node.into())
     }
 
-    /// Whether the replica's client can be served, and if not, why. Use it for the probes of an orchestrator, as
-    /// [`Node::health`](super::Node::health). Never waits.
+    /// Whether the replica's client can be served, and if not, why. Never waits. Use `is_alive` for
+    /// a liveness probe, and [`rollout_waits_for`](Self::rollout_waits_for) for a readiness probe.
     #[must_use]
     pub fn health(&self) -> Health {
         let shared = &self.0.shared;
@@ -195,7 +254,13 @@ impl Replica {
             _ => {
                 let member = shared.member.borrow().clone().filter(|it| it.failure().is_none());
                 if let Some(context) = member {
-                    return context.health();
+                    let mut health = context.health();
+                    // A new member serves the client only after it has got a vote that is vacant.
+                    if health.is_ready && !*shared.has_started.borrow() {
+                        health.is_ready = false;
+                        health.problems.push(Problem::Behind { entries: 0 });
+                    }
+                    return health;
                 }
                 let lost = shared
                     .roster
@@ -207,6 +272,36 @@ impl Replica {
         };
         let (is_alive, is_ready) = (!matches!(route, CallRoute::Ended(_)), problems.is_empty());
         Health { is_alive, is_ready, has_leader: is_ready, behind: None, problems }
+    }
+
+    /// What a rolling update has to wait for before it stops another replica, or `None` if it may go
+    /// on. Use it for the readiness probe, from [`NodeBuilder::open_replica`] on. Never waits.
+    ///
+    /// - The update waits while a group may be working that this replica has not joined.
+    /// - It goes on when the other addresses have shown for five seconds that no member runs there.
+    ///   So it can replace processes that crash or lack quorate. **Their data is then lost.**
+    /// - After the replica has joined a group, the result is `None` until the replica fails. So a
+    ///   lost majority does not take the service out of its load balancer.
+    ///
+    /// ```
+    /// fn readiness_probe(replica: &quorate::Replica) -> (u16, String) {
+    ///     match replica.rollout_waits_for() {
+    ///         Some(what) => (503, format!("waiting for {what}")),
+    ///         None => (200, "ready".to_owned()),
+    ///     }
+    /// }
+    /// ```
+    #[must_use]
+    pub fn rollout_waits_for(&self) -> Option<String> {
+        let restart = |cause: &Error| Some(format!("a restart of this process: {cause}"));
+        if self.0.clients.is_forked() {
+            return restart(&self.0.clients.closed());
+        }
+        let shared = &self.0.shared;
+        if let CallRoute::Ended(cause) = &*shared.route.borrow() {
+            return restart(cause);
+        }
+        (shared.rollout.state() == RolloutState::Holds).then(|| shared.awaited.get())
     }
 
     /// Subscribes to the events of this replica's member, whenever it has one, and to refoundings. The stream ends when
@@ -272,7 +367,10 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// As for [`Node::shutdown`](super::Node::shutdown). If the replica has failed before, the cause of that failure.
+    /// - [`Reason::DeadlinePassed`] if the replica has stopped without giving its vote back, so that
+    ///   other members still count on it. The last replica of a group gets no such error.
+    /// - If the replica has failed before, the cause of that failure.
+    /// - The errors of [`Node::shutdown`](super::Node::shutdown).
     ///
     /// # Cancel safety
     ///
@@ -288,14 +386,24 @@ impl Replica {
         let ended = tokio::task::coop::unconstrained(self.0.task.join_next()).await;
         self.0.clients.end();
         self.0.runtime.end().await;
-        ended.and_then(Result::ok).unwrap_or_else(|| Err(Reason::Closed.into()))
+        ended.and_then(Result::ok).unwrap_or_else(|| Err(Reason::Closed.into()))?;
+        self.0.shared.kept_vote.get().cloned().map_or(Ok(()), Err)
     }
 }
 
 /// Runs the replica's task, and reports its failure. The function that lists the peers is the application's code, and
 /// may panic.
 async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
-    let outcome = AssertUnwindSafe(pilot.run()).catch_unwind().await;
+    let report_start = async {
+        let reporter = StartReporter::start(shared.awaited.clone());
+        let _ = shared.has_started.subscribe().wait_for(|it| *it).await;
+        drop(reporter);
+        std::future::pending().await
+    };
+    let outcome = select_biased! {
+        never = report_start.fuse() => never,
+        outcome = AssertUnwindSafe(pilot.run()).catch_unwind().fuse() => outcome,
+    };
     let outcome = outcome.unwrap_or_else(|panic| Err(pilot::panicked(&lmdb::panic_text(&*panic))));
     if let Err(error) = &outcome {
         shared.route.send_replace(CallRoute::Ended(error.clone()));

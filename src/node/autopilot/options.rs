@@ -36,6 +36,7 @@ pub struct Autopilot {
     voters: usize,
     learners: usize,
     zone: String,
+    pub(super) host_id: String,
     pub(super) is_folder_durable: bool,
     leave_within: Duration,
     refound_after: Option<Duration>,
@@ -98,6 +99,7 @@ impl Autopilot {
             voters: 3,
             learners: 4,
             zone: String::new(),
+            host_id: String::new(),
             is_folder_durable: false,
             leave_within: Duration::from_secs(20),
             refound_after: None,
@@ -123,6 +125,13 @@ impl Autopilot {
         self
     }
 
+    /// Names the machine on which this replica runs, such as the node of a Kubernetes pod. The
+    /// leader gives the votes to replicas on different hosts, as far as the zones allow.
+    pub fn host_id(mut self, name: impl Into<String>) -> Self {
+        self.host_id = name.into().trim().to_lowercase();
+        self
+    }
+
     /// Says that the data folder outlasts the process, and that the replica will come back with it. A shutdown then
     /// keeps the membership and the vote. So before a replica stops for good, remove it with
     /// [`Client::remove_member`](crate::Client::remove_member), or stop one voter at a time while a learner runs.
@@ -140,6 +149,7 @@ impl Autopilot {
     }
 
     /// Founds the group again by itself when it has lacked a majority for this time, and `expect` replicas answer.
+    /// The replicas also wait until the sessions of the old group have run out.
     ///
     /// **This can lose acknowledged writes.** If the list of peers omits the other voters while they still run, the old
     /// group goes on beside the new one, and both grant locks. Use it only for a group that keeps sessions and locks.
@@ -167,8 +177,8 @@ impl Autopilot {
         } else if builder.name.trim().is_empty() {
             "replicas need a group_name(), because their addresses pass to other services"
                 .to_owned()
-        } else if builder.name.len().max(self.zone.len()) > TEXT_BYTES_MAX {
-            format!("group_name and zone have at most {TEXT_BYTES_MAX} bytes each")
+        } else if builder.name.len().max(self.zone.len()).max(self.host_id.len()) > TEXT_BYTES_MAX {
+            format!("group_name, zone and host_id have at most {TEXT_BYTES_MAX} bytes each")
         } else if builder.listen.is_none() {
             "a replica needs a port: say listen(), such as \"0.0.0.0:7401\"".to_owned()
         } else if builder.detects_exits {
@@ -236,6 +246,10 @@ fn whole_millis(time: Duration) -> Duration {
     Duration::from_millis(time.min(Duration::from_secs(u32::MAX.into())).as_millis() as u64)
 }
 
+pub(super) fn is_ipv4(address: &str) -> bool {
+    matches!(address::parse(address), Ok((Host::Ip(ip), _)) if ip.is_ipv4())
+}
+
 fn parse(addresses: &[String]) -> Result<Vec<String>, String> {
     address::parse_list(addresses).map_err(|reason| reason.to_string())
 }
@@ -243,8 +257,7 @@ fn parse(addresses: &[String]) -> Result<Vec<String>, String> {
 /// The addresses of a name. Leaves out IPv6 if the replicas listen only on IPv4: those addresses would never answer.
 async fn resolve(name: &str, listen: &str) -> Result<Vec<String>, String> {
     let mut found = wire::resolve(name).await.map_err(|error| format!("{name}: {error}"))?;
-    let is_v4 = matches!(address::parse(listen), Ok((Host::Ip(ip), _)) if ip.is_ipv4());
-    if is_v4 && found.iter().any(SocketAddr::is_ipv4) {
+    if is_ipv4(listen) && found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);
     }
     Ok(found.iter().map(SocketAddr::to_string).collect())

@@ -1,10 +1,18 @@
 //! The task of a replica: asks the others in rounds ([`asking`]), and follows the leader's instructions. [`leaderless`]
-//! has what it does without a leader.
+//! has what it does without a leader, [`lost_group`] what it does without a majority, and
+//! [`leaving`] its shutdown. [`awaited`] explains a slow start, and [`probing`] decides whether a
+//! rollout has to wait.
 
 mod asking;
+mod awaited;
 mod leaderless;
+mod leaving;
+mod lost_group;
+mod probing;
 
+use super::list_history::ListHistory;
 use super::options::Autopilot;
+use super::rollout::RolloutCheck;
 use super::round::Round;
 use super::route::CallRoute;
 use super::vacancy::Vacancy;
@@ -14,7 +22,6 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::{Lookup, connect_router};
 use crate::erased::{Tasks, boxed};
 use crate::error::{Error, ErrorKind, Fault, Reason, Result};
-use crate::fault::{Bug, bug};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
 use crate::node::start::{Opened, lock_folder};
@@ -23,7 +30,9 @@ use crate::raft::addresses::locator::Locator;
 use crate::raft::autopilot::manager::replica_presence;
 use crate::raft::autopilot::roster::Roster;
 use crate::raft::backup::in_place;
-use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation, wall_clock};
+use crate::raft::bootstrap::identity::{
+    Base, BootstrapRecord, Founder, random_incarnation, wall_clock,
+};
 use crate::raft::context::MemberContext;
 use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
@@ -35,7 +44,7 @@ use crate::wire::Service;
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -46,6 +55,9 @@ const URGENT_ROUNDS: u32 = 8;
 /// A change of the leader interrupts at most this many rounds in a row. A leader that has lost its majority appears and
 /// disappears again and again, and a slow round would otherwise never end.
 const INTERRUPTIONS_MAX: u32 = 3;
+/// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by
+/// default. A group that has a majority has elected a leader by then.
+const SETTLED_HEARTBEATS: u32 = 25;
 /// The time limit for joining and for connecting, in heartbeats. A later round tries again.
 const ATTEMPT_HEARTBEATS: u32 = 25;
 
@@ -55,10 +67,15 @@ pub(super) struct PilotShared {
     pub(super) roster: Arc<Roster>,
     pub(super) route: watch::Sender<CallRoute>,
     pub(super) member: watch::Sender<Option<Arc<MemberContext>>>,
+    /// Set when the folder and the port are open.
+    pub(super) has_opened: watch::Sender<bool>,
     /// Set when the start may return.
     pub(super) has_started: watch::Sender<bool>,
     /// Set when the application shuts the replica down.
     pub(super) stops: watch::Sender<bool>,
+    /// The error for a shutdown that has not given the vote back.
+    pub(super) kept_vote: OnceLock<Error>,
+    pub(super) rollout: RolloutCheck,
     pub(super) events: EventLog,
     pub(super) awaited: Awaited,
 }
@@ -80,6 +97,9 @@ pub(super) struct Pilot {
     restored: Option<Base>,
     /// The addresses of the latest lookup.
     listed: Vec<String>,
+    list_history: ListHistory,
+    /// Set while this replica's address is a guess: when the list has last lacked this replica.
+    guessed_at: Option<Instant>,
     /// The addresses of the members according to the latest answer of a member.
     members: Vec<String>,
     /// The address of the leader according to the latest round.
@@ -92,9 +112,15 @@ pub(super) struct Pilot {
     unchanged: Option<(BTreeSet<u64>, Instant)>,
     /// The last entry and the process of the best survivor in recent rounds without a leader, and when it last answered.
     best_survivor: Option<((Option<LastEntry>, u64), Instant)>,
+    /// Since when the answers of all listed replicas have shown that the majority is lost.
+    lost_since: Option<Instant>,
+    /// The group that the application has used, from when the replica forgets it until it has a
+    /// group again.
+    forgotten: Option<GroupOrigin>,
     /// Since when only nodes of other groups have answered.
     foreign_since: Option<Instant>,
     majority_lost: LoggedCondition,
+    sessions_awaited: LoggedCondition,
     two_groups: LoggedCondition,
     failing: LoggedCondition,
 }
@@ -119,14 +145,19 @@ impl Pilot {
             forwarding: Tasks::default(),
             restored: None,
             listed: Vec::new(),
+            list_history: ListHistory::default(),
+            guessed_at: None,
             members: Vec::new(),
             leader: None,
             is_told_to_wait: false,
             searched: None,
             unchanged: None,
             best_survivor: None,
+            lost_since: None,
+            forgotten: None,
             foreign_since: None,
             majority_lost: LoggedCondition::new(Duration::ZERO),
+            sessions_awaited: LoggedCondition::new(Duration::ZERO),
             two_groups: LoggedCondition::new(Duration::ZERO),
         }
     }
@@ -143,6 +174,7 @@ impl Pilot {
 
     async fn serve(&mut self) -> Result<()> {
         self.open().await?;
+        self.shared.has_opened.send_replace(true);
         let (mut stops, mut interruptions) = (self.shared.stops.subscribe(), 0);
         while !*stops.borrow_and_update() {
             // A new leader needs this member's report at once.
@@ -166,13 +198,17 @@ impl Pilot {
             };
             interruptions = 0;
             self.act(&round).await?;
+            self.report_replacement()?;
+            self.check_rollout(&round).await;
             select_biased! {
                 () = interruption().fuse() => {}
                 () = self.roster.prompted.notified().fuse() => {}
                 () = sleep(self.pause()).fuse() => {}
             }
         }
-        self.leave().await;
+        if let Err(error) = self.leave().await {
+            self.shared.kept_vote.get_or_init(|| error);
+        }
         Ok(())
     }
 
@@ -209,7 +245,8 @@ impl Pilot {
 
     fn set_group(&mut self, group: Option<GroupOrigin>) {
         self.best_survivor = None;
-        group.iter().for_each(|group| self.clients.set_group(group.id));
+        self.lost_since = None;
+        self.clients.set_group(group.map_or(0, |group| group.id));
         let mut own = self.roster.own();
         (own.group, own.majority_lost, own.told_to_refound) = (group, None, None);
     }
@@ -219,16 +256,13 @@ impl Pilot {
     }
 
     async fn act(&mut self, round: &Round) -> Result<()> {
-        let is_removal = |error: &Error| matches!(error.reason(), Reason::MemberRemoved { .. });
         if let Some(error) = self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it))
         {
             return Err(error);
         }
         self.look_for_two_groups(round);
         let own = self.presence();
-        let members = round.nodes().filter(|node| node.member.is_some());
-        let replaces_own = |group: &GroupOrigin| own.group.is_some_and(|own| group.replaces(own));
-        if let Some(successor) = members.filter_map(|node| node.group).find(replaces_own) {
+        if let Some(successor) = own.group.and_then(|group| round.successor_of(group)) {
             self.shared.route.send_replace(CallRoute::None);
             self.retire(Disposal::Keep).await?;
             self.leader = None;
@@ -248,7 +282,8 @@ impl Pilot {
         let leader = round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee));
         let named = || round.nodes().filter(|it| is_of_group(&own, it)).find_map(Presence::leader);
         self.leader = leader.map(|it| &it.0).or_else(|| named().map(|it| &it.1)).cloned();
-        if let Some((_, it)) = round.answers.values().find(|(_, it)| !it.members.is_empty()) {
+        let names_members = |it: &Located| !it.members.is_empty() && is_of_group(&own, &it.callee);
+        if let Some((_, it)) = leader.or(round.answers.values().find(|(_, it)| names_members(it))) {
             self.members = it.members.iter().map(|(_, address)| address.clone()).collect();
         }
         if leader.is_none() && own.leader().is_none() {
@@ -259,13 +294,16 @@ impl Pilot {
             (own.leaderless_since, own.majority_lost, own.told_to_refound) = (None, None, None);
         }
         (self.unchanged, self.best_survivor, self.foreign_since) = (None, None, None);
+        self.lost_since = None;
         self.majority_lost.ends();
+        self.sessions_awaited.ends();
         if let Some((address, located)) = leader.filter(|_| !own.leads()) {
             self.follow(address, located).await?;
         }
         let is_staying = self.roster.own().leaving_since.is_none();
         let may_start = !self.is_told_to_wait || own.leads() || *self.shared.has_started.borrow();
         if self.context().is_some_and(|it| is_staying && may_start && it.health().is_ready) {
+            self.shared.rollout.note_joined();
             self.serve_by_member();
         }
         Ok(())
@@ -294,6 +332,10 @@ impl Pilot {
                 return Ok(());
             }
             self.set_group(leader.callee.group);
+            self.report_replacement()?;
+        }
+        if let Some(report) = &leader.callee.replica {
+            self.roster.note_leader(&report.details);
         }
         self.is_told_to_wait =
             matches!(leader.instruction, Some(Instruction::Join | Instruction::Wait));
@@ -373,6 +415,7 @@ impl Pilot {
         };
         members.clone().oneshot(Call { request: Request::Query(read), timeout }).await?;
         self.shared.route.send_replace(CallRoute::Remote(members));
+        self.shared.rollout.note_joined();
         self.shared.has_started.send_replace(true);
         Ok(())
     }
@@ -471,54 +514,6 @@ impl Pilot {
         self.vacancy = Some(Vacancy::open(&self.builder, &self.roster).await?);
         Ok(())
     }
-
-    /// Before a shutdown: waits until the group has removed this replica's member.
-    async fn leave(&mut self) {
-        let Some(context) = self.context() else { return };
-        if self.autopilot.is_folder_durable || bug(Bug::LeavesWithoutRemoval) {
-            return;
-        }
-        self.roster.set_leaving(true);
-        let (limit, node) = (self.roster.options.leave_within, context.identity.node);
-        tracing::info!(
-            node,
-            ?limit,
-            "the replica leaves its group, when another one has its data and its vote"
-        );
-        if timeout(limit, self.wait_for_removal(&context)).await.is_err() {
-            tracing::warn!(
-                node,
-                ?limit,
-                "no other replica has taken over: the group still counts on this data folder"
-            );
-        }
-    }
-
-    async fn wait_for_removal(&mut self, context: &MemberContext) {
-        let timing = self.builder.timing;
-        while context.failure().is_none() && !context.is_removed(context.identity.node) {
-            let own = self.presence();
-            // Only the leader can remove a member. Without a majority there will be none.
-            if own.leader().is_none()
-                && context.leader.changed_at().elapsed() > timing.patience() * 2
-            {
-                return;
-            }
-            let mut leadership = context.leader.changes();
-            let round = select_biased! {
-                round = self.ask().fuse() => round,
-                _ = leadership.changed().fuse() => continue,
-            };
-            match round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee)) {
-                Some((_, it))
-                    if it.instruction == Some(Instruction::Stop) || it.callee.replica.is_none() =>
-                {
-                    return;
-                }
-                _ => sleep(timing.heartbeat / URGENT_ROUNDS).await,
-            }
-        }
-    }
 }
 
 /// Whether `node` is in the group of `own`, or in any group of that name if `own` has none yet.
@@ -528,6 +523,14 @@ fn is_of_group(own: &Presence, node: &Presence) -> bool {
 
 fn is_leader_for(own: &Presence, node: &Presence) -> bool {
     node.leads() && is_of_group(own, node)
+}
+
+fn is_removal(error: &Error) -> bool {
+    matches!(error.reason(), Reason::MemberRemoved { .. })
+}
+
+fn founder(node: &Presence) -> Founder {
+    Founder { address: node.address.clone(), incarnation: node.incarnation }
 }
 
 fn log_kept(folder: Option<std::path::PathBuf>) {

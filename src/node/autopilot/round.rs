@@ -6,8 +6,10 @@ use crate::api::locate::{
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::addresses::locator::Asked;
+use crate::raft::autopilot::place::Place;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The answers of one round.
 #[derive(Debug, Default)]
@@ -17,6 +19,8 @@ pub(super) struct Round {
     pub(super) answers: BTreeMap<u64, (String, Located)>,
     /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
     pub(super) gaps: Vec<String>,
+    /// The addresses whose request has failed. Each is also one of the gaps.
+    pub(super) unanswered: Vec<String>,
     /// The number of addresses at which a node with another group name has answered.
     pub(super) foreign: usize,
 }
@@ -41,10 +45,13 @@ impl Round {
                     ));
                 }
                 Err(_) if bug(Bug::FoundsBesideSilent) => {}
-                Err(error) => round.gaps.push(match error.reason() {
-                    Reason::Unreachable { detail } => detail.clone(),
-                    _ => format!("{address}: {error}"),
-                }),
+                Err(error) => {
+                    round.gaps.push(match error.reason() {
+                        Reason::Unreachable { detail } => detail.clone(),
+                        _ => format!("{address}: {error}"),
+                    });
+                    round.unanswered.push(address);
+                }
             }
         }
         round
@@ -96,14 +103,14 @@ impl Round {
         self.nodes().max_by_key(rank).map(|node| node.process)
     }
 
-    /// Chooses `count` founders in as many zones as possible, beginning with the process `first`.
+    /// Chooses `count` founders in as many zones and hosts as possible, beginning with the process `first`.
     pub(super) fn founders(&self, first: u64, count: usize) -> Vec<&Presence> {
-        let zone = |node: &Presence| node.replica.as_ref().map(|it| it.options.zone.clone());
+        let place = |node: &&Presence| Place::of(node.replica.as_ref());
         let (mut chosen, mut others): (Vec<_>, Vec<_>) =
             self.nodes().partition(|it| it.process == first);
         while chosen.len() < count {
-            let crowd =
-                |at: &usize| chosen.iter().filter(|it| zone(it) == zone(others[*at])).count();
+            let taken: Vec<Place> = chosen.iter().map(place).collect();
+            let crowd = |at: &usize| place(&others[*at]).neighbours(&taken);
             let Some(next) = (0..others.len()).min_by_key(crowd) else { break };
             chosen.push(others.remove(next));
         }
@@ -141,6 +148,24 @@ impl Round {
         let newest = copies.clone().max_by_key(|member| member.last_entry);
         let can_elect = newest.is_some_and(|it| it.voters.iter().all(has_majority));
         (!can_elect).then(|| copies.count() as u32)
+    }
+
+    /// The longest time to live of a session of `group`, as far as its replicas know.
+    pub(super) fn longest_session(&self, group: GroupOrigin) -> Duration {
+        let ours = self.nodes().filter(|node| node.is_in(group.id));
+        let known = ours.filter_map(|node| Some(node.replica.as_ref()?.details.longest_session));
+        known.max().unwrap_or_default()
+    }
+
+    /// A group that has a member, and that a refounding has made from `group`.
+    pub(super) fn successor_of(&self, group: GroupOrigin) -> Option<GroupOrigin> {
+        let members = self.nodes().filter(|node| node.member.is_some());
+        members.filter_map(|node| node.group).find(|it| it.replaces(group))
+    }
+
+    /// Whether each replica that has answered has the option `refound_after`.
+    pub(super) fn refounds_by_itself(&self) -> bool {
+        self.reports().all(|it| it.options.refound_after.is_some())
     }
 
     /// Whether an operator has told a replica of `group` to found it again.

@@ -14,8 +14,16 @@ use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
 const EXCLUSIVE: [&[&str]; 2] =
     [&["form", "join", "solo", "peers"], &["keep_history", "keep_revisions", "keep_all_history"]];
 /// The options that only a replica uses.
-const OF_REPLICAS: [&str; 7] =
-    ["expect", "voters", "learners", "zone", "durable_folder", "leave_within", "refound_after"];
+const OF_REPLICAS: [&str; 8] = [
+    "expect",
+    "voters",
+    "learners",
+    "zone",
+    "host_id",
+    "durable_folder",
+    "leave_within",
+    "refound_after",
+];
 /// The options that ask for TLS.
 const OF_TLS: [&str; 6] =
     ["cacert", "cert", "key", "member_names", "anonymous_clients", "tls_optional"];

@@ -51,6 +51,7 @@ fields! {
     voters: count, write_count;
     learners: count, write_count;
     zone: text, write_text;
+    host_id: text, write_text;
     durable_folder: switch, write_flag;
     leave_within: duration, write_duration;
     refound_after: duration, write_duration;

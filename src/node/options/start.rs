@@ -118,7 +118,33 @@ impl NodeOptions {
     /// # Ok(()) }
     /// ```
     pub async fn start_replica(&self) -> Result<Replica> {
-        let builder = self.builder()?;
+        self.builder()?.autopilot(self.autopilot()?).await.map_err(|error| self.with_names(error))
+    }
+
+    /// Starts a replica with [`NodeBuilder::open_replica`], which does not wait for the group.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadOption`] as for [`start_replica`](Self::start_replica), and the errors of
+    /// `NodeBuilder::open_replica`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is the same as dropping the replica.
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// let replica = quorate::NodeOptions::from_env()?.open_replica().await?;
+    /// // Serve the probes from here on.
+    /// replica.started().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn open_replica(&self) -> Result<Replica> {
+        let opened = self.builder()?.open_replica(self.autopilot()?).await;
+        opened.map_err(|error| self.with_names(error))
+    }
+
+    fn autopilot(&self) -> Result<Autopilot> {
         self.check_replica()?;
         // `builder` has checked the ranges of the counts.
         let count = |count: Option<u64>| count.map(|it| it as usize);
@@ -127,13 +153,14 @@ impl NodeOptions {
                 .with(count(self.voters), Autopilot::voters)
                 .with(count(self.learners), Autopilot::learners)
                 .with(self.zone.as_ref(), Autopilot::zone)
+                .with(self.host_id.as_ref(), Autopilot::host_id)
                 .with_if(self.durable_folder, Autopilot::durable_folder)
                 .with(self.leave_within, Autopilot::leave_within)
                 .with(
                     self.refound_after.filter(|it| *it != Duration::MAX),
                     Autopilot::refound_after,
                 );
-        builder.autopilot(autopilot).await.map_err(|error| self.with_names(error))
+        Ok(autopilot)
     }
 
     /// If the error is `PlaintextRefused`, attaches a hint that says which variables or fields to set. The original

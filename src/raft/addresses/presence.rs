@@ -70,6 +70,13 @@ impl LocalMember {
         self.membership().get_node(&node).map(|peer| self.addresses.of(peer))
     }
 
+    /// The addresses at which this member dials the other members.
+    pub(crate) fn other_addresses(&self) -> Vec<String> {
+        let members = self.membership();
+        let others = members.nodes().filter(|(id, _)| **id != self.identity.node);
+        others.map(|(_, peer)| self.addresses.of(peer)).filter(|it| !it.is_empty()).collect()
+    }
+
     /// Answers `Locate`, without an instruction. Fails if the caller runs on a copy of another member's folder.
     #[boxed]
     pub(crate) async fn locate(&self, caller: &Presence) -> Result<Located, Error> {

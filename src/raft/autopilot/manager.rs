@@ -1,12 +1,13 @@
 //! The leader's task that applies the rules of the [plan](super::plan), and the answers to replicas and operators.
 
-use super::plan::{Seat, Situation, Step};
+use super::place::Place;
+use super::plan::{SILENT_HEARTBEATS, Seat, Situation, Step};
 use super::roster::Roster;
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::raft::Types;
 use crate::raft::context::MemberContext;
@@ -31,6 +32,9 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
     let (timing, mut leadership) = (context.timing, context.leader.changes());
     let mut failing = LoggedCondition::new(timing.patience());
     while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
+        if let Some(longest) = context.state.lessor.longest_session(context.sessions()) {
+            roster.own().longest_session = longest;
+        }
         let metrics = metrics(&context.raft);
         let situation = situation(&context, &roster, &metrics);
         let is_busy = situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
@@ -82,10 +86,23 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     let own_report = roster.report();
     let mut reports = roster.reports();
     let ages = reports.follow(metrics.current_term, members.nodes().map(|(id, _)| *id));
+    let limit = roster.heartbeats(SILENT_HEARTBEATS);
+    // If a member has never answered this leader, its silence under earlier leaders counts too.
+    // Otherwise a dead learner would stay for as long as the leader changes once a minute.
+    let silence = |id: u64, known_for: Duration| {
+        let earlier = reports.silences().find(|it| it.0 == id && !bug(Bug::SilenceBeginsAnew));
+        lag(own, metrics, id).1.unwrap_or(earlier.map_or(known_for, |it| it.1.max(known_for)))
+    };
+    let silences = ages.iter().map(|(id, known_for)| (*id, silence(*id, *known_for)));
+    let silences: Vec<_> = silences.filter(|(_, time)| *time >= limit).collect();
     let seat = |(id, known_for): (u64, Duration)| Seat {
         id,
         is_voter: voters.contains(&id),
-        silent_for: lag(own, metrics, id).1.unwrap_or(known_for),
+        silent_for: match known_for < limit {
+            // Give the member time to answer, because it may have returned with this leader.
+            true => lag(own, metrics, id).1.unwrap_or(known_for),
+            false => silence(id, known_for),
+        },
         known_for,
         has_caught_up: follows(own, metrics, id),
         report: if id == own {
@@ -95,6 +112,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
         },
     };
     let seats: Vec<Seat> = ages.into_iter().map(seat).collect();
+    reports.set_silences(&silences);
     // A replica counts as invited until it has reported as a member, so that it has a place all the time.
     for (id, peer) in members.nodes() {
         if reports.members.contains_key(id) {
@@ -107,7 +125,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
         seats,
         is_changing: settled(metrics).is_err(),
         clients: reports.clients.len(),
-        invited: reports.invited.values().map(|(zone, _)| zone.clone()).collect(),
+        invited: reports.invited.values().map(|(place, _)| place.clone()).collect(),
     }
 }
 
@@ -133,6 +151,9 @@ pub(crate) async fn answer_locate(
         roster.look_for_two_groups(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {
             located.instruction = instruct(context, roster, &locate.caller);
+            if let Some(report) = &mut located.callee.replica {
+                report.details.silent = roster.reports().silences().collect();
+            }
         }
     }
     Ok(Response::Located(Arc::new(located)))
@@ -160,12 +181,10 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
     if roster.reports().invited.contains_key(&caller.incarnation) {
         return Some(Instruction::Join);
     }
-    let instruction = situation().instruct_client(&report.options.zone, known_for);
+    let place = Place::of(Some(report));
+    let instruction = situation().instruct_client(&place, known_for);
     if instruction == Some(Instruction::Join) {
-        roster
-            .reports()
-            .invited
-            .insert(caller.incarnation, (report.options.zone.clone(), Instant::now()));
+        roster.reports().invited.insert(caller.incarnation, (place, Instant::now()));
     }
     instruction
 }
@@ -202,7 +221,27 @@ pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
              reaches a majority of the voters, or has lacked them for only a few seconds",
         );
     }
+    if let Some(obstacle) = &own.refounding_obstacle {
+        return refuse(&format!("the group is not founded again, because {obstacle}"));
+    }
     own.told_to_refound = Some(Instant::now());
     roster.prompted.notify_one();
     Ok(Response::Refound)
+}
+
+/// Whether the member is a voter in its newest or in its committed membership.
+pub(crate) fn has_vote(context: &MemberContext) -> bool {
+    let own = context.identity.node;
+    context.membership().voter_ids().any(|id| id == own)
+        || context.committed().membership().voter_ids().any(|id| id == own)
+}
+
+/// Whether the member is the only voter, and no learner answers it. Its shutdown is then the normal
+/// end of the whole service.
+pub(crate) fn is_last(context: &MemberContext) -> bool {
+    let own = context.identity.node;
+    let members = context.membership();
+    let metrics = metrics(&context.raft);
+    members.voter_ids().all(|id| id == own)
+        && !members.learner_ids().any(|id| changes::is_alive(context, lag(own, &metrics, id).1))
 }

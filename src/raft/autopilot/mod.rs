@@ -10,6 +10,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`roster`] | what a replica knows about itself and about the others |
+//! | [`place`] | the zone and the host of a replica |
 //! | [`plan`] | the rules: which change comes next, and which replica joins or leaves |
 //! | [`manager`] | the leader's task that applies the rules, and its answers to replicas and operators |
 //!
@@ -17,5 +18,6 @@
 //! member reports when the leader changes. The reports of client replicas arrive within five heartbeats.
 
 pub(crate) mod manager;
+pub(crate) mod place;
 mod plan;
 pub(crate) mod roster;

@@ -9,6 +9,7 @@
 //! | a voter is leaving, and no successor is in sight | makes it a learner |
 //! | there are too many voters | makes one a learner |
 //! | a learner's zone has two voters fewer than another zone | exchanges it for a voter of that zone |
+//! | the same holds for hosts, and the zones stay as even | exchanges it for a voter of that host |
 //!
 //! Invariants
 //! - Silence alone never lowers the number of voters. A silent voter may have a copy that the group will need.
@@ -18,9 +19,9 @@
 //! - A member that was started with `form` or `join` is never promoted. If it is silent, the rules apply to it too:
 //!   a new leader cannot tell it from a dead replica.
 
+use super::place::{HOST, Place, ZONE};
 use super::roster::REPORT_HEARTBEATS;
 use crate::api::locate::{Instruction, ReplicaPresence};
-use crate::erased::Gather;
 use crate::fault::{Bug, bug};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -30,7 +31,7 @@ use std::time::Duration;
 const ANSWERS_HEARTBEATS: u32 = 3;
 /// A voter that is silent for this many heartbeats loses its vote to a learner. That costs little if it was only paused:
 /// it remains a learner.
-const SILENT_HEARTBEATS: u32 = 10;
+pub(super) const SILENT_HEARTBEATS: u32 = 10;
 /// A member that is silent for this many heartbeats no longer keeps a client replica from joining.
 const ABSENT_HEARTBEATS: u32 = 50;
 /// A learner that is silent for this many heartbeats is removed: a minute by default.
@@ -59,8 +60,8 @@ pub(super) struct Situation {
     pub(super) is_changing: bool,
     /// The number of replicas that are not members.
     pub(super) clients: usize,
-    /// The zones of the replicas that were told to join and are not members yet.
-    pub(super) invited: Vec<String>,
+    /// The places of the replicas that were told to join and are not members yet.
+    pub(super) invited: Vec<Place>,
 }
 
 /// A change of the group.
@@ -76,6 +77,10 @@ pub(super) enum Step {
 impl Seat {
     pub(super) fn zone(&self) -> &str {
         self.report.as_ref().map_or("", |report| &report.options.zone)
+    }
+
+    fn place(&self) -> Place {
+        Place::of(self.report.as_ref())
     }
 
     pub(super) fn is_leaving(&self) -> bool {
@@ -130,21 +135,26 @@ impl Situation {
         self.voters().filter(|seat| self.stays(seat, SILENT_HEARTBEATS))
     }
 
-    fn voters_in(&self, zone: &str) -> usize {
-        self.working_voters().filter(|seat| seat.zone() == zone).count()
+    fn places_of_voters(&self) -> Vec<Place> {
+        self.working_voters().map(Seat::place).collect()
     }
 
-    /// The learner that should get the next vote: one in the zone with the fewest voters, and there the one that has
-    /// joined last, because a rolling update replaces it last.
+    /// The numbers of working voters in the zone of `seat`, and on its host.
+    fn voters_near(&self, seat: &Seat) -> [usize; 2] {
+        seat.place().neighbours(&self.places_of_voters())
+    }
+
+    /// The learner that should get the next vote: one with the fewest voters in its zone, and then
+    /// on its host. Of those it is the last to have joined, which a rolling update replaces last.
     fn successor(&self) -> Option<&Seat> {
         let fit = self.learners().filter(|seat| self.is_fit(seat));
-        fit.min_by_key(|seat| (self.voters_in(seat.zone()), Reverse(seat.id)))
+        fit.min_by_key(|seat| (self.voters_near(seat), Reverse(seat.id)))
     }
 
-    /// The voter that the group needs least: a silent one, or else the oldest in the zone with the most voters.
+    /// The voter that the group needs least: a silent one, or else the oldest with the most voters near it.
     fn spare_voter(&self) -> Option<&Seat> {
         self.voters().filter(|seat| seat.id != self.leader).max_by_key(|seat| {
-            (self.is_silent(seat, SILENT_HEARTBEATS), self.voters_in(seat.zone()), Reverse(seat.id))
+            (self.is_silent(seat, SILENT_HEARTBEATS), self.voters_near(seat), Reverse(seat.id))
         })
     }
 
@@ -241,37 +251,55 @@ impl Situation {
             );
             return Some((self.set_voters(None, |seat| seat.id == old.id), why));
         }
-        let new = self.successor()?;
-        let why = format!(
-            "gives the vote of member {} in zone {:?} to member {} in zone {:?}, which has fewer voters",
-            old.id,
-            old.zone(),
-            new.id,
-            new.zone()
-        );
-        let is_better = self.voters_in(new.zone()) + 2 <= self.voters_in(old.zone());
-        is_better.then(|| (self.set_voters(Some(new), |seat| seat.id == old.id), why))
+        self.spread(ZONE).or_else(|| self.spread(HOST))
     }
 
-    /// The zones of the members that count against the limit of members, and of the replicas that are about to join.
-    fn occupied(&self) -> impl Iterator<Item = &str> + Clone {
-        let counts = |seat: &&Seat| self.stays(seat, ABSENT_HEARTBEATS);
-        self.seats
-            .iter()
-            .filter(counts)
-            .map(Seat::zone)
-            .chain(self.invited.iter().map(String::as_str))
+    /// Exchanges a voter for a learner whose zone or host (the `scope`) has two voters fewer.
+    fn spread(&self, scope: usize) -> Option<(Step, String)> {
+        let places = self.places_of_voters();
+        let near = |seat: &Seat| seat.place().neighbours(&places);
+        let is_better = |(old, new): &(&Seat, &Seat)| {
+            // Otherwise the rule for zones would undo the exchange.
+            let keeps_zones = new.zone() == old.zone() || near(new)[ZONE] < near(old)[ZONE];
+            keeps_zones && near(new)[scope] + 2 <= near(old)[scope]
+        };
+        let fit = self.learners().filter(|seat| self.is_fit(seat));
+        let followers = self.voters().filter(|seat| seat.id != self.leader);
+        let pairs = followers.flat_map(|old| fit.clone().map(move |new| (old, new)));
+        let (old, new) = pairs
+            .filter(is_better)
+            .min_by_key(|(old, new)| (near(new), Reverse(near(old)), Reverse(new.id), old.id))?;
+        let at = if scope == ZONE { "in zone" } else { "on host" };
+        let show = |it: &Seat| format!("member {} {at} {:?}", it.id, it.place().name(scope));
+        let why =
+            format!("gives the vote of {} to {}, which has fewer voters", show(old), show(new));
+        Some((self.set_voters(Some(new), |seat| seat.id == old.id), why))
     }
 
-    /// The instruction for a replica in `zone` that is not a member, and that the leader has known for `known_for`.
-    /// It waits for the reason that [`Self::instruct_member`] gives.
-    pub(super) fn instruct_client(&self, zone: &str, known_for: Duration) -> Option<Instruction> {
-        let ((voters, learners), occupied) = (self.wanted(), self.occupied());
-        let zones: BTreeSet<&str> = occupied.clone().gather();
+    /// The places of the members that count against the limit of members, and of the replicas that
+    /// are about to join.
+    fn occupied(&self) -> Vec<Place> {
+        let counted = self.seats.iter().filter(|seat| self.stays(seat, ABSENT_HEARTBEATS));
+        counted.map(Seat::place).chain(self.invited.iter().cloned()).collect()
+    }
+
+    /// The instruction for a replica at `place` that is not a member, and that the leader has known
+    /// for `known_for`. It waits for the reason that [`Self::instruct_member`] gives.
+    pub(super) fn instruct_client(
+        &self,
+        place: &Place,
+        known_for: Duration,
+    ) -> Option<Instruction> {
+        let (voters, learners) = self.wanted();
+        let occupied = self.occupied();
+        let is_missing = |scope: usize| {
+            Place::distinct(&occupied)[scope] < voters && place.neighbours(&occupied)[scope] == 0
+        };
         let working = self.seats.iter().filter(|seat| self.stays(seat, SILENT_HEARTBEATS)).count();
-        if occupied.count() < voters + learners
+        if occupied.len() < voters + learners
             || working + self.invited.len() < voters
-            || (zones.len() < voters && !zones.contains(zone))
+            || is_missing(ZONE)
+            || is_missing(HOST)
         {
             return Some(Instruction::Join);
         }
@@ -308,12 +336,14 @@ impl Situation {
         if staying.clone().count() <= voters + learners || self.working_voters().count() < voters {
             return None;
         }
-        let members_in = |zone: &str| staying.clone().filter(|seat| seat.zone() == zone).count();
-        let spare = staying.clone().filter(|seat| !seat.is_voter);
-        let spare = spare.max_by_key(|seat| (members_in(seat.zone()), seat.id))?;
-        // Keep the only member of a zone if it is about to get a vote.
-        let zones: BTreeSet<&str> = self.working_voters().map(Seat::zone).gather();
-        (members_in(spare.zone()) > 1 || zones.len() >= voters).then_some(spare.id)
+        let places: Vec<Place> = staying.clone().map(Seat::place).collect();
+        let members_near = |seat: &Seat| seat.place().neighbours(&places);
+        // Keep the only member of a zone or a host that the voters lack. It would join again.
+        let spread = Place::distinct(&self.places_of_voters());
+        let is_spare =
+            |seat: &Seat, scope: usize| members_near(seat)[scope] > 1 || spread[scope] >= voters;
+        let spare = staying.filter(|it| !it.is_voter && is_spare(it, ZONE) && is_spare(it, HOST));
+        spare.max_by_key(|seat| (members_near(seat), seat.id)).map(|seat| seat.id)
     }
 
     /// Says whether the group has the voters that it wants, and if not, what it waits for.
@@ -321,7 +351,12 @@ impl Situation {
         let (working, wanted) = (self.working_voters().count(), self.wanted().0);
         let count = format!("{working} of {wanted} wanted voters work");
         if working >= wanted {
-            return count;
+            let places = self.places_of_voters();
+            let crowded = places.iter().find(|it| it.neighbours(&places)[HOST] * 2 > working);
+            return match crowded.map_or("", |place| place.name(HOST)) {
+                "" => count,
+                host => format!("{count}, most on host {host:?}: start a replica on another host"),
+            };
         }
         match self.learners().find(|seat| self.stays(seat, SILENT_HEARTBEATS)) {
             Some(Seat { id, .. }) => {

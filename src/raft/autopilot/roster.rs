@@ -1,6 +1,7 @@
 //! What a replica knows about itself and about the other replicas. The replica shares it with its member, if it has one.
 
-use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions, ReplicaPresence};
+use super::place::Place;
+use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails, ReplicaOptions, ReplicaPresence};
 use crate::erased::Gather;
 use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::identity::{random_incarnation, random_u64, wall_clock};
@@ -28,6 +29,7 @@ pub(crate) struct Roster {
     /// A random number that identifies this process.
     pub(crate) process: u64,
     pub(crate) options: ReplicaOptions,
+    host: String,
     own: Mutex<OwnState>,
     others: Mutex<Reports>,
     /// Notified when a report has changed, so that the leader plans again.
@@ -52,6 +54,10 @@ pub(crate) struct OwnState {
     pub(crate) majority_lost: Option<u32>,
     pub(crate) saw_two_groups: Option<Instant>,
     pub(crate) told_to_refound: Option<Instant>,
+    /// While `majority_lost` is set: why an operator's request to refound would have no effect.
+    pub(crate) refounding_obstacle: Option<String>,
+    /// The longest time to live among the group's sessions, according to the latest leader.
+    pub(crate) longest_session: Duration,
 }
 
 /// The latest reports of other replicas of this group.
@@ -61,9 +67,12 @@ pub(super) struct Reports {
     pub(super) members: BTreeMap<u64, ReplicaPresence>,
     /// The replicas that are not members, by process, with the times of their first and their latest report.
     pub(super) clients: BTreeMap<u64, (Instant, Instant)>,
-    /// The replicas that were told to join and are not members yet, by incarnation, with their zones and the times of
+    /// The replicas that were told to join and are not members yet, by incarnation, with their places and the times of
     /// the instructions.
-    pub(super) invited: BTreeMap<u64, (String, Instant)>,
+    pub(super) invited: BTreeMap<u64, (Place, Instant)>,
+    /// The members that have not answered the latest leader. Each has the length of its silence,
+    /// and the time at which that length was noted. A new leader continues these times.
+    silent: BTreeMap<u64, (Duration, Instant)>,
     /// A term of this leader, and since when it has known each member in that term. A member that has never answered
     /// counts as silent since then.
     known_since: (u64, BTreeMap<u64, Instant>),
@@ -76,6 +85,15 @@ impl Reports {
         let (first, latest) = self.clients.entry(process).or_insert((now, now));
         *latest = now;
         now - *first
+    }
+
+    /// The members that have not answered the latest leader, and for how long.
+    pub(super) fn silences(&self) -> impl Iterator<Item = (u64, Duration)> {
+        self.silent.iter().map(|(id, (before, at))| (*id, before.saturating_add(at.elapsed())))
+    }
+
+    pub(super) fn set_silences(&mut self, silences: &[(u64, Duration)]) {
+        self.silent = silences.iter().map(|(id, time)| (*id, (*time, Instant::now()))).gather();
     }
 
     /// Forgets the reports of former members. Returns for how long the leader of `term` has known each of `members`.
@@ -95,12 +113,13 @@ impl Reports {
 }
 
 impl Roster {
-    pub(crate) fn new(name: String, options: ReplicaOptions) -> Self {
+    pub(crate) fn new(name: String, options: ReplicaOptions, host: String) -> Self {
         let own = OwnState { incarnation: random_incarnation(), ..OwnState::default() };
         Self {
             name,
             process: random_u64(),
             options,
+            host,
             own: Mutex::new(own),
             others: Mutex::default(),
             reported: Notify::new(),
@@ -153,7 +172,18 @@ impl Roster {
             leaderless_for: own.leaderless_since.map_or(Duration::ZERO, |since| since.elapsed()),
             sees_two_groups: is_recent(own.saw_two_groups),
             is_told_to_refound: is_recent(own.told_to_refound),
+            details: ReplicaDetails {
+                host: self.host.clone(),
+                longest_session: own.longest_session,
+                silent: Vec::new(),
+            },
         }
+    }
+
+    /// Keeps those parts of the leader's report that this replica needs when that leader is gone.
+    pub(crate) fn note_leader(&self, details: &ReplicaDetails) {
+        self.own().longest_session = details.longest_session;
+        self.reports().set_silences(&details.silent);
     }
 
     /// Marks this replica as leaving the group, or as staying.

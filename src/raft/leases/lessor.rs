@@ -29,6 +29,7 @@
 use super::clock::LeaseClock;
 use super::long_leases::{LongLeases, tick_interval};
 use crate::api::LeaseTick;
+use crate::api::member_leases::may_be_session;
 use crate::error::Reason;
 use crate::fault::{Bug, bug};
 use crate::mvcc::{LeaseChange, LeaseTime, StoredLease};
@@ -103,6 +104,8 @@ struct TermLeases {
     leases: HashMap<LeaseId, Deadline>,
     /// The leases ordered by their `Deadline::due`, except those whose expiry is being proposed right now.
     due: BTreeSet<(Duration, LeaseId)>,
+    /// The leases that may be sessions, ordered by their time to live.
+    by_ttl: BTreeSet<(Duration, LeaseId)>,
     long: LongLeases,
 }
 
@@ -153,8 +156,14 @@ impl Lessor {
         let most = shortest.map_or(Duration::ZERO, |ttl| tick_interval(ttl) + before.election);
         let now = logged.time + since_tick.saturating_sub(before.outage).min(most);
         let (clock, long) = (LeaseClock::new(now), LongLeases::default());
-        let mut begun =
-            TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new(), long };
+        let mut begun = TermLeases {
+            term,
+            clock,
+            leases: HashMap::new(),
+            due: BTreeSet::new(),
+            by_ttl: BTreeSet::new(),
+            long,
+        };
         begun.long.grants = logged.grants;
         for StoredLease { id, ttl, deadline } in leases.iter().copied() {
             // Only the bug that tests inject shortens the time to live.
@@ -317,6 +326,14 @@ impl Lessor {
         Some(all.iter().map(|id| (*id, remaining(id))).collect())
     }
 
+    /// The longest time to live among the sessions. Returns `None` if this member is not the
+    /// leader, or does not know the leases yet.
+    pub(crate) fn longest_session(&self, is_session: impl Fn(LeaseId) -> bool) -> Option<Duration> {
+        let term_leases = self.term_leases();
+        let longest = term_leases.as_ref()?.by_ttl.iter().rfind(|(_, id)| is_session(*id));
+        Some(longest.map_or(Duration::ZERO, |(ttl, _)| *ttl))
+    }
+
     /// Whether any of the leases is due, which means that the leader has proposed its expiry or is about to.
     pub(crate) fn any_due(&self, ids: &[LeaseId]) -> bool {
         let term_leases = self.term_leases();
@@ -435,6 +452,9 @@ impl TermLeases {
     fn put(&mut self, id: LeaseId, lease: Deadline) {
         self.take(id);
         self.leases.insert(id, lease);
+        if may_be_session(id) {
+            self.by_ttl.insert((lease.ttl, id));
+        }
         self.due.insert((lease.due, id));
     }
 
@@ -457,6 +477,7 @@ impl TermLeases {
 
     fn take(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id) {
+            self.by_ttl.remove(&(lease.ttl, id));
             self.due.remove(&(lease.due, id));
         }
     }

@@ -119,7 +119,8 @@ fn take(frame: Frame, accept: FrameLimits) {
             let _ = PreambleStatus::from_payload(frame.payload);
         }
         FrameType::Push => drop(crate::api::WatchResponse::from_bytes(frame.payload.clone())),
-        FrameType::Cancel | FrameType::Goodbye => {}
+        FrameType::Goodbye => drop(Vec::<String>::from_bytes(frame.payload)),
+        FrameType::Cancel => {}
     }
 }
 

@@ -24,7 +24,7 @@
 use super::renewals::{Channel, OpenConnection, RenewalConnections};
 use crate::api::auth::AuthRequest;
 use crate::api::level::Level;
-use crate::api::{self, Request, Response};
+use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
@@ -64,6 +64,8 @@ pub(super) struct RemoteServer {
     pub(super) credentials: Option<Credentials>,
     /// The id of the server's group, once it is known. Later connections fail if the server is in another group.
     pub(super) group: OnceLock<u128>,
+    /// Takes the payload of each goodbye frame.
+    pub(super) goodbyes: OnceLock<PushSink>,
 }
 
 /// A connection to a [`RemoteServer`], open or not.
@@ -80,6 +82,8 @@ pub(super) struct LazyConnection {
 #[derive(Clone)]
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
+    /// The format level that the handshake has agreed on.
+    pub(super) level: Level,
     received: ReceiveCounter,
     /// The id under which [`RenewalConnections`] tracks this connection, in order to notice when it closes. `None` if
     /// the connection never carries a `RenewSessions` request.
@@ -123,7 +127,7 @@ enum Phase {
     Idle,
     Connecting,
     /// The connection is open. The last field is the id under which [`RenewalConnections`] tracks it.
-    Up(Channel, ReceiveCounter, Option<u64>),
+    Up(Channel, Level, ReceiveCounter, Option<u64>),
     Down {
         error: Error,
         until: Instant,
@@ -149,11 +153,15 @@ impl LazyConnection {
             let settled = state.wait_for(|state| !matches!(state.phase, Phase::Connecting)).await;
             let settled = settled.map_err(|_| Error::from(Reason::Closed))?;
             match &settled.phase {
-                Phase::Up(channel, received, renewals) => {
-                    let (channel, received, renewals) =
-                        (channel.clone(), received.clone(), *renewals);
-                    let (generation, state) = (settled.generation, Arc::clone(&self.state));
-                    return Ok(OpenChannel { channel, received, renewals, generation, state });
+                Phase::Up(channel, level, received, renewals) => {
+                    return Ok(OpenChannel {
+                        channel: channel.clone(),
+                        level: *level,
+                        received: received.clone(),
+                        renewals: *renewals,
+                        generation: settled.generation,
+                        state: Arc::clone(&self.state),
+                    });
                 }
                 Phase::Down { error, .. } => return Err(error.clone()),
                 Phase::Idle | Phase::Connecting => {}
@@ -262,7 +270,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
         Ok(Err(error)) => return attempt.failed(error),
         Err(_) => return attempt.failed(server.dialer.timed_out()),
     };
-    let (goodbye, drained) = oneshot::channel();
+    let (goodbye, mut drained) = oneshot::channel();
     let mut config = tarpc::client::Config::default();
     config.max_in_flight_requests = CALLS_IN_FLIGHT_MAX;
     // Make tarpc's request buffer unbounded. A bounded buffer reserves free capacity for the next waiting caller, so
@@ -288,24 +296,40 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
     let mut open =
         renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
-    attempt.set(Phase::Up(client, received, open.as_ref().map(|open| open.number)));
+    attempt.set(Phase::Up(
+        client,
+        callee.levels.highest,
+        received,
+        open.as_ref().map(|open| open.number),
+    ));
     let pings = async {
         match &mut open {
             Some(open) => open.keep_pinging().await,
             None => pending().await,
         }
     };
+    let mut goodbye = None;
     let ended = select_biased! {
         ended = dispatch.as_mut().fuse() => Some(ended),
-        _ = drained.fuse() => None,
+        payload = (&mut drained).fuse() => {
+            goodbye = payload.ok();
+            None
+        }
         _ = pings.fuse() => None,
     };
+    // New calls open a new connection from now on.
+    attempt.set(Phase::Idle);
+    // The goodbye and the end of the connection can arrive together.
+    if let Some(payload) = goodbye.or_else(|| drained.try_recv().ok())
+        && let Some(sink) = server.goodbyes.get()
+    {
+        sink.push(payload);
+    }
     let ended = match ended {
         Some(ended) => ended,
         None => {
-            // The server has announced its shutdown, so make new calls open a new connection. Keep running the old
-            // connection for the outstanding answers. It ends when the last caller drops its clone of the `Channel`.
-            attempt.set(Phase::Idle);
+            // The server has announced its shutdown. Keep running the connection for the
+            // outstanding answers. It ends when the last caller drops its clone of the `Channel`.
             open.into_iter().for_each(OpenConnection::note_goodbye);
             dispatch.await
         }
@@ -313,7 +337,6 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     if let Err(error) = ended {
         tracing::debug!(address = server.dialer.address, %error, "connection lost");
     }
-    attempt.set(Phase::Idle);
 }
 
 #[boxed]

@@ -3,7 +3,7 @@
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
 use super::sharing::Sharing;
-use crate::api::{Call, Request, Response};
+use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
@@ -58,7 +58,13 @@ impl CallSender {
         renewals: Option<RenewalConnections>,
     ) -> Self {
         let dialer = Dialer { address, security };
-        let server = Arc::new(RemoteServer { dialer, caller, credentials, group: OnceLock::new() });
+        let server = Arc::new(RemoteServer {
+            dialer,
+            caller,
+            credentials,
+            group: OnceLock::new(),
+            goodbyes: OnceLock::new(),
+        });
         let connections = [(); 2].map(|()| LazyConnection::new(server.clone(), renewals.clone()));
         let sharing = Sharing::new(caller.node == 0);
         Self { server, runtime, connections, sharing, renewals, is_probing: AtomicBool::new(false) }
@@ -67,6 +73,10 @@ impl CallSender {
     /// From now on, accepts only servers of this group.
     pub(super) fn expect_group(&self, group: u128) {
         let _ = self.server.group.set(group);
+    }
+
+    pub(super) fn on_goodbye(&self, sink: PushSink) {
+        let _ = self.server.goodbyes.set(sink);
     }
 
     #[cfg(test)]
@@ -125,8 +135,10 @@ impl CallSender {
                 Err(reason) => return Err(reason.into()),
             };
             let mut method = call.request.method();
-            if let Some(renewal) = self.renewal_over(&open, &call.request) {
-                (method, payload) = (renewal.method(), encode(&renewal)?);
+            let renewal = self.renewal_over(&open, &call.request);
+            if let Some(adapted) = renewal.or_else(|| call.request.at_level(open.level)) {
+                method = adapted.method();
+                payload = encode(&adapted)?;
             }
             let left = deadline.saturating_duration_since(Instant::now());
             put_timeout(&mut payload, left);

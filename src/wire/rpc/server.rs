@@ -101,8 +101,8 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
 ) {
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
     let (pushes, pushed) = unbounded();
-    let transport =
-        ServerTransport::new(connection, shutdown.clone().draining(), overloaded, pushed);
+    let goodbye = shutdown.clone().goodbye(level);
+    let transport = ServerTransport::new(connection, goodbye, overloaded, pushed);
     let config = tarpc::server::Config { pending_response_buffer: RESPONSES_WAITING_MAX };
     let requests = BaseChannel::new(config, transport)
         .max_concurrent_requests(bounds.calls + bounds.follows)

@@ -12,7 +12,7 @@ use crate::net::{HostId, Net, SIMULATION, Weather};
 use crate::system;
 use futures::FutureExt;
 use futures::future::join_all;
-use quorate::{Alarm, Problem, Reason, Replica, Status};
+use quorate::{Alarm, Client, Error, Problem, Reason, Replica, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,6 +47,9 @@ pub struct Fleet {
     /// Whether the replicas have `refound_after`.
     pub refounds: bool,
     pub learners: usize,
+    pub leave_within: Duration,
+    /// Whether the faults can keep a shutdown from giving its vote back.
+    pub may_keep_votes: bool,
     /// The number of replicas that have ended for good, or were told to.
     pub lost_folders: usize,
     dice: Dice,
@@ -94,6 +97,8 @@ impl Fleet {
             book,
             traps,
             refounds: false,
+            leave_within: HEARTBEAT * 40,
+            may_keep_votes: false,
             lost_folders: 0,
             root: root.to_owned(),
             step: millis(*dice.pick(&[10, 20, 20])),
@@ -144,7 +149,12 @@ impl Fleet {
         let (mut host, seen) = (Host::new(id, self.dice.within(0, 20) as i64 - 10), Arc::default());
         let (book, shared) = (self.book.clone(), Arc::clone(&self.shared));
         let process = Process { host: id, book, shared, seen: Arc::clone(&seen) };
-        host.start().spawn(process.run(folder.clone(), self.learners, self.refounds));
+        host.start().spawn(process.run(
+            folder.clone(),
+            self.learners,
+            self.refounds,
+            self.leave_within,
+        ));
         let pod = Pod { host, folder, seen, resumes: None, is_leaving: false, is_copy: false };
         self.pods.insert(id, pod);
     }
@@ -275,6 +285,22 @@ impl Fleet {
         }
     }
 
+    /// Runs `work` with the client of a replica. Returns `None`, after a violation, if it fails.
+    pub fn request<T: Send + 'static, F>(
+        &mut self,
+        host: HostId,
+        work: impl FnOnce(Client) -> F,
+    ) -> Option<T>
+    where
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let pod = &self.pods[&host];
+        let task = pod.host.runtime.as_ref()?.spawn(work(pod.with(Replica::client)?));
+        self.require(100, "a request does not end", |_| task.is_finished());
+        let result = task.now_or_never()?.expect("the request does not panic");
+        result.map_err(|error| self.violation(&format!("liveness: {error}"))).ok()
+    }
+
     pub fn violation(&self, what: &str) {
         let state = |pod: &Pod| pod.with(|it| (it.member_id(), it.health().problems));
         let states: Vec<_> = self.pods.iter().map(|(host, pod)| (host, state(pod))).collect();
@@ -334,6 +360,9 @@ impl Fleet {
             Some(Err(error)) => match error.reason() {
                 Reason::BadMembers { .. } if is_copy => self.remove(host, End::Kill),
                 Reason::Unreachable { .. } if !pod.is_leaving => self.restart(host, 0),
+                Reason::DeadlinePassed { .. } if self.may_keep_votes => {
+                    self.remove(host, End::Kill)
+                }
                 _ => self.book.violation(format!("failure: h{host} has ended with: {error}")),
             },
         }

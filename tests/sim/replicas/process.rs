@@ -65,11 +65,17 @@ fn address(host: HostId) -> String {
 
 impl Process {
     /// Starts the replica, and writes every few heartbeats.
-    pub async fn run(self, folder: PathBuf, learners: usize, refounds: bool) {
+    pub async fn run(
+        self,
+        folder: PathBuf,
+        learners: usize,
+        refounds: bool,
+        leave_within: Duration,
+    ) {
         let resolver = self.clone();
         let mut autopilot = Autopilot::from_fn(move || resolver.clone().look_up(), EXPECT)
             .learners(learners)
-            .leave_within(HEARTBEAT * 40);
+            .leave_within(leave_within);
         if refounds {
             autopilot = autopilot.refound_after(HEARTBEAT * 40);
         }

@@ -5,13 +5,17 @@
 //! only then all listed replicas.
 
 use super::{Pilot, URGENT_ROUNDS, is_leader_for, is_of_group};
+use crate::api::address;
 use crate::api::locate::{Locate, Located, Presence};
 use crate::erased::{boxed, sort_by_key};
 use crate::fault::{Bug, bug};
+use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
+use crate::wire;
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A replica that is not a member asks all listed replicas so rarely that it sends about this many requests per
 /// heartbeat.
@@ -51,17 +55,20 @@ impl Pilot {
     /// now and then, to notice a second group.
     #[boxed]
     pub(super) async fn ask(&mut self) -> Round {
+        if self.seeks_address() {
+            return self.ask_all().await;
+        }
         let own = self.presence();
         let leader =
             own.leader().map(|(_, address)| address.clone()).or_else(|| self.leader.clone());
-        if own.leads() && !own.address.is_empty() {
+        if own.leads() {
             let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
             if self.searched.is_some_and(|at| at.elapsed() < every)
                 || bug(Bug::SecondGroupIsNotSought)
             {
                 return Round::default();
             }
-        } else if let Some(leader) = leader.filter(|_| !own.address.is_empty()) {
+        } else if let Some(leader) = leader {
             let asked =
                 self.locator.ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false).await;
             let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
@@ -69,7 +76,7 @@ impl Pilot {
                 return round;
             }
         }
-        let is_client = own.member.is_none() && own.group.is_some() && !own.address.is_empty();
+        let is_client = own.member.is_none() && own.group.is_some();
         if is_client && let Some(round) = self.ask_members().await {
             return round;
         }
@@ -115,6 +122,8 @@ impl Pilot {
         if failure.is_some() {
             let unlisted = self.members.iter().filter(|it| !self.listed.contains(it));
             self.listed.extend(unlisted.cloned().collect::<Vec<_>>());
+        } else {
+            self.list_history.note(&self.listed);
         }
         (own, context) = (self.presence(), self.context());
         // Ask the members first, and the others in an order that differs between replicas.
@@ -122,24 +131,72 @@ impl Pilot {
         self.listed.rotate_left(first);
         sort_by_key(&mut self.listed, |address| !self.members.contains(address));
         let hint = self.leader.clone();
-        let requests = self.listed.iter().map(|address| (address.clone(), Locate::of(own.clone())));
+        let seeks_address = self.seeks_address();
+        // Members join without being listed, so a cached list can lack all of them.
+        let unlisted = self.members.iter().filter(|it| !self.listed.contains(it));
+        let addresses = self.listed.iter().chain(unlisted);
+        let requests: Vec<_> = addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
+        let count = requests.len();
         let mut is_enough = |Located { callee, .. }: &Located| {
             context.iter().for_each(|context| context.note_address(callee));
-            !own.address.is_empty() && !own.leads() && shows_leader(&own, hint.as_ref(), callee)
+            !seeks_address && !own.leads() && shows_leader(&own, hint.as_ref(), callee)
         };
-        let asked = self.locator.ask(requests.collect(), &mut is_enough);
-        let asked = asked.await;
-        let cut =
-            (asked.len() < self.listed.len()).then(|| "the leader was not reached yet".to_owned());
+        let mut asked = self.locator.ask(requests, &mut is_enough).await;
+        let cut = (asked.len() < count).then(|| "the leader was not reached yet".to_owned());
+        // An unlisted address counts only if another member still answers there.
+        let is_other_member =
+            |it: &Presence| it.member.is_some() && it.name == own.name && it.process != own.process;
+        asked.retain(|(address, answer)| {
+            self.listed.contains(address)
+                || answer.as_ref().is_ok_and(|it| is_other_member(&it.callee))
+        });
         let round = Round::new(&own.name, asked, failure.or(cut));
-        // A replica that listens on all addresses of its host finds its own address where it answers itself.
-        if let Some((address, _)) =
-            round.answers.get(&own.process).filter(|_| own.address.is_empty())
-        {
-            self.roster.own().address = Some(address.clone());
-            context.iter().for_each(|context| context.addresses.set_own(Some(address.clone())));
+        if seeks_address {
+            self.find_address(&own, &round).await;
         }
         round
+    }
+
+    /// Whether this replica listens on all addresses of its host, and should now look for its own
+    /// address in the list.
+    fn seeks_address(&self) -> bool {
+        let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
+        let own = self.roster.own();
+        // A slow lookup must not delay the reports of a replica that leaves.
+        let is_due = |at: Instant| at.elapsed() >= every && own.leaving_since.is_none();
+        own.address.is_none() || self.guessed_at.is_some_and(is_due)
+    }
+
+    /// Takes the listed address at which this replica has answered itself.
+    ///
+    /// A DNS cache can hide that address for longer than the old members wait for a successor. So
+    /// the replica meanwhile guesses its address. The leader tests the guess before it adds a member.
+    async fn find_address(&mut self, own: &Presence, round: &Round) {
+        let listed = round.answers.get(&own.process).map(|(address, _)| address.clone());
+        self.guessed_at = listed.is_none().then(Instant::now);
+        let found = match listed {
+            // A member that hears its leader is reached at its recorded address, and needs no guess.
+            None if own.address.is_empty() && own.leader().is_none() => {
+                self.guess_address(round).await
+            }
+            listed => listed,
+        };
+        if found.is_some() {
+            self.context().iter().for_each(|context| context.addresses.set_own(found.clone()));
+            self.roster.own().address = found;
+            self.roster.prompted.notify_one();
+        }
+    }
+
+    /// The IP address from which this replica reaches a member, with the port on which it listens.
+    async fn guess_address(&self, round: &Round) -> Option<String> {
+        let listen = self.builder.listen.as_deref()?;
+        let (_, port) = address::parse(listen).ok()?;
+        let (member, _) = round.answers.values().find(|(_, it)| it.callee.member.is_some())?;
+        let resolved = timeout(self.builder.timing.patience(), wire::resolve(member)).await;
+        let peers = resolved.ok()?.ok()?.into_iter();
+        let mut peers = peers.filter(|peer| peer.is_ipv4() || !is_ipv4(listen));
+        Some(SocketAddr::new(peers.find_map(wire::source_towards)?, port).to_string())
     }
 }
 

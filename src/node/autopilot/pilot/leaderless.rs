@@ -1,4 +1,4 @@
-//! What a replica does while it finds no leader: it founds a group, gives up a founding, or founds its group again.
+//! What a replica does while it finds no leader: it founds a group, or gives up a founding.
 //!
 //! ```text
 //! the same replicas answer for 25 heartbeats: all that are listed, at least `expect`, and none has a group
@@ -13,32 +13,18 @@
 //! on, and so is missing from every later attempt. A later attempt therefore fails if its list has such a founder. It
 //! also fails if fewer than `expect` other replicas exist.
 
-use super::{Pilot, log_kept};
-use crate::api::locate::{GroupOrigin, Locate, Presence};
+use super::{Pilot, SETTLED_HEARTBEATS, founder};
+use crate::api::locate::Locate;
 use crate::erased::boxed;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::builder::Entrance;
-use crate::node::map_size;
-use crate::raft::autopilot::roster::REMEMBERED_HEARTBEATS;
-use crate::raft::backup::in_place;
-use crate::raft::bootstrap::identity::{
-    Base, BootstrapRecord, Founder, random_incarnation, random_u64, random_u128, wall_clock,
-};
+use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation, random_u128};
 use crate::raft::folders::retire::Disposal;
-use crate::raft::run_blocking;
-use crate::types::{GroupEvent, Problem};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-
-/// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by default. A name that
-/// has just changed is up to date by then, and a group that has a majority has elected a leader.
-const SETTLED_HEARTBEATS: u32 = 25;
-/// For how many heartbeats a replica leaves the refounding to a better survivor that no longer answers. An operator's
-/// request expires before that.
-const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 
 impl Pilot {
     #[boxed]
@@ -49,10 +35,8 @@ impl Pilot {
         self.unchanged = round.complete(self.roster.process).map(|now| {
             before.filter(|(before, _)| *before == now).unwrap_or((now, Instant::now()))
         });
-        let is_settled =
-            self.unchanged.as_ref().is_some_and(|(_, since)| since.elapsed() >= settled);
-        let is_enough = round.answers.len() >= self.roster.options.expect as usize
-            || bug(Bug::FoundsWithTooFew);
+        let is_settled = self.is_settled();
+        let is_enough = self.is_enough(round);
         self.shared.awaited.set(self.awaited(round));
         let Some(group) = self.group() else {
             self.check_name(round)?;
@@ -81,68 +65,18 @@ impl Pilot {
         if !matches!(*self.shared.route.borrow(), CallRoute::Remote(_)) && !own.is_blank() {
             self.serve_by_member();
         }
-        // This replica's own copy counts, also if it is not listed.
-        let mut known = Round { answers: round.answers.clone(), ..Round::default() };
-        known.answers.entry(self.roster.process).or_default().1.callee = own;
-        let is_led = round.nodes().any(|node| node.is_in(group.id) && node.leader().is_some());
-        let copies = known.lost_majority(group).filter(|_| !is_led);
-        self.roster.own().majority_lost = copies;
-        let Some(copies) = copies else { return Ok(()) };
-        if self.majority_lost.holds().is_some() {
-            tracing::error!(group = self.roster.name, "{}", Problem::MajorityLost { copies });
-        }
-        let is_due = is_settled && is_enough && known.is_due_for_refounding();
-        let is_survivor = self.is_survivor(&known, group);
-        if has_leader || !(is_due || known.is_told_to_refound(group)) {
-            return Ok(());
-        }
-        if copies == 0 && known.has_backup_after(group) {
-            // Give up the old group, so that the replica with the backup founds the next one, and not an empty one.
-            self.shared.route.send_replace(CallRoute::None);
-            self.retire(Disposal::Keep).await?;
-            self.leader = None;
-            self.set_group(None);
-            return self.vacate().await;
-        }
-        if is_survivor {
-            return self.refound(group, known.clock().unwrap_or_else(wall_clock)).await;
-        }
-        Ok(())
+        self.check_majority(round, group).await
     }
 
-    /// Whether this replica has the most recent log of `group`, also compared with replicas that have stopped answering
-    /// a short time ago. The survivor closes its port while it refounds, and another replica must not refound meanwhile.
-    fn is_survivor(&mut self, round: &Round, group: GroupOrigin) -> bool {
-        let remembered = self.roster.heartbeats(SURVIVOR_HEARTBEATS);
-        let is_recent =
-            |(_, at): &(_, Instant)| at.elapsed() < remembered && !bug(Bug::SurvivorIsForgotten);
-        let now = round.survivor(group).map(|rank| (rank, Instant::now()));
-        self.best_survivor = self.best_survivor.filter(is_recent).max(now);
-        self.best_survivor.is_some_and(|((_, process), _)| process == self.roster.process)
+    /// Whether all listed replicas, including this one, have answered unchanged for a while.
+    pub(super) fn is_settled(&self) -> bool {
+        let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
+        self.unchanged.as_ref().is_some_and(|(_, since)| since.elapsed() >= settled)
     }
 
-    /// Completes "the start waits for …".
-    fn awaited(&self, round: &Round) -> String {
-        let (source, expect, count) =
-            (self.autopilot.source(), self.roster.options.expect, round.answers.len());
-        let in_group = round.nodes().filter(|node| node.group.is_some());
-        if let Some(node) = in_group.max_by_key(|node| node.member.is_some()) {
-            let copies = node.group.and_then(|group| round.lost_majority(group));
-            let advice =
-                copies.map_or(Problem::NoLeader, |copies| Problem::MajorityLost { copies });
-            format!("a leader of the group that {} belongs to: {advice}", node.address)
-        } else if !round.gaps.is_empty() {
-            let gaps = round.gaps[..round.gaps.len().min(5)].join("; ");
-            format!(
-                "an answer from each replica in {source}, because any of them could have the group: {gaps}"
-            )
-        } else if !round.answers.contains_key(&self.roster.process) {
-            format!(
-                "its own address to appear in {source}, which has to list replicas that are not ready too"
-            )
-        } else {
-            format!("{expect} replicas that found a group: {source} lists {count}")
-        }
+    /// Whether as many replicas have answered as it takes to found a group.
+    pub(super) fn is_enough(&self, round: &Round) -> bool {
+        round.answers.len() >= self.roster.options.expect as usize || bug(Bug::FoundsWithTooFew)
     }
 
     /// Fails if the list has led only to the nodes of another service for a while.
@@ -219,57 +153,4 @@ impl Pilot {
         self.set_group(None);
         self.vacate().await
     }
-
-    /// Founds the successor of `group` alone, with this replica's copy of the data if it has one. The other replicas
-    /// recognize the successor by its id, and join it.
-    async fn refound(&mut self, group: GroupOrigin, clock: u64) -> Result<()> {
-        let own = self.presence();
-        let last = self.context().map_or(0, |it| it.progress().revision.get()).max(group.revision);
-        if own.address.is_empty() || clock <= last {
-            if self.failing.holds().is_some() {
-                tracing::error!(
-                    last,
-                    clock,
-                    own.address,
-                    "the group is not founded again: the replica needs an address, and a clock that has more microseconds \
-                     since 1970 than the last revision"
-                );
-            }
-            return Ok(());
-        }
-        self.shared.route.send_replace(CallRoute::None);
-        let base = if own.member.as_ref().is_some_and(|it| it.last_entry.is_some()) {
-            self.release().await?;
-            let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
-            let map_bytes = map_size::to_reserve(self.builder.map_bytes);
-            let recover = move || in_place::recover((&data, log_dir.as_deref()), map_bytes, clock);
-            match run_blocking(recover).await? {
-                Ok((base, kept)) => {
-                    log_kept(kept);
-                    base
-                }
-                // Go on as the old member if its files are still there. Without a volume, an exit would lose them.
-                Err(error) => {
-                    tracing::error!(%error, "the group could not be founded again");
-                    self.open().await?;
-                    return if self.node.is_some() { Ok(()) } else { Err(error) };
-                }
-            }
-        } else {
-            self.retire(Disposal::Keep).await?;
-            Base::empty_at(clock)
-        };
-        self.roster.own().incarnation = random_incarnation();
-        let (id, founders) =
-            (group.successor_id(random_u64()), vec![founder(&self.roster.presence())]);
-        let record = BootstrapRecord { group: id, name: own.name, founders, base: Some(base) };
-        let event = GroupEvent::Refounded { group: id };
-        tracing::warn!(is_empty = base.is_empty(), "{event}: the latest writes may be missing");
-        self.shared.events.push(event);
-        self.start(Entrance::Found(record)).await
-    }
-}
-
-fn founder(node: &Presence) -> Founder {
-    Founder { address: node.address.clone(), incarnation: node.incarnation }
 }

@@ -1,9 +1,9 @@
 //! Tests of the rules. A member is written as its role (`v` or `l`), its zone, and flags: `-` leaving, `!` leaving for
 //! long, `?` silent, `x` silent for an hour, `<` behind, `+` just known to the leader. The ids count from 1,
-//! and member 1 leads.
+//! and member 1 leads. A digit names the host.
 
 use super::*;
-use crate::api::locate::ReplicaOptions;
+use crate::api::locate::{ReplicaDetails, ReplicaOptions};
 
 fn group(members: &str) -> Situation {
     let seconds = Duration::from_secs;
@@ -13,13 +13,15 @@ fn group(members: &str) -> Situation {
             ReplicaOptions { voters: 3, learners: 1, zone, leave_within, ..Default::default() };
         let flag = |flag, time| text.contains(flag).then(|| seconds(time));
         let leaving_for = flag('-', 0).or(flag('!', 15));
+        let host = text.matches(char::is_numeric).collect();
+        let details = ReplicaDetails { host, ..Default::default() };
         Seat {
             id,
             is_voter: text.starts_with('v'),
             silent_for: flag('?', 2).or(flag('x', 3600)).unwrap_or_default(),
             known_for: Duration::from_millis(if text.contains('+') { 0 } else { 1500 }),
             has_caught_up: !text.contains('<'),
-            report: Some(ReplicaPresence { options, leaving_for, ..Default::default() }),
+            report: Some(ReplicaPresence { options, leaving_for, details, ..Default::default() }),
         }
     };
     let seats = (1..).zip(members.split(' ')).map(seat).collect();
@@ -50,24 +52,32 @@ fn each_situation_leads_to_its_change() {
         ("vA vA vB lC", voters(&[1, 3, 4])),
         ("vA vA vB lB", None),
         ("vA vB vB vC", voters(&[1, 3, 4])),
+        ("vA1 vA1 vA2 lA3", voters(&[1, 3, 4])),
+        ("vA1 vA1 vA2 lA2", None),
+        ("vA1 vA2 vA3- lA3 lA1", voters(&[1, 2, 4])),
+        ("vA1 vA1 vB2 lA3 lB2", voters(&[1, 3, 4])),
+        ("vA1 vB1 vC2 lC3", None),
     ] {
         assert_eq!(group(members).next_step().map(|(step, _)| step), expected, "{members}");
     }
 }
 
 #[test]
-fn a_client_joins_only_if_a_member_or_its_zone_is_missing() {
+fn a_client_joins_only_if_a_member_or_its_zone_or_host_is_missing() {
     for (members, zone, expected) in [
         ("vA vA vA", "A", Some(Instruction::Join)),
         ("vA vA vA lA", "A", None),
         ("vA vA vA lA", "B", Some(Instruction::Join)),
         ("vA vB vC lA", "D", None),
+        ("vA1 vA1 vA2 lA2", "A3", Some(Instruction::Join)),
+        ("vA1 vA2 vA3 lA2", "A4", None),
         ("vA vA vA lA-", "A", Some(Instruction::Join)),
         ("vA vA vA? lA?", "A", Some(Instruction::Join)),
         ("vA lA< lA< lA<", "A", Some(Instruction::Wait)),
         ("vA vA vA? lA", "A", Some(Instruction::Wait)),
     ] {
-        let instruction = group(members).instruct_client(zone, Duration::from_secs(1));
+        let place = group(&format!("l{zone}")).seats[0].place();
+        let instruction = group(members).instruct_client(&place, Duration::from_secs(1));
         assert_eq!(instruction, expected, "{members} and {zone}");
     }
 }
@@ -76,6 +86,7 @@ fn a_client_joins_only_if_a_member_or_its_zone_is_missing() {
 fn a_surplus_learner_of_the_fullest_zone_leaves_while_all_voters_work() {
     assert_eq!(group("vA vA vA lA").surplus(), None);
     assert_eq!(group("vA vA vA lA lB").surplus(), Some(4));
+    assert_eq!(group("vA1 vA1 vA2 lA2 lA3").surplus(), Some(4));
     assert_eq!(group("vA vA vA? lA lA lA").surplus(), None);
 }
 
@@ -92,4 +103,12 @@ fn a_learner_is_not_ready_while_the_group_needs_it_as_a_voter() {
         assert_eq!(group(members).instruct_member(4), expected, "{members}");
     }
     assert_eq!(Situation { is_changing: true, ..group("vA vA vA") }.instruct_member(3), wait);
+}
+
+#[test]
+fn the_summary_names_a_host_with_a_majority_of_the_voters() {
+    assert!(group("vA1 vA2 vA2").summary().contains(r#"most on host "2""#));
+    for members in ["vA1 vA2 vA3", "vA vA vA"] {
+        assert_eq!(group(members).summary(), "3 of 3 wanted voters work");
+    }
 }

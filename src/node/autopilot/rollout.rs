@@ -1,0 +1,64 @@
+//! Whether a rolling update has to wait for this replica: the answer for a readiness probe.
+//!
+//! ```text
+//! Holds ── no other address has a member ──▶ Released
+//!   │   ◀── a group has a leader ───────────    │
+//!   └─────────▶ Joined ◀────────────────────────┘   for the rest of the process
+//! ```
+//!
+//! A silent address changes nothing. It may have a working group, so it cannot release the rollout.
+//! It may also be the cached address of the pod that the rollout has just ended, so it must not
+//! make a ready process unready.
+//!
+//! Invariant: no rule for founding or joining reads this state. A firewall can make the port of a
+//! running member refuse connections.
+
+use crate::poison::IgnorePoison;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RolloutState {
+    /// A group may be working that the replica has not joined.
+    #[default]
+    Holds,
+    /// The replica has no working group, and can get one only if the rollout goes on.
+    Released,
+    /// A working group has served the replica.
+    Joined,
+}
+
+/// The replica's task changes the state, and the application reads it.
+#[derive(Debug, Default)]
+pub(super) struct RolloutCheck(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    state: RolloutState,
+    /// Since when each round has spoken against the state.
+    contradicted_since: Option<Instant>,
+}
+
+impl RolloutCheck {
+    pub(super) fn state(&self) -> RolloutState {
+        self.0.lock().ignore_poison().state
+    }
+
+    pub(super) fn note_joined(&self) {
+        self.0.lock().ignore_poison().state = RolloutState::Joined;
+    }
+
+    /// Records the state for which the latest round speaks. Changes to that state, and returns
+    /// `true`, if all rounds have done so for the time `settled`.
+    pub(super) fn note_round(&self, shown: RolloutState, settled: Duration) -> bool {
+        let mut inner = self.0.lock().ignore_poison();
+        if shown == inner.state {
+            inner.contradicted_since = None;
+        } else if inner.contradicted_since.get_or_insert_with(Instant::now).elapsed() >= settled {
+            *inner = Inner { state: shown, contradicted_since: None };
+            return true;
+        }
+        false
+    }
+}

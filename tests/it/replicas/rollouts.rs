@@ -1,0 +1,70 @@
+//! When a replica holds a rolling update, and when it lets the update go on.
+
+use super::*;
+use quorate::SessionOwner;
+
+async fn until_released(pod: &Pod) {
+    until("the rollout goes on", async || pod.replica.rollout_waits_for().is_none()).await;
+}
+
+/// Checks the probe after twice the time in which it would have changed.
+async fn assert_holds(
+    service: &Service,
+    (builder, address, folder): (NodeBuilder, String, PathBuf),
+) {
+    let pod = service.open((builder.patience(HEARTBEAT * 50), address, folder)).await;
+    let error = pod.replica.started().await.unwrap_err();
+    assert!(pod.replica.rollout_waits_for().is_some(), "{error}");
+    service.stop(pod).await;
+}
+
+#[tokio::test]
+async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_after_the_last() {
+    let service = Service::new(|it| it);
+    let old = service.place().1;
+    let pods = join_all((0..3).map(|_| service.open(service.place()))).await;
+    let client = pods[0].replica.client();
+    join_all(pods.iter().map(until_released)).await;
+    assert!(
+        pods.iter().all(|it| !it.replica.health().is_ready && it.replica.member_id().is_none())
+    );
+
+    service.list.lock().unwrap().retain(|address| *address != old);
+    let session = client.session(Duration::from_secs(20)).await.unwrap();
+    let owner = client.status().await.unwrap().session_owner(session.lease_id());
+    assert_eq!(owner, Some(SessionOwner::RemoteClient));
+}
+
+#[tokio::test]
+async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() {
+    let service = Service::new(|it| it);
+    let old = service.place().1;
+    let released = service.open(service.place()).await;
+    until_released(&released).await;
+    let _silent = std::net::TcpListener::bind(old).unwrap();
+    assert_holds(&service, service.place()).await;
+    assert_eq!(released.replica.rollout_waits_for(), None);
+}
+
+#[tokio::test]
+async fn a_list_that_lacks_the_new_replica_holds_the_rollout() {
+    let service = Service::new(|it| it);
+    let place = service.place();
+    *service.list.lock().unwrap() = vec![free_address()];
+    assert_holds(&service, place).await;
+}
+
+#[tokio::test]
+async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protects_its_copy() {
+    let service = Service::new(|it| it);
+    let mut pods = service.start(3).await;
+    pods[0].replica.client().put("key/1", "").await.unwrap();
+    assert_eq!(count(&pods[0].replica.client()).await, 1);
+    pods.truncate(1);
+    until_majority_is_lost(&pods[0]).await;
+    assert_eq!(pods[0].replica.rollout_waits_for(), None);
+    assert_holds(&service, service.place()).await;
+
+    let folder = service.kill(pods.remove(0));
+    until_released(&service.open(service.place_in(folder, free_address())).await).await;
+}

@@ -19,6 +19,8 @@ pub(crate) const MAJORITY_LOST: &str = "start the voters with their folders. If 
 const RISKS: &str = "warning: the new group has only the writes that the remaining replicas have \
     received, so acknowledged writes can be missing. If the other voters still run behind a network \
     fault, both groups can grant the same lock";
+const NO_MEMBER: &str = "a refounding needs a running member with a copy of the data. If none is \
+    left, the replicas found an empty group by themselves, and their logs say what they wait for";
 /// A leader that has just lost its majority must not delay a command that works without one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
@@ -35,7 +37,9 @@ pub(crate) async fn refound(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let survey = Survey::take(connection).await?;
+    let survey = Survey::take(connection).await.map_err(|failure| {
+        if failure.is(Exit::Unavailable) { failure.hint(NO_MEMBER) } else { failure }
+    })?;
     let old = survey.newest.group;
     // A replica that is cut off reports a lost majority too, although the group works.
     if let Some(leader) = survey.answers().find(|it| it.status.leader == Some(it.status.id)) {

@@ -51,12 +51,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: counter
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: counter
+          matchLabelKeys: [pod-template-hash] # the old pods of a rollout do not count
       containers:
         - name: service
           image: quorate-example:1
@@ -76,10 +71,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: QUORATE_HOST_ID # the leader gives the votes to pods on different hosts
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             - name: QUORATE_DATA_DIR
               value: /data/replica
             - name: QUORATE_LISTEN
-              value: 0.0.0.0:7401
+              value: 0.0.0.0:7401 # "[::]:7401" if the pods have only IPv6, and likewise for HTTP_LISTEN
             - name: QUORATE_PLAINTEXT # every pod that reaches the port may read and write: use certificates in production
               value: "true"
             - name: HTTP_LISTEN
@@ -96,11 +95,11 @@ spec:
             failureThreshold: 3
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /rolloutz # with /readyz, a new pod would wait for ever for old pods that run no member
               port: http
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 2 # one failure may be an election
+            failureThreshold: 2
           resources:
             # There is no limit for the processor: a throttled leader sends its heartbeats late.
             requests:

@@ -11,7 +11,15 @@ impl Member {
     pub(super) async fn start(options: &NodeOptions) -> Result<Self> {
         match options.peers.is_empty() {
             true => options.start().await.map(Self::Node),
-            false => options.start_replica().await.map(Self::Replica),
+            false => options.open_replica().await.map(Self::Replica),
+        }
+    }
+
+    /// Waits for the rest of the start. A replica answers probes before it has a group.
+    pub(super) async fn started(&self) -> Result<()> {
+        match self {
+            Self::Node(_) => Ok(()),
+            Self::Replica(replica) => replica.started().await,
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// Read the options of the member from this file, in TOML or JSON
     #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE", value_parser = paths::file())]
     config: Option<PathBuf>,
-    /// Serve /livez, /readyz and /metrics at this address
+    /// Serve /livez, /readyz, /rolloutz and /metrics at this address
     #[arg(long, env = "QUORATE_HTTP_LISTEN", value_name = "ADDRESS")]
     http_listen: Option<String>,
     /// What is logged: off, error, warn, info, debug or trace
@@ -73,9 +73,14 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     phase.send_replace(Phase::Running(Arc::clone(&member)));
     let mut logger = JoinSet::new();
     logger.spawn(log_events(member.events()));
+    let running = async {
+        member.started().await.map_err(|it| sources.explain(it))?;
+        let cause = until_failure(&member).await;
+        Err(Failure::new(Exit::Failed, format!("the member has stopped: {cause}")))
+    };
     let outcome = tokio::select! {
         () = stop() => Ok(()),
-        cause = until_failure(&member) => Err(Failure::new(Exit::Failed, format!("the member has stopped: {cause}"))),
+        failed = running => failed,
     };
     tracing::info!("stopping");
     phase.send_replace(Phase::Stopping);

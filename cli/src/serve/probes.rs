@@ -1,4 +1,5 @@
-//! Serves `/livez`, `/readyz` and `/metrics`. No handler waits for the group or the disk.
+//! Serves `/livez`, `/readyz`, `/rolloutz` and `/metrics`. No handler waits for the group or the
+//! disk.
 
 use super::member::{Member, advice};
 use crate::failure::{Exit, Failure};
@@ -45,6 +46,7 @@ pub(super) async fn serve(
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
+        .route("/rolloutz", get(rolloutz))
         .route("/metrics", get(move || std::future::ready(metrics.render())))
         .with_state(phase);
     let mut tasks = JoinSet::new();
@@ -83,6 +85,19 @@ async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> Answer {
             (_, None) => Ok("ready\n"),
         },
     }
+}
+
+/// The readiness probe of replicas. Unlike `/readyz`, it can succeed while the group is stopped.
+async fn rolloutz(State(phase): State<watch::Receiver<Phase>>) -> Answer {
+    if let Phase::Running(member) = &*phase.borrow()
+        && let Member::Replica(replica) = &**member
+    {
+        return match replica.rollout_waits_for() {
+            Some(what) => unavailable(format!("not ready: the replica waits for {what}")),
+            None => Ok("ready\n"),
+        };
+    }
+    readyz(State(phase)).await
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Answer {

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `/livez` | a restart would not help | restart the process |
 //! | `/readyz` | the process serves requests, and a member counts for the majority | send no requests, and stop no other member |
+//! | `/rolloutz` | a rolling update need not wait for this process | stop no other replica |
 //! | `/metrics` | Prometheus' text format | |
 
 use crate::counter::Settings;
@@ -47,6 +48,7 @@ pub fn serve(listener: TcpListener, phase: watch::Receiver<Phase>) -> anyhow::Re
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
+        .route("/rolloutz", get(rolloutz))
         .route("/metrics", get(move || std::future::ready(rendered.render())))
         .with_state(phase);
 
@@ -90,7 +92,8 @@ async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Str
         },
         // A learner or a client is ready too, because a voter that stops hands its vote over.
         Phase::Replica(replica) => {
-            Some(replica.health()).filter(|it| !it.is_ready).map(|it| it.to_string())
+            let health = Some(replica.health()).filter(|it| !it.is_ready);
+            health.map(|it| format!("{it}{}", awaited(replica).unwrap_or_default()))
         }
         Phase::Client(settings) => {
             settings.is_stale().then(|| "not ready: the settings may be out of date".to_owned())
@@ -98,6 +101,19 @@ async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Str
         Phase::Stopping => Some("not ready: the process is stopping".to_owned()),
     };
     answer(failure, "ready")
+}
+
+/// The readiness probe of replicas. Unlike `/readyz`, it can succeed while the group is stopped.
+async fn rolloutz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
+    if let Phase::Replica(replica) = &*phase.borrow() {
+        return answer(awaited(replica).map(|why| format!("not ready{why}")), "ready");
+    }
+    readyz(State(phase)).await
+}
+
+/// The end of a probe's answer while a rollout has to wait for the replica.
+fn awaited(replica: &Replica) -> Option<String> {
+    replica.rollout_waits_for().map(|it| format!("; the replica waits for its peers: for {it}"))
 }
 
 /// If this member is a learner, says so, with the `advice` that makes it a voter.

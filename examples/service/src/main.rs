@@ -6,9 +6,10 @@
 //! | `QUORATE_PEERS`, and the others of `NodeOptions` | The process is a replica, and the group gives it its role |
 //! | `QUORATE_DATA_DIR`, without `QUORATE_PEERS` | The process is a member of the group |
 //! | `QUORATE_ENDPOINTS`, without `QUORATE_DATA_DIR` | The process is a remote client |
-//! | `HTTP_LISTEN` | The address of `/livez`, `/readyz` and `/metrics`; `127.0.0.1:8080` by default |
+//! | `HTTP_LISTEN` | The address of the probes and of `/metrics`; `127.0.0.1:8080` by default |
 //!
 //! The exit code is 0 after SIGTERM or Ctrl-C, and 1 after a failure. A supervisor should then start it again.
+//! A replica that could not give its vote back also ends with 1.
 
 mod client;
 mod counter;

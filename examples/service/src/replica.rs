@@ -14,11 +14,10 @@ use tokio::task::JoinSet;
 pub async fn run(phase: &watch::Sender<Phase>, stop: impl Future<Output = ()>) -> Result<()> {
     let mut stop = pin!(stop);
     let options = NodeOptions::from_env().context("the replica cannot start")?;
-    phase.send_replace(Phase::Starting(
-        "the replica is starting: it waits for its peers, or copies the data of their group",
-    ));
+    phase.send_replace(Phase::Starting("the replica opens its folder"));
+    // This does not wait for the group, which may need a rollout that waits for this pod's probe.
     let replica = tokio::select! {
-        replica = options.start_replica() => Arc::new(replica.context("the replica cannot start")?),
+        replica = options.open_replica() => Arc::new(replica.context("the replica cannot start")?),
         () = &mut stop => return Ok(()),
     };
     phase.send_replace(Phase::Replica(Arc::clone(&replica)));
@@ -28,7 +27,7 @@ pub async fn run(phase: &watch::Sender<Phase>, stop: impl Future<Output = ()>) -
     let outcome = tokio::select! {
         () = stop => Ok(()),
         cause = replica.failed() => Err(cause).context("the replica has failed"),
-        ended = work(&replica) => ended.context("the replica cannot work"),
+        ended = work(&replica) => ended,
     };
 
     // Without the shutdown the group would count this voter as crashed, and a rolling update could take its majority.
@@ -39,9 +38,10 @@ pub async fn run(phase: &watch::Sender<Phase>, stop: impl Future<Output = ()>) -
     outcome.and(closed)
 }
 
-async fn work(replica: &Replica) -> quorate::Result<()> {
+async fn work(replica: &Replica) -> Result<()> {
+    replica.started().await.context("the replica cannot start")?;
     let client = replica.client();
-    let settings = counter::settings(&client).await?;
+    let settings = counter::settings(&client).await.context("the replica cannot work")?;
     let name = variable("HOSTNAME").unwrap_or_else(|| format!("replica-{}", std::process::id()));
-    counter::run(&client, &name, &settings).await
+    counter::run(&client, &name, &settings).await.context("the replica cannot work")
 }

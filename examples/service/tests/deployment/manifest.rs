@@ -118,7 +118,7 @@ impl Workload {
         let mut variables: Vec<(String, String)> = Vec::new();
         for entry in items(&self.container()["env"]) {
             let mut value = match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
-                Some("metadata.name") => pod.to_owned(),
+                Some("metadata.name" | "spec.nodeName") => pod.to_owned(),
                 Some("metadata.labels['topology.kubernetes.io/zone']") => String::new(),
                 Some(other) => panic!("the tests do not know the field {other}"),
                 None => text(&entry["value"]).to_owned(),

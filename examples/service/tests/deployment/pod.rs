@@ -108,10 +108,16 @@ impl Pod {
 
     /// Sends SIGTERM. The process has to end successfully within its grace period.
     pub async fn terminate(&mut self) {
+        let status = self.stop().await;
+        assert!(status.success(), "{status}\n{}", self.log());
+    }
+
+    /// Sends SIGTERM. The process has to end within its grace period.
+    pub async fn stop(&mut self) -> ExitStatus {
         let process = self.process.as_ref().expect("the process runs");
         kill_process(Pid::from_child(&process.child), Signal::TERM).expect("the signal is sent");
         let status = timeout(self.workload.grace_period(), self.exit()).await;
-        assert!(status.as_ref().is_ok_and(|status| status.success()), "{status:?}\n{}", self.log());
+        status.expect("the process ends within its grace period")
     }
 
     /// Waits until the process has ended.

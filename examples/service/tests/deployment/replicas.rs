@@ -40,12 +40,17 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
     let (mut old, mut new): (Vec<_>, Vec<_>) =
         ((0..3).map(pod).collect(), (3..6).map(pod).collect());
     old[0].start().await;
-    old[0].becomes_unready("waits for its peers").await;
+    old[0].logs("lets a rollout go on without a group").await;
+    old[0].becomes_ready().await;
     for pod in &mut old[1..] {
         pod.start().await;
     }
     for pod in &old {
-        pod.becomes_ready().await;
+        eventually("the group is founded", async || {
+            let answer = http_get(pod.address("http"), "/readyz").await?;
+            (answer.code == 200).then_some(()).ok_or(answer.body)
+        })
+        .await;
     }
     let client = Client::connect(&peers).await.unwrap();
     client.put("kept", "yes").await.unwrap();
@@ -65,12 +70,19 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
 
     new[0].kill();
     new[1].kill();
-    new[2].becomes_unready("quorate refound").await;
+    eventually("/readyz names the command", async || {
+        let answer = http_get(new[2].address("http"), "/readyz").await?;
+        let names_it = answer.code == 503 && answer.body.contains("quorate refound");
+        names_it.then_some(()).ok_or(answer.body)
+    })
+    .await;
+    assert_eq!(new[2].readiness().await.code, 200, "the pod stays in its load balancer");
     eventually("the metrics show the lost majority", async || {
         let metrics = http_get(new[2].address("http"), "/metrics").await?.body;
         let is_lost = |it: &str| it.starts_with("quorate_majority_lost{") && it.ends_with(" 1");
         metrics.lines().any(is_lost).then_some(()).ok_or(metrics)
     })
     .await;
-    new[2].terminate().await;
+    assert_eq!(new[2].stop().await.code(), Some(1));
+    new[2].logs("could not give its vote back").await;
 }

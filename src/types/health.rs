@@ -186,7 +186,8 @@ impl fmt::Display for Problem {
             Self::Behind { entries } => write!(f, "{entries} log entries are not applied yet"),
             Self::MajorityLost { copies: 0 } => f.write_str(
                 "no replica with a copy of the data is reached: start the members with their folders. If \
-                 they are no longer listed, the remaining replicas found an empty group",
+                 they are no longer listed, the remaining replicas found an empty group. With \
+                 durable_folder, restart them for that",
             ),
             Self::MajorityLost { .. } => f.write_str(
                 "no majority of the voters is reached: start them with their folders, or if they are lost for good, \

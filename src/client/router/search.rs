@@ -210,9 +210,9 @@ impl Inner {
             endpoints.all.push(self.endpoint(address));
             endpoints.all.len() - 1
         });
-        // Keep the open connection, on which the member's goodbye will arrive. Watches keep their
-        // own connection, or they would have to be registered again.
-        if !has_watches {
+        // Keep the open connection, on which the member's goodbye will arrive. But the end of
+        // the earlier connection would cost the watches, or with `detect_exits` the sessions.
+        if !has_watches && self.renewals.is_none() {
             endpoints.all[at].stub = found.stub;
         }
         endpoints.all[at].failed = None;

@@ -210,8 +210,17 @@ impl Replica {
         let patience = self.0.patience;
         let started = self.unless_failed(async move {
             let mut has_started = shared.has_started.subscribe();
-            let is_late = timeout(patience, has_started.wait_for(|it| *it)).await.is_err();
-            if is_late && shared.member.borrow().is_none() {
+            let mut left = Some(patience);
+            while let Some(time) = left {
+                if timeout(time, has_started.wait_for(|it| *it)).await.is_ok() {
+                    return Ok(());
+                }
+                // The group can be founded only after the last step of a rollout. The first
+                // replicas of a large service must not give up before that.
+                let idle_for = shared.rollout.idle_for().filter(|idle| *idle < patience);
+                left = idle_for.map(|idle| patience - idle);
+            }
+            if shared.member.borrow().is_none() {
                 let detail =
                     format!("the replica has waited {patience:?} for {}", shared.awaited.get());
                 return Err(Reason::Unreachable { detail }.into());

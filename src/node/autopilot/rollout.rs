@@ -38,6 +38,10 @@ struct Inner {
     state: RolloutState,
     /// Since when each round has spoken against the state.
     contradicted_since: Option<Instant>,
+    /// The most replicas that have answered in one round.
+    replicas_max: usize,
+    /// When that number has last risen in the state `Released`.
+    advanced: Option<Instant>,
 }
 
 impl RolloutCheck {
@@ -49,6 +53,20 @@ impl RolloutCheck {
         self.0.lock().ignore_poison().state = RolloutState::Joined;
     }
 
+    /// Records how many replicas have answered in the latest round.
+    pub(super) fn note_replicas(&self, count: usize) {
+        let mut inner = self.0.lock().ignore_poison();
+        if count > inner.replicas_max && inner.state == RolloutState::Released {
+            inner.advanced = Some(Instant::now());
+        }
+        inner.replicas_max = inner.replicas_max.max(count);
+    }
+
+    /// The time since the rollout that this replica has released has last added a replica.
+    pub(super) fn idle_for(&self) -> Option<Duration> {
+        self.0.lock().ignore_poison().advanced.map(|at| at.elapsed())
+    }
+
     /// Records the state for which the latest round speaks. Changes to that state, and returns
     /// `true`, if all rounds have done so for the time `settled`.
     pub(super) fn note_round(&self, shown: RolloutState, settled: Duration) -> bool {
@@ -56,7 +74,8 @@ impl RolloutCheck {
         if shown == inner.state {
             inner.contradicted_since = None;
         } else if inner.contradicted_since.get_or_insert_with(Instant::now).elapsed() >= settled {
-            *inner = Inner { state: shown, contradicted_since: None };
+            inner.state = shown;
+            inner.contradicted_since = None;
             return true;
         }
         false

@@ -1,7 +1,7 @@
 //! One round of `Locate` requests, and what a replica may conclude from it if it has found no leader.
 
 use crate::api::locate::{
-    GroupOrigin, LastEntry, Located, Presence, ReplicaOptions, ReplicaPresence,
+    GroupOrigin, LastEntry, Located, MemberPresence, Presence, ReplicaOptions, ReplicaPresence,
 };
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
@@ -139,15 +139,28 @@ impl Round {
 
     /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
     pub(super) fn lost_majority(&self, group: GroupOrigin) -> Option<u32> {
-        let members =
-            self.nodes().filter(|node| node.is_in(group.id)).filter_map(|it| it.member.as_ref());
-        let copies = members.clone().filter(|member| member.last_entry.is_some());
-        let runs = |id: &&u64| members.clone().any(|it| it.id == **id && !it.has_failed);
-        let has_majority =
-            |voters: &Vec<u64>| voters.iter().filter(runs).count() * 2 > voters.len();
-        let newest = copies.clone().max_by_key(|member| member.last_entry);
-        let can_elect = newest.is_some_and(|it| it.voters.iter().all(has_majority));
+        let can_elect = self.has_voters(group, |running, all| running * 2 > all);
+        let copies = self.members(group).filter(|member| member.last_entry.is_some());
         (!can_elect).then(|| copies.count() as u32)
+    }
+
+    /// Whether half of the voters of `group` have answered. Each majority includes one of them, so
+    /// the newest log has every acknowledged write.
+    pub(super) fn has_every_write(&self, group: GroupOrigin) -> bool {
+        self.has_voters(group, |running, all| running * 2 >= all)
+    }
+
+    fn members(&self, group: GroupOrigin) -> impl Iterator<Item = &MemberPresence> {
+        self.nodes().filter(move |node| node.is_in(group.id)).filter_map(|it| it.member.as_ref())
+    }
+
+    /// Whether `are_enough(running, all)` holds for each set of voters in the newest log of `group`.
+    fn has_voters(&self, group: GroupOrigin, are_enough: fn(usize, usize) -> bool) -> bool {
+        let runs = |id: &&u64| self.members(group).any(|it| it.id == **id && !it.has_failed);
+        let holds =
+            |voters: &Vec<u64>| are_enough(voters.iter().filter(runs).count(), voters.len());
+        let copies = self.members(group).filter(|member| member.last_entry.is_some());
+        copies.max_by_key(|member| member.last_entry).is_some_and(|it| it.voters.iter().all(holds))
     }
 
     /// The longest time to live of a session of `group`, as far as its replicas know.

@@ -32,9 +32,7 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
     let (timing, mut leadership) = (context.timing, context.leader.changes());
     let mut failing = LoggedCondition::new(timing.patience());
     while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
-        if let Some(longest) = context.state.lessor.longest_session(context.sessions()) {
-            roster.own().longest_session = longest;
-        }
+        note_longest_session(&context, &roster);
         let metrics = metrics(&context.raft);
         let situation = situation(&context, &roster, &metrics);
         let is_busy = situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
@@ -65,6 +63,13 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
                 sleep(timing.heartbeat / BUSY_PLANS).await;
             }
         }
+    }
+}
+
+/// On the leader, updates the longest time to live that its reports name.
+fn note_longest_session(context: &MemberContext, roster: &Roster) {
+    if let Some(longest) = context.state.lessor.longest_session(context.sessions()) {
+        roster.own().longest_session = longest;
     }
 }
 
@@ -147,6 +152,7 @@ pub(crate) async fn answer_locate(
 ) -> Result<Response, Error> {
     let mut located = context.locate(&locate.caller).await?;
     if let Some(roster) = &context.roster {
+        note_longest_session(context, roster);
         located.callee = replica_presence(context);
         roster.look_for_two_groups(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {

@@ -91,3 +91,35 @@ async fn client_replicas_on_other_hosts_get_the_votes_of_a_crowded_host() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_refounding_from_one_of_three_voters_waits_until_a_held_lock_is_lost() {
+    let service = Service::new(|it| it.refound_after(Duration::from_secs(1)));
+    let mut pods = service.start(3).await;
+    let session = pods[0].replica.client().session(Duration::from_secs(10)).await.unwrap();
+    let _lock = session.lock("job").await.unwrap();
+    // A replica that joins has got a report of the leader after the grant.
+    pods.extend(service.start(1).await);
+    pods.drain(1..3).for_each(|pod| drop(service.kill(pod)));
+    until_majority_is_lost(&pods[0]).await;
+    pods.extend(service.start(1).await);
+    assert!(!session.is_alive());
+}
+
+#[tokio::test]
+async fn a_refounding_from_one_of_two_voters_has_every_lock_and_waits_for_no_session() {
+    let service = Service::new(|it| it.refound_after(Duration::from_secs(1)));
+    let start = async || {
+        let (builder, address, folder) = service.place();
+        Pod { replica: builder.autopilot(service.autopilot(2)).await.unwrap(), address, folder }
+    };
+    let (one, other) = tokio::join!(start(), start());
+    let leader = one.replica.client().status().await.unwrap().leader;
+    let (left, lost) = if one.replica.member_id() == leader { (one, other) } else { (other, one) };
+    let session = left.replica.client().session(Duration::from_secs(3600)).await.unwrap();
+    let lock = session.lock("job").await.unwrap();
+    service.kill(lost);
+    until_majority_is_lost(&left).await;
+    let new = start().await;
+    assert!(new.replica.client().txn().when(lock.held()).await.unwrap().succeeded);
+}

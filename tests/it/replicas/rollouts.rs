@@ -38,7 +38,7 @@ async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_
 #[tokio::test]
 async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() {
     let service = Service::new(|it| it);
-    let old = service.place().1;
+    let [old, _] = [(); 2].map(|()| service.place().1);
     let released = service.open(service.place()).await;
     until_released(&released).await;
     let _silent = std::net::TcpListener::bind(old).unwrap();
@@ -50,7 +50,7 @@ async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() 
 async fn a_list_that_lacks_the_new_replica_holds_the_rollout() {
     let service = Service::new(|it| it);
     let place = service.place();
-    *service.list.lock().unwrap() = vec![free_address()];
+    *service.list.lock().unwrap() = vec![free_address(), free_address(), free_address()];
     assert_holds(&service, place).await;
 }
 
@@ -67,4 +67,26 @@ async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protec
 
     let folder = service.kill(pods.remove(0));
     until_released(&service.open(service.place_in(folder, free_address())).await).await;
+}
+
+#[tokio::test]
+async fn a_list_with_only_the_new_replica_holds_the_rollout() {
+    let service = Service::new(|it| it);
+    assert_holds(&service, service.place()).await;
+}
+
+#[tokio::test]
+async fn the_patience_of_a_start_begins_again_with_each_step_of_a_rollout() {
+    let service = Service::new(|it| it);
+    let [(builder, address, folder), second, _] = [(); 3].map(|()| service.place());
+    let patience = HEARTBEAT * 60;
+    let first = service.open((builder.patience(patience), address, folder)).await;
+    until_released(&first).await;
+    let step = async {
+        tokio::time::sleep(patience / 6).await;
+        (tokio::time::Instant::now(), service.open(second).await)
+    };
+    let (started, (stepped, _second)) = tokio::join!(first.replica.started(), step);
+    assert!(matches!(started.unwrap_err().reason(), Reason::Unreachable { .. }));
+    assert!(stepped.elapsed() >= patience);
 }

@@ -6,11 +6,12 @@
 //! | a copy is left, and an operator asks | refounds the group, if it has the newest log |
 //! | `refound_after` has passed | does the same, also without a copy |
 //! | no copy is left, without that option | forgets the group, so that a new one can be founded |
+//! | the same, but it has started with `durable_folder` | waits, because the folders may return |
 //!
 //! Invariants
 //! - Without an operator, the replica acts only if all listed replicas answer.
 //! - Without an operator, no new group begins while a session of the old one can still run, as far
-//!   as the replicas know. The new group may lack the locks of that session, and grant them again.
+//!   as the replicas know, unless it has every write. It could lack a lock, and grant it again.
 
 use super::{Pilot, founder, log_kept};
 use crate::api::locate::{GroupOrigin, Presence};
@@ -33,7 +34,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// For how many heartbeats a replica leaves the refounding to a better survivor that no longer
-/// answers. An operator's request expires before that.
+/// answers. An operator's request counts for only `REMEMBERED_HEARTBEATS`, so one request cannot
+/// make two replicas refound.
 const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
 /// that were opened after their last report, and a leader before level 4 names none.
@@ -52,7 +54,9 @@ impl Pilot {
             self.lost_since = None;
             return Ok(());
         };
-        self.lost_since = self.lost_since.or(self.unchanged.as_ref().map(|(_, since)| *since));
+        // The voters could be renewing sessions at a listed address that does not answer.
+        let earlier = self.lost_since.filter(|_| round.unanswered.is_empty());
+        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
         if self.is_settled() && round.nodes().any(|node| leads_other_group(node, group, copies)) {
             return self.forget(group, "another group of its name has a leader").await;
         }
@@ -63,7 +67,10 @@ impl Pilot {
         let may_replace = self.is_settled() && self.is_enough(round);
         // A replica with a restored backup founds the next group, rather than an empty one.
         if copies == 0 && (!known.refounds_by_itself() || known.has_backup_after(group)) {
-            if may_replace && self.have_sessions_ended(&known, group, copies) {
+            let awaits_folders = self.autopilot.is_folder_durable
+                && *self.shared.has_started.borrow()
+                && !known.is_due_for_refounding();
+            if may_replace && !awaits_folders && self.have_sessions_ended(&known, group, copies) {
                 return self.forget(group, "no listed replica has a copy of its data").await;
             }
             return Ok(());
@@ -71,7 +78,7 @@ impl Pilot {
         let is_told = copies > 0 && known.is_told_to_refound(group);
         let is_due = may_replace
             && known.is_due_for_refounding()
-            && self.have_sessions_ended(&known, group, copies);
+            && (known.has_every_write(group) || self.have_sessions_ended(&known, group, copies));
         if is_survivor && obstacle.is_none() && (is_told || is_due) {
             return self.refound(group, clock).await;
         }
@@ -124,10 +131,11 @@ impl Pilot {
         let left =
             longest.saturating_sub(self.lost_since.map_or(Duration::ZERO, |at| at.elapsed()));
         if !left.is_zero() && self.sessions_awaited.holds().is_some() {
+            let sooner = if copies == 0 { "restart all replicas" } else { "run `quorate refound`" };
             tracing::warn!(
                 group = self.roster.name,
                 "the replicas found a new group in {left:.0?}, when the sessions of the lost one \
-                 have run out"
+                 have run out. If no process holds a lock any more, you can {sooner}"
             );
         }
         left.is_zero() || bug(Bug::SessionsAreNotAwaited)
@@ -217,7 +225,8 @@ impl Pilot {
 
 /// Whether `node` leads a group that the replicas of `lost`, which has so many `copies`, may join.
 fn leads_other_group(node: &Presence, lost: GroupOrigin, copies: u32) -> bool {
-    // The replicas of a predecessor join `lost` themselves, as long as `lost` has a member.
+    // If `lost` was refounded from the group of `node`, and has a member, `node` is about to join
+    // `lost`. The replicas of the two groups must not change places.
     let is_predecessor = node.group.is_some_and(|it| lost.replaces(it)) && copies > 0;
     // The second group that `node` sees may be `lost`, with members that this replica cannot see.
     let sees_two_groups = node.replica.as_ref().is_some_and(|it| it.sees_two_groups);

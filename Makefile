@@ -10,7 +10,7 @@ TIMED ?=
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	shards size fleet test-groups upgrade upgrade-build upgrade-run
+	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -198,6 +198,14 @@ REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$
 replicas:
 	cargo build --locked --quiet --release --example replicas
 	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/examples/replicas $(REPLICAS)
+
+# tests/cluster/README.md explains SCENARIOS, RUNS, JOBS, PROGRAMS and the other variables.
+## Run the manifests of examples/kubernetes on a real Kubernetes (needs root and cgroup v1)
+cluster:
+	tests/cluster/cluster check
+	python3 -B tests/cluster/judge_test.py
+	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service)
+	tests/cluster/run $(SCENARIOS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
 IMAGES ?= 5000

@@ -1,0 +1,108 @@
+"""Turns the observer's record into figures, and names the expectations that they break."""
+import re
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import combinations, pairwise
+
+TERM_BEGINS = "counts now"
+TERM_ENDS = re.compile(r": stopping$|a session is lost|a leadership is lost")
+# A line has the time at which containerd read it, and then the time at which the service wrote it.
+TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)")
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
+# Each group derives its first revision from the clock, so a larger leap separates two groups.
+REVISION_LEAP_MAX = 1_000_000
+
+
+@dataclass
+class Step:
+    """A write of the counter."""
+
+    at: float
+    revision: int
+    value: int
+    created: int  # the revision that created the key
+
+
+@dataclass
+class Term:
+    """The time in which a process has led, or in which a group has counted."""
+
+    holder: str
+    began: float
+    ended: float
+
+
+def terms_in(log, holder, last_alive):
+    """The terms of one process. A term without a logged end lasts as long as the process."""
+    terms = []
+    is_leading = False
+    for line in COLOUR.sub("", log).splitlines():
+        if TERM_BEGINS in line and not is_leading:
+            terms.append(Term(holder, time_of(line), max(time_of(line), last_alive)))
+            is_leading = True
+        elif is_leading and TERM_ENDS.search(line):
+            terms[-1].ended = time_of(line)
+            is_leading = False
+    return terms
+
+
+def time_of(line):
+    return datetime.fromisoformat(TIME.findall(line)[:2][-1]).timestamp()
+
+
+def in_order(steps):
+    return sorted(steps, key=lambda step: step.revision)
+
+
+def terms_of_groups(steps):
+    terms = []
+    previous = None
+    for step in in_order(steps):
+        if not previous or step.revision - previous.revision > REVISION_LEAP_MAX:
+            terms.append(Term(f"the group of revision {step.revision}", step.at, step.at))
+        terms[-1].ended = step.at
+        previous = step
+    return terms
+
+
+def overlaps(terms):
+    """Yields the seconds and the holders of each pair of terms that overlap."""
+    for early, late in combinations(sorted(terms, key=lambda term: term.began), 2):
+        if late.began < early.ended:
+            yield min(early.ended, late.ended) - late.began, f"{early.holder} and {late.holder}"
+
+
+def has_lost_data(steps):
+    pairs = pairwise(in_order(steps))
+    return any(new.value <= old.value or new.created != old.created for old, new in pairs)
+
+
+def longest_gap(steps, since, until):
+    times = sorted(step.at for step in steps if since < step.at < until)
+    return max(late - early for early, late in pairwise([since, *times, until]))
+
+
+def timing(steps, applied, now):
+    """Returns the columns `first` and `gap`."""
+    if not steps:
+        return {"first": "-", "gap": "-"}
+    first = min(step.at for step in steps)
+    return {"first": f"{first - applied:.0f}s", "gap": f"{longest_gap(steps, first, now):.0f}s"}
+
+
+def safety(steps, terms, is_counting, keeps_data):
+    """Returns the columns `two` and `data`, and the complaints."""
+    columns = {"two": "no", "data": "kept" if is_counting else "?"}
+    complaints = []
+    if found := [*overlaps(terms), *overlaps(terms_of_groups(steps))]:
+        seconds, holders = max(found)
+        columns["two"] = f"{seconds:.3f}s"
+        complaints.append(f"two leaders: {holders}")
+    if steps and not terms:
+        columns["two"] = "?"
+        complaints.append(f"the counter has run, but no pod has logged `{TERM_BEGINS}`")
+    if has_lost_data(steps):
+        columns["data"] = "lost"
+        if keeps_data:
+            complaints.append("the data is lost")
+    return columns, complaints

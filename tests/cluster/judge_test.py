@@ -1,0 +1,61 @@
+"""Shows that the judge finds two leaders and lost data. These tests need no cluster."""
+import unittest
+
+from judge import Step, longest_gap, safety, terms_in
+
+LEADS = "pod counts now, with the fencing token 7"
+
+
+def process(lines, last_alive):
+    prefix = "1970-01-01T00:01:00.123456789Z stderr F 1970-01-01T00:00:"
+    log = "".join(f"{prefix}{at:09.6f}Z INFO service: {text}\n" for at, text in lines.items())
+    return terms_in(log, "pod", last_alive)
+
+
+def group(revision, seconds, created=1):
+    return [Step(at, revision + at, value=at, created=created) for at in seconds]
+
+
+def judged(terms, steps=()):
+    columns, complaints = safety(steps, terms, is_counting=True, keeps_data=True)
+    return columns["two"], columns["data"], bool(complaints)
+
+
+class Judge(unittest.TestCase):
+    def test_a_handover_passes(self):
+        terms = process({1: LEADS, 5: "stopping"}, 20) + process({5.001: LEADS}, 30)
+        self.assertEqual(judged(terms, group(0, range(30))), ("no", "kept", False))
+
+    def test_a_successor_of_a_killed_leader_passes(self):
+        terms = process({1: LEADS}, 5) + process({15: LEADS}, 30)
+        self.assertEqual(judged(terms), ("no", "kept", False))
+
+    def test_a_late_loss_of_the_session_is_an_overlap(self):
+        terms = process({1: LEADS, 5.01: "a session is lost"}, 30) + process({5: LEADS}, 30)
+        self.assertEqual(judged(terms), ("0.010s", "kept", True))
+
+    def test_two_leaders_that_never_stop_overlap(self):
+        terms = process({1: LEADS}, 30) + process({20: LEADS}, 30)
+        self.assertEqual(judged(terms), ("10.000s", "kept", True))
+
+    def test_a_second_leader_that_is_killed_at_once_overlaps(self):
+        terms = process({1: LEADS}, 30) + process({20: LEADS}, 0)
+        self.assertEqual(judged(terms), ("0.000s", "kept", True))
+
+    def test_two_groups_that_count_at_once_overlap(self):
+        steps = group(0, range(21)) + group(10**9, range(15, 30))
+        self.assertEqual(judged(process({1: LEADS}, 30), steps), ("5.000s", "lost", True))
+
+    def test_a_new_key_is_a_loss_even_with_a_higher_value(self):
+        steps = group(0, range(5)) + group(10**9, range(15, 30), created=10**9)
+        self.assertEqual(judged(process({1: LEADS}, 30), steps), ("no", "lost", True))
+
+    def test_steps_without_a_logged_leader_fail(self):
+        self.assertEqual(judged([], group(0, range(5))), ("?", "kept", True))
+
+    def test_a_gap_at_the_end_counts(self):
+        self.assertEqual(longest_gap(group(0, range(5)), 0, 30), 26)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,139 @@
+"""Records what happens in one namespace: the pods, their logs, and each step of the counter.
+
+The observer watches the counter through every pod, from the network of the pod's node. It
+therefore sees a second group, also on a disconnected node.
+"""
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from commands import Failure, Stream, Watch
+from judge import TERM_BEGINS, Step, terms_in
+from pods import STATE, Pod
+
+TICK_SECONDS = 0.5
+# A watch of the counter can stay connected to a group that has ended. After this time without a
+# step the observer starts a new one.
+SILENCE_SECONDS_MAX = 10
+
+
+class Log:
+    """The log of one container. It stays open, because the kubelet deletes it with the pod."""
+
+    def __init__(self, path, pod, folder):
+        self.source = open(path, errors="replace")
+        self.copy = open(folder / f"{pod.name}.{pod.uid[:4]}.{path.name}", "w", buffering=1)
+        self.pod = pod
+        self.text = ""
+        self.leader_pid = None
+        self.last_alive = 0
+
+    def follow(self):
+        added = self.source.read()
+        self.copy.write(added)
+        self.text += added
+        if TERM_BEGINS in added:
+            self.leader_pid = self.pod.process()
+        now = time.time()
+        if self.leader_pid and Path(f"/proc/{self.leader_pid}/exe").exists():
+            self.last_alive = now
+        else:
+            self.leader_pid = None
+
+    def close(self):
+        self.source.close()
+        self.copy.close()
+
+
+class Observer:
+    def __init__(self, namespace, folder, quorate, has_lease):
+        self.namespace = namespace
+        self.folder = folder
+        self.quorate = quorate
+        self.known_pods = {}  # by uid, with the deleted ones
+        self.ever_ready = set()
+        self.logs = {}
+        self.seen_steps = {}
+        self.streams = {}
+        self.last_heard = {}
+        self.pod_watch = Watch(f"/api/v1/namespaces/{namespace}/pods", self.note_pod)
+        if has_lease:
+            path = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"
+            self.streams["lease"] = Watch(path, self.note_renewal)
+        self.closing = threading.Event()
+        self.thread = threading.Thread(target=self.observe, daemon=True)
+        self.thread.start()
+
+    def pods(self):
+        """The pods that are not being deleted."""
+        return [pod for pod in map(Pod, self.pod_watch.items()) if not pod.is_deleted]
+
+    def has_leaving_process(self):
+        staying = {pod.uid for pod in self.pods()}
+        known = list(self.known_pods.values())
+        return any(pod.process() for pod in known if pod.uid not in staying)
+
+    def steps(self):
+        if not self.thread.is_alive():
+            raise Failure("the observer has failed")
+        return list(self.seen_steps.values())
+
+    def terms(self):
+        logs = list(self.logs.values())
+        return [term for log in logs for term in terms_in(log.text, log.pod.name, log.last_alive)]
+
+    def has_logged(self, text):
+        return any(text in log.text for log in list(self.logs.values()))
+
+    def note_pod(self, item):
+        pod = Pod(item)
+        self.known_pods[pod.uid] = pod
+        if pod.is_ready:
+            self.ever_ready.add(pod.uid)
+
+    def note_renewal(self, lease):
+        if lease["spec"].get("holderIdentity"):
+            revision = int(lease["metadata"]["resourceVersion"])
+            self.seen_steps[revision] = Step(time.time(), revision, value=revision, created=0)
+
+    def note_step(self, pod, change):
+        if "value" not in change:
+            return
+        now = time.time()
+        step = Step(now, change["mod_revision"], int(change["value"]), change["create_revision"])
+        self.seen_steps.setdefault((step.revision, step.value), step)
+        self.last_heard[pod.uid] = now
+
+    def observe(self):
+        while not self.closing.wait(TICK_SECONDS):
+            for pod in list(self.known_pods.values()):
+                self.open_logs(pod)
+                self.watch_counter(pod)
+            for log in self.logs.values():
+                log.follow()
+
+    def open_logs(self, pod):
+        folder = STATE / f"{pod.node}/log/pods/{self.namespace}_{pod.name}_{pod.uid}"
+        with suppress(FileNotFoundError):
+            for path in folder.glob("*/*.log"):
+                if path not in self.logs:
+                    self.logs[path] = Log(path, pod, self.folder)
+
+    def watch_counter(self, pod):
+        if stream := self.streams.get(pod.uid):
+            silence = time.time() - max(stream.began, self.last_heard.get(pod.uid, 0))
+            if silence < (SILENCE_SECONDS_MAX if stream.is_open() else 2):
+                return
+            self.streams.pop(pod.uid).close()
+        if pod.address and "quorate" in pod.ports and pod.process():
+            endpoint = f"--endpoints={pod.address}:{pod.ports['quorate']}"
+            watch = [self.quorate, "--plaintext", "--json", endpoint, "watch", "counter/value"]
+            command = pod.in_node_network() + watch
+            self.streams[pod.uid] = Stream(command, lambda change: self.note_step(pod, change))
+
+    def close(self):
+        self.closing.set()
+        self.thread.join()
+        for part in [self.pod_watch, *self.streams.values(), *self.logs.values()]:
+            part.close()

@@ -1,0 +1,348 @@
+"""What operators and faults do to the examples. README.md has a row for each scenario.
+
+A step that breaks an expectation raises `Failure`. After the last step the trial waits for a steady
+leader, and the judge looks for two leaders and for lost data.
+"""
+import os
+import re
+import signal
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+import node_faults
+from commands import Failure, cluster, run
+from pods import SERVICE
+from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL
+
+# The long ones come first, so that the jobs end at about the same time.
+DEFAULT = """crash-all dropped-packets crash-at-once scale-8-1-3 spread delete-all rollout+noprobe
+    adopt wrong-tag rollout start+nopublish drain-2""".split()
+TIMED = "rollout"
+ROLLOUT_SECONDS_MAX = 25
+MISSING_IMAGE = "localhost:5000/missing:1"
+MEMBERS = "manifests"
+SCENARIOS = {}
+
+
+@dataclass
+class Scenario:
+    steps: Callable
+    keeps_data: bool = True
+    manifest: str = "replicas.yaml"
+    fault: Callable | None = None
+
+
+def scenario(**options):
+    def register(steps):
+        SCENARIOS[steps.__name__.replace("_", "-")] = Scenario(steps, **options)
+        return steps
+
+    return register
+
+
+# The first start.
+
+
+@scenario()
+def start(trial):
+    trial.apply()
+    if "nopublish" in trial.variants:
+        has_advice = partial(trial.observer.has_logged, "publishNotReadyAddresses")
+        trial.wait(lambda: trial.is_counting() or has_advice(), "no leader and no advice")
+        trial.needs_leader = not has_advice()
+        trial.notes["advice"] = "yes" if has_advice() else "no"
+
+
+def wait_for_addresses(trial, count):
+    trial.wait(lambda: sum(bool(pod.address) for pod in trial.pods()) == count, "no addresses")
+
+
+@scenario()
+def stuck_pod(trial):
+    labels = trial.manifest().selector()
+    trial.kubectl("wait", "--for=create", "serviceaccount/default")
+    trial.kubectl("run", "stuck", f"--image={MISSING_IMAGE}", f"--labels={labels}")
+    wait_for_addresses(trial, 1)
+    trial.apply()
+
+
+@scenario()
+def wrong_tag(trial):
+    manifest = trial.manifest()
+    manifest.container["image"] = MISSING_IMAGE
+    trial.apply(manifest)
+    wait_for_addresses(trial, manifest.workload["replicas"])
+    trial.apply()
+    trial.wait_for_rollout()
+
+
+@scenario()
+def adopt(trial):
+    manifest = trial.manifest()
+    manifest.replace_program("pause:1", ["pause"])
+    trial.apply(manifest)
+    trial.wait_for_rollout()
+    trial.apply()
+    trial.wait_for_rollout()
+
+
+# Operations.
+
+
+@scenario()
+def rollout(trial):
+    trial.start()
+    seconds = trial.restart()
+    trial.notes["rollout"] = f"{seconds:.1f}s"
+    if trial.name == TIMED and seconds > ROLLOUT_SECONDS_MAX:
+        trial.complaints.append(f"the rollout took more than {ROLLOUT_SECONDS_MAX} s")
+
+
+@scenario()
+def spread(trial):
+    trial.apply()
+    trial.wait_for_group()
+    placements = []
+    for number in range(3):
+        if number > 0:
+            trial.restart()
+        placements.append(trial.placement())
+        trial.notes["placements"] = ",".join(placements)
+        if len(set(placements[-1])) < 3:
+            raise Failure("the pods are on fewer than three hosts")
+
+
+def scale(trial, counts):
+    trial.start()
+    for count in counts:
+        trial.scale(count)
+        trial.wait_for_rollout()
+        trial.wait_for_leaving_pods()
+        if count == 1:
+            trial.wait_for_steady_state()
+
+
+SCENARIOS["scale-8-1-3"] = Scenario(partial(scale, counts=[8, 1, 3]))
+SCENARIOS["scale-0-3"] = Scenario(partial(scale, counts=[0, 3]), keeps_data=False)
+
+
+@scenario()
+def delete_all(trial):
+    trial.start()
+    trial.kubectl("delete", "pods", "-l", trial.manifest().selector(), "--timeout=600s")
+
+
+@scenario()
+def force_1(trial):
+    trial.start()
+    trial.kubectl("delete", "pod", "--force", trial.leader())
+
+
+@scenario()
+def force_2(trial):
+    trial.start()
+    trial.kubectl("delete", "pods", "--force", *[pod.name for pod in trial.pods()[:2]])
+
+
+@scenario(keeps_data=False)
+def force_all(trial):
+    trial.start()
+    trial.kubectl("delete", "pods", "--force", "--all")
+
+
+# Bad releases, each of which is undone.
+
+
+def release_behind(trial, prefix):
+    """Applies a release in which `prefix` starts the program, and returns the program's name."""
+    manifest = trial.manifest()
+    command = manifest.container.get("command", [SERVICE])
+    manifest.container["command"] = prefix + command
+    trial.apply(manifest)
+    return command[0]
+
+
+def check_that_rollout_stops(trial, old_pods, seconds):
+    restarts = {pod.uid: pod.restarts for pod in old_pods}
+    began = time.time()
+
+    def has_new_pod_run():
+        return any(it.is_running or it.restarts for it in trial.pods() if it.uid not in restarts)
+
+    trial.wait(has_new_pod_run, "no new pod has run")
+    for _ in range(seconds):
+        time.sleep(1)
+        if trial.observer.ever_ready - restarts.keys():
+            raise Failure("a pod of the bad release became ready")
+        working = {pod.uid: pod.restarts for pod in trial.pods() if pod.is_ready}
+        if not restarts.items() <= working.items():
+            raise Failure("an old pod was deleted, has restarted or is not ready")
+        if trial.gap_since(began) > GAP_SECONDS_MAX:
+            raise Failure("the old pods have stopped counting")
+    trial.notes["held"] = f"{seconds}s"
+
+
+@scenario()
+def crash_at_once(trial):
+    trial.apply()
+    trial.wait_for_group()
+    old_pods = trial.pods()
+    trial.kubectl("set", "env", trial.workload, "HTTP_LISTEN=wrong")
+    check_that_rollout_stops(trial, old_pods, DNS_CACHE_SECONDS + 10)
+    trial.undo()
+
+
+@scenario()
+def dropped_packets(trial):
+    trial.start()
+    old_pods = trial.pods()
+    # The rules are in the old pods, so they apply from the first packet of a new pod.
+    # The kubelet and the observer send from the first address of a node's range.
+    allowed = ", ".join(pod.address for pod in old_pods)
+    rules = f"""table ip release {{
+        chain input {{
+            type filter hook input priority 0
+            ip saddr {{ {allowed} }} accept
+            ip saddr & 0.0.0.255 == 0.0.0.1 accept
+            ip saddr 10.244.0.0/16 counter drop
+        }}
+    }}
+    """
+    for pod in old_pods:
+        run(*pod.in_network(), "nft", "-f", "-", stdin=rules)
+    trial.kubectl("rollout", "restart", trial.workload)
+    check_that_rollout_stops(trial, old_pods, 2 * DNS_CACHE_SECONDS)
+    listed = "".join(run(*pod.in_network(), "nft", "list", "ruleset") for pod in old_pods)
+    trial.notes["dropped"] = sum(map(int, re.findall(r"packets (\d+)", listed)))
+    if not trial.notes["dropped"]:
+        raise Failure("the new pod has sent no packet to the group")
+    trial.undo()
+
+
+def crash_loops(trial):
+    return sum(pod.restarts >= 2 and not pod.is_running for pod in trial.pods())
+
+
+@scenario(keeps_data=False)
+def crash_later(trial):
+    trial.start()
+    release_behind(trial, ["timeout", "--foreground", "--signal=KILL", "60"])
+    trial.wait_for_rollout()
+    trial.wait(lambda: crash_loops(trial) >= 2, "no two pods were down at once", factor=4)
+    trial.undo()
+
+
+@scenario(keeps_data=False)
+def crash_all(trial):
+    trial.apply()
+    trial.wait_for_group()
+    program = release_behind(trial, ["bash", "-c", '[ ! -e /data/crash ] && exec "$@"', "-"])
+    trial.wait_for_group()
+    trial.wait_for_leaving_pods()
+    trial.vary_dns_age()
+    pods = trial.pods()
+    for pod in pods:
+        (pod.data_folder() / "crash").touch()
+        os.kill(pod.process(program), signal.SIGKILL)
+    trial.wait(lambda: crash_loops(trial) == len(pods), "no crash loop")
+    trial.undo()
+
+
+# The StatefulSet, with a local volume on each node.
+
+
+def create_volume(trial, member, suffix="first"):
+    name = f"{trial.namespace}-{member}-{suffix}"
+    path = f"/var/lib/volumes/{name}"
+    cluster("node-exec", member + 1, "mkdir", "-p", path)
+    host = {"key": "kubernetes.io/hostname", "operator": "In", "values": [f"node{member + 1}"]}
+    metadata = {"name": name, "labels": {LABEL: trial.namespace}}
+    spec = {
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "8Gi"},
+        "local": {"path": path},
+        "claimRef": {"namespace": trial.namespace, "name": f"data-quorate-{member}"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
+    }
+    trial.create(dict(apiVersion="v1", kind="PersistentVolume", metadata=metadata, spec=spec))
+
+
+def create_volumes(trial):
+    for member in range(3):
+        create_volume(trial, member)
+
+
+@scenario(manifest=MEMBERS)
+def members_rollout(trial):
+    create_volumes(trial)
+    rollout(trial)
+
+
+@scenario(manifest=MEMBERS)
+def members_delete_all(trial):
+    create_volumes(trial)
+    delete_all(trial)
+
+
+@scenario(manifest=MEMBERS)
+def members_volume(trial):
+    def advice():
+        text = "".join(pod.readyz()[1] for pod in trial.pods() if pod.name == "quorate-1")
+        return re.search(r"quorate replace [^`]*", text)
+
+    create_volumes(trial)
+    trial.start()
+    create_volume(trial, 1, "second")
+    trial.kubectl("delete", "pvc/data-quorate-1", "--wait=false")
+    trial.kubectl("delete", "pod/quorate-1", "--timeout=120s")
+    command = trial.wait(advice, "/readyz has recommended no command").group()
+    trial.kubectl("exec", "quorate-0", "--", *command.split())
+    trial.wait_for_rollout()
+
+
+# Faults of node 3.
+
+
+def replicas_meet_fault(trial, count):
+    nodes = ["node3"] * count + ["node1", "node2"]
+    wanted = trial.manifest().workload["replicas"]
+    trial.apply()
+    trial.wait(lambda: len(trial.pods()) == wanted, "no pods")
+    for pod, node in zip(trial.pods(), nodes):
+        binding = {"metadata": {"name": pod.name}, "target": {"name": node}}
+        trial.create(dict(apiVersion="v1", kind="Binding", **binding))
+    trial.placed.set()
+    trial.wait_for_group()
+    trial.vary_dns_age()
+    meet_fault(trial)
+
+
+def members_meet_fault(trial):
+    trial.placed.set()
+    create_volumes(trial)
+    trial.start()
+    meet_fault(trial)
+
+
+def meet_fault(trial):
+    trial.notes["before"] = trial.placement()
+    trial.prepared.set()
+    trial.fault_over.wait()
+
+
+def register_fault(pattern, fault):
+    members = Scenario(members_meet_fault, manifest=MEMBERS, fault=fault)
+    SCENARIOS[pattern.format("members")] = members
+    for count in [1, 2, 3]:
+        steps = partial(replicas_meet_fault, count=count)
+        keeps_data = count < 3 or fault is node_faults.drain
+        SCENARIOS[pattern.format(count)] = Scenario(steps, keeps_data, fault=fault)
+
+
+register_fault("drain-{}", node_faults.drain)
+register_fault("kill-{}", node_faults.kill)
+register_fault("gone-{}", node_faults.gone)
+register_fault("cut-{}", node_faults.cut)
+register_fault("cut-{}-forced", node_faults.cut_and_force)

@@ -1,0 +1,210 @@
+"""One run of one scenario in a namespace of its own, with the steps that scenarios share."""
+import json
+import os
+import random
+import threading
+import time
+import traceback
+from contextlib import ExitStack, contextmanager
+
+import judge
+from commands import Failure, Watch, kubectl, wait_for
+from manifest import Manifest
+from observer import Observer
+from variants import find_variant
+
+LABEL = "scenario"  # marks the namespaces and volumes of trials
+DNS_CACHE_SECONDS = 30
+# The counter runs if it has had no longer gap in the last STEADY_SECONDS.
+GAP_SECONDS_MAX = 4
+STEADY_SECONDS = 10
+
+
+class Trial:
+    def __init__(self, settings, scenario, name, run):
+        self.settings = settings
+        self.scenario = scenario
+        self.name = name
+        self.run = run
+        self.variants = name.split("+")[1:]
+        self.has_lease = "lease" in self.variants
+        self.namespace = f"{name.replace('+', '-')[:50]}-{random.getrandbits(24):06x}"
+        self.folder = settings.out / f"{name}.{run}"
+        self.columns = {}
+        self.notes = {}
+        self.complaints = []
+        self.needs_leader = True
+        self.applied = time.time()
+        # node_faults.py coordinates the trials of one fault with these events.
+        self.placed = threading.Event()
+        self.prepared = threading.Event()
+        self.fault_over = threading.Event()
+
+    def perform(self):
+        with self.complaining(), ExitStack() as cleanup:
+            self.set_up(cleanup)
+            with self.complaining():
+                self.scenario.steps(self)
+                if self.needs_leader:
+                    self.wait_for_steady_state()
+            self.evaluate()
+        self.placed.set()
+        self.prepared.set()
+
+    def line(self):
+        verdict = "FAIL" if self.complaints else "ok"
+        columns = self.columns | self.notes | {"load": f"{os.getloadavg()[0]:.0f}"}
+        figures = " ".join(f"{name}={value}" for name, value in columns.items())
+        reasons = "".join(f"; {it}" for it in self.complaints)
+        return f"{verdict:4} {self.folder.name:24} {figures}{reasons}"
+
+    @contextmanager
+    def complaining(self):
+        try:
+            yield
+        except Failure as failure:
+            self.complaints.append(str(failure))
+        except Exception as error:
+            traceback.print_exc()
+            self.complaints.append(f"the test itself has failed: {error!r}")
+
+    def set_up(self, cleanup):
+        logs = self.folder / "pods"
+        logs.mkdir(parents=True)
+        metadata = {"name": self.namespace, "labels": {LABEL: self.namespace}}
+        self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+        cleanup.callback(self.tear_down)
+        quorate = self.settings.programs / "quorate"
+        self.observer = Observer(self.namespace, logs, quorate, self.has_lease)
+        cleanup.callback(self.observer.close)
+        manifest = self.manifest()
+        self.workload = f"{manifest.kind}/{manifest.name}"
+        self.workloads = Watch(f"/apis/apps/v1/namespaces/{self.namespace}/{manifest.kind}s")
+        cleanup.callback(self.workloads.close)
+
+    def tear_down(self):
+        (self.folder / "end").write_text(self.kubectl("get", "pods,events", "-o", "wide"))
+        self.kubectl("delete", "namespace,pv", "-l", f"{LABEL}={self.namespace}", "--wait=false")
+        self.kubectl("delete", "pods", "--all", "--now", "--wait=false")
+
+    def evaluate(self):
+        steps = self.observer.steps()
+        terms = self.observer.terms()
+        (self.folder / "record").write_text("".join(f"{it}\n" for it in terms + steps))
+        is_counting = self.is_counting()
+        self.columns["leader"] = "yes" if is_counting else "no"
+        self.columns |= judge.timing(steps, self.applied, time.time())
+        if not self.has_lease:
+            keeps_data = self.scenario.keeps_data and "recreate" not in self.variants
+            columns, complaints = judge.safety(steps, terms, is_counting, keeps_data)
+            self.columns |= columns
+            self.complaints += complaints
+        self.columns["nodes"] = self.placement()
+
+    # What an operator does.
+
+    def kubectl(self, *arguments, stdin=""):
+        with open(self.folder / "commands", "a") as log:
+            print(time.strftime("%T", time.gmtime()), "kubectl", *arguments, file=log)
+        return kubectl("-n", self.namespace, *arguments, stdin=stdin)
+
+    def create(self, item):
+        self.kubectl("create", "--validate=false", "-f", "-", stdin=json.dumps(item))
+
+    def manifest(self):
+        manifest = Manifest(self.settings.examples / self.scenario.manifest, self.namespace)
+        for word in self.variants:
+            find_variant(word)(manifest)
+        return manifest
+
+    def apply(self, manifest=None):
+        if not self.observer.steps():
+            self.applied = time.time()
+        path = self.settings.examples / self.scenario.manifest
+        if manifest or self.variants:
+            path = self.folder / "manifest.json"
+            path.write_text((manifest or self.manifest()).text())
+        self.kubectl("apply", "-f", path)
+
+    def start(self):
+        self.apply()
+        self.wait_for_group()
+        self.vary_dns_age()
+
+    def scale(self, count):
+        self.kubectl("scale", self.workload, f"--replicas={count}")
+
+    def restart(self):
+        """Replaces all pods, and returns how many seconds Kubernetes needed."""
+        self.kubectl("rollout", "restart", self.workload)
+        began = time.monotonic()
+        self.wait_for_rollout()
+        return time.monotonic() - began
+
+    def undo(self):
+        self.kubectl("rollout", "undo", self.workload)
+        self.wait_for_rollout()
+
+    # States, and waiting for them.
+
+    def pods(self):
+        return self.observer.pods()
+
+    def placement(self):
+        return "".join(sorted(pod.node[-1] for pod in self.pods() if pod.node))
+
+    def leader(self):
+        if self.has_lease:
+            holder = self.kubectl("get", "lease/counter", "-o", "jsonpath={.spec.holderIdentity}")
+            return holder.split("_")[0]
+        return max(self.observer.terms(), key=lambda term: term.began).holder
+
+    def gap_since(self, moment):
+        return judge.longest_gap(self.observer.steps(), moment, time.time())
+
+    def is_counting(self, seconds=GAP_SECONDS_MAX):
+        steps = self.observer.steps()
+        since = time.time() - seconds
+        return any(it.at > since for it in steps) and self.gap_since(since) <= GAP_SECONDS_MAX
+
+    def has_all_in_group(self):
+        pods = [pod for pod in self.pods() if pod.node and pod.ports]
+        return self.has_lease or all(pod.readyz()[0] == 200 for pod in pods)
+
+    def has_rolled_out(self, generation):
+        for workload in self.workloads.items():
+            status = workload["status"]
+            counts = [status.get(it, 0) for it in ["replicas", "updatedReplicas", "readyReplicas"]]
+            is_current = status.get("observedGeneration", 0) >= generation
+            return is_current and set(counts) == {workload["spec"]["replicas"]}
+        return False
+
+    def wait(self, condition, complaint, factor=1):
+        return wait_for(condition, self.settings.patience * factor, complaint)
+
+    def wait_for_rollout(self):
+        # The watch may still show the workload as it was before the last command.
+        wanted = int(self.kubectl("get", self.workload, "-o", "jsonpath={.metadata.generation}"))
+        factor = 2 if self.workload.startswith("statefulset") else 1  # each name waits for DNS
+        self.wait(lambda: self.has_rolled_out(wanted), "the rollout has not ended", factor)
+
+    def wait_for_group(self):
+        self.wait(self.is_counting, "no leader")
+        self.wait_for_rollout()
+        self.wait(self.has_all_in_group, "a pod has not joined")
+
+    def wait_for_leaving_pods(self):
+        self.wait(lambda: not self.observer.has_leaving_process(), "a deleted pod has not ended")
+
+    def wait_for_steady_state(self):
+        # Deleted pods count on for a while, and a pod outside of the group could found another.
+        self.wait_for_leaving_pods()
+        self.wait(self.is_counting, "no leader")
+        self.wait(self.has_all_in_group, "a pod has not joined")
+        time.sleep(STEADY_SECONDS)
+        self.wait(lambda: self.is_counting(STEADY_SECONDS), "no steady leader")
+
+    def vary_dns_age(self):
+        """Pauses, so that each run meets the DNS caches in another part of their cycle."""
+        share = (self.run - random.random()) / self.settings.runs
+        time.sleep(3 + DNS_CACHE_SECONDS * share)

@@ -67,11 +67,15 @@ class Watch(Stream):
         self.path = path
         self.changed = changed
         self.by_uid = {}
-        command = ["kubectl", "get", "--raw", f"{path}?watch=1&timeoutSeconds=86400"]
-        super().__init__(command, self.receive)
+        # Without a version the API server waits for its cache to reach etcd's newest revision,
+        # and fails if no object of this kind changes in the meantime.
+        query = "watch=1&resourceVersion=0&timeoutSeconds=86400"
+        super().__init__(["kubectl", "get", "--raw", f"{path}?{query}"], self.receive)
 
     def receive(self, event):
         item = event["object"]
+        if event["type"] == "ERROR":
+            raise Failure(f"the watch of {self.path} has failed: {item['message']}")
         self.changed(item)
         if event["type"] == "DELETED":
             del self.by_uid[item["metadata"]["uid"]]

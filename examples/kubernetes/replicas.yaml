@@ -52,6 +52,24 @@ spec:
             matchLabels:
               app.kubernetes.io/name: counter
           matchLabelKeys: [pod-template-hash] # the old pods of a rollout do not count
+      affinity:
+        # A spread constraint for zones would turn the one above off on nodes without a zone.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: counter
+                matchLabelKeys: [pod-template-hash]
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: counter
+                matchLabelKeys: [pod-template-hash]
       containers:
         - name: service
           image: quorate-example:1

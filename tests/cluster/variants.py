@@ -38,8 +38,10 @@ def nopublish(manifest):
 
 
 @variant
-def nopodip(manifest):
-    manifest.remove_variable("QUORATE_ADVERTISE")
+def podip(manifest):
+    source = {"fieldRef": {"fieldPath": "status.podIP"}}
+    manifest.container["env"].append({"name": "POD_IP", "valueFrom": source})
+    manifest.set_variable("QUORATE_ADVERTISE", "$(POD_IP):7401")
 
 
 @variant

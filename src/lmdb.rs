@@ -22,8 +22,11 @@
 //! - A failed write is not retried: after a failed sync the content of the disk is unknown.
 //! - LMDB writes its reader table through a memory map, so the disk space for that file is allocated in advance
 //!   ([`readers`]). On a full disk, a write to an unallocated page would kill the process with a signal.
+//! - On Linux the reader table of an open environment is in memory ([`detached`]), so that a read
+//!   writes to no file.
 
 mod audit;
+mod detached;
 mod errors;
 mod files;
 mod known_file;
@@ -165,6 +168,38 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
     scan_marker::check_pages(folder, &file)?;
     let env = open_mapped(folder, options)?;
     env.clear_stale_readers()?;
+    // Tests without syncs and simulations open thousands of environments, and freeze no disk.
+    let may_freeze = options.sync.is_durable() && !crate::world::is_simulated();
+    if may_freeze { detach_reader_table(env) } else { Ok(env) }
+}
+
+/// Replaces LMDB's map of the reader table with a copy in memory, if the map can be found. `env`
+/// must have just been opened, so that it has no clone and no transaction.
+#[expect(unsafe_code, reason = "LMDB has no option for a reader table in memory")]
+fn detach_reader_table(env: Env) -> Result<Env, Fault> {
+    use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
+    // A reader of another process, such as `mdb_copy`, relies on the shared table.
+    if env.info().number_of_readers > 0 {
+        return Ok(env);
+    }
+    let Some(map) = detached::find_map(env.path())? else { return Ok(env) };
+    let start = std::ptr::with_exposed_provenance_mut::<u8>(map.start);
+    let mut table = vec![0; map.len()];
+    let access = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: the range is the whole writable map that LMDB keeps until `env` closes, and no other
+    // thread can use `env` yet. The copy has the same address, length and content, so LMDB's
+    // pointers and unlocked mutexes stay valid, and LMDB's `munmap` frees the copy.
+    let replaced = unsafe {
+        start.copy_to_nonoverlapping(table.as_mut_ptr(), table.len());
+        start.add(detached::FORMAT_AT).cast::<[u8; 4]>().write_volatile(detached::MARK);
+        mmap_anonymous(start.cast(), table.len(), access, MapFlags::PRIVATE | MapFlags::FIXED)
+            .map(|copy| copy.cast::<u8>().copy_from_nonoverlapping(table.as_ptr(), table.len()))
+    };
+    if let Err(error) = replaced {
+        // The kernel may have removed the old map, so LMDB must not use or unmap that range again.
+        let leaked = std::mem::ManuallyDrop::new(env);
+        return Err(cannot("map the reader table of", leaked.path())(error.into()));
+    }
     Ok(env)
 }
 
@@ -228,6 +263,11 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
                 map_bytes = map_bytes / 2 / MAP_STEP * MAP_STEP;
             }
             Err(heed::Error::EnvAlreadyOpened) => return Err(Fault::already_open(folder)),
+            Err(heed::Error::Mdb(heed::MdbError::VersionMismatch))
+                if detached::is_marked(folder) =>
+            {
+                return Err(Fault::already_open(folder));
+            }
             Err(error) => return Err(errors::lmdb_fault("open", &file, error)),
             Ok(env) => {
                 return match close_on_exec(&env) {

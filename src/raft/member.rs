@@ -48,6 +48,7 @@ use super::replication::rate_limit::RateLimiter;
 use super::requests::forwarding::Admission;
 use super::requests::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
 use super::runtime::Panic;
+use super::space::full_leader::hand_over_when_full;
 use super::space::history::{compact_history, forget_clients};
 use super::space::log_limits::bound_log;
 use super::space::quota::{Space, compact_for_space, watch_space};
@@ -256,6 +257,7 @@ impl RaftMember {
         tasks.spawn(forget_clients(local()));
         tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
         tasks.spawn(watch_space(space()));
+        tasks.spawn(hand_over_when_full(space()));
         tasks.spawn(compact_for_space(space(), history));
         tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
         tasks.spawn(scan_periodically(state(), identity.node));

@@ -301,3 +301,44 @@ async fn history_is_compacted_although_the_leader_changes_often() {
     };
     timeout(3 * LONG, is_gone).await.expect("history stays for ever");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_nearly_full_disk_hands_over_only_when_a_majority_has_space() {
+    // A long heartbeat keeps a busy machine from causing an election.
+    let heartbeat = Duration::from_millis(500);
+    let mut group = Group::start(3, heartbeat).await;
+    let first = group.leader().await;
+    let [leader, second, third] = [0, 1, 2].map(|it| group.node((first + it) % 3));
+    let term = leader.status().term;
+    // This is enough to raise no alarm, but too little to end one.
+    pretend(second, 300);
+    pretend(third, 1000);
+    pretend(leader, 100);
+    until_it_is(&third.client(), true).await;
+    tokio::time::sleep(heartbeat * 10).await;
+    assert!(!leader.shared().leader.was_handed_over(term));
+
+    pretend(second, 1000);
+    until_it_is(&third.client(), false).await;
+    until_it_is(&leader.client(), false).await;
+    assert!(!is_leader(leader));
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_used_up_quota_causes_no_hand_over() {
+    let mut group = Group::start_with(3, |_, it| it.quota(4 << 20)).await;
+    group.running().for_each(|node| pretend(node, 1000));
+    let client = group.node(0).client();
+    for key in 0.. {
+        let put = client.put(format!("k{key}"), vec![7; 512 << 10]).await;
+        if put.is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
+            break;
+        }
+    }
+    let leader = group.node(group.leader().await);
+    let term = leader.status().term;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(!leader.shared().leader.was_handed_over(term));
+    group.shutdown().await;
+}

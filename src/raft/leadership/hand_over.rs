@@ -1,4 +1,5 @@
-//! The leader hands the leadership over to another voter: for a shutdown, on request, or because its disk has stalled.
+//! The leader hands the leadership over to another voter: for a shutdown, on request, or because
+//! its disk has stalled or is nearly full.
 //!
 //! ```text
 //! the leader stops accepting writes ─▶ tells all voters ─▶ the successor waits for the last entry ─▶ starts an election
@@ -26,9 +27,10 @@ use tokio::time::{Instant, sleep, timeout};
 /// How many times per heartbeat the leader checks whether a successor has caught up. The checks are frequent because a
 /// follower usually needs only a round trip, and because during a shutdown all writes wait for the hand-over.
 const LOOKS_PER_HEARTBEAT: u32 = 50;
-/// The minimum time, in heartbeats, between two hand-overs that one member makes because its disk has stalled. Without
-/// it, the leadership could circulate among members whose disks all stall now and then.
-const STALL_PAUSE_HEARTBEATS: u32 = 100;
+/// The minimum time, in heartbeats, between two hand-overs that one member makes because of its
+/// disk. Without it, the leadership could circulate among members whose disks all stall or fill up
+/// now and then.
+pub(crate) const DISK_PAUSE_HEARTBEATS: u32 = 100;
 
 fn metrics(local: &LocalMember) -> RaftMetrics<Types> {
     local.raft.metrics().borrow_watched().clone()
@@ -51,7 +53,7 @@ fn answering(
 }
 
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
-async fn begin(local: &LocalMember, successor: u64) -> bool {
+pub(crate) async fn begin(local: &LocalMember, successor: u64) -> bool {
     let term = local.leader.current().term;
     point(Point::HandOverBegins);
     let has_begun =
@@ -124,7 +126,7 @@ pub(crate) async fn move_leader(local: &LocalMember, to: NodeId) -> Result<Respo
 
 /// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
 /// after `asked`, the start of the request. An older answer does not count, because `successor` may have crashed since.
-async fn wait_for_successor(
+pub(crate) async fn wait_for_successor(
     local: &LocalMember,
     successor: u64,
     asked: Instant,
@@ -167,7 +169,7 @@ impl StallGuard {
     #[boxed]
     pub(crate) async fn check(&mut self, local: &LocalMember) {
         let heartbeat = local.timing.heartbeat;
-        let pause = heartbeat * STALL_PAUSE_HEARTBEATS;
+        let pause = heartbeat * DISK_PAUSE_HEARTBEATS;
         let may_hand_over =
             local.leader.current().is_me && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
         let Some(lasted) = local.disk_stall().filter(|_| may_hand_over) else {

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | [`history`] | compacts history by age or by count, and forgets inactive clients |
 //! | [`quota`] | raises the space alarm when the quota or the disk is exhausted, and compacts history while it lasts |
+//! | [`full_leader`] | hands the leadership over if the leader's disk is nearly full |
 //! | [`log_limits`] | purges the log |
 //!
 //! These tasks decide what is dropped. [Compaction](super::state::compaction) then removes the rows from the tables,
 //! and [defragmentation](super::state::defragmentation) shrinks their file.
 
+pub(super) mod full_leader;
 pub(super) mod history;
 pub(super) mod log_limits;
 pub(super) mod quota;

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often the free space is checked.
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The upper and lower bounds of the reserve, in bytes. The reserve leaves room for running writes, the log, and the
 /// commands that are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files

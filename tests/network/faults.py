@@ -91,6 +91,11 @@ def starve(lab, victim, seconds):
         time.sleep(0.03)
 
 
+@fault("freeze", "fsfreeze of a member's file system, as for a snapshot of its volume", cuts=True)
+def freeze(lab, victim, seconds):
+    lab.disks.freeze(victim, seconds)
+
+
 def ending(name, about, order=None, is_pod=False):
     @fault(name, about)
     def _(lab, victim, seconds):

@@ -76,13 +76,14 @@ class Process:
 class Lab:
     """The hosts and processes of one scenario."""
 
-    def __init__(self, binary, folder, network):
+    def __init__(self, binary, folder, network, disks):
         if network == "lbonly":
             os.environ["FAULTS_ONLY_ENDPOINTS"] = "1"
         is_late, network = network == "lblate", "lb" if network.startswith("lb") else network
         self.binary, self.folder, self.network = binary, folder, network
         self.hosts, self.numbers, self.started, self.live, self.proxies = {}, iter(range(100, 250)), [], {}, {}
         self.wires = []
+        self.disks = disks
         run("mount", "-t", "tmpfs", "none", "/run")  # `ip netns` keeps its names there
         run("mount", "-t", "tmpfs", "none", folder)  # the disk is not under test
         os.mkdir(f"{folder}/logs")
@@ -167,7 +168,8 @@ class Lab:
     def start(self, name):
         addresses = [f"{member}:{PORT}" for member in MEMBERS]
         if name in MEMBERS:
-            arguments = ["member", name, f"{self.folder}/{name}", *addresses]
+            data = f"{self.disks.folder}/{name}/data" if self.disks else f"{self.folder}/{name}"
+            arguments = ["member", name, data, *addresses]
         else:
             arguments = ["client", name, *([f"lb:{PORT}"] if self.network == "lb" else addresses)]
         self.live[name] = Process(self, name, name, *arguments)

@@ -23,7 +23,7 @@ mod proxy;
 mod report;
 mod work;
 
-use quorate::{Client, Node, Result};
+use quorate::{Client, Node, Problem, Result};
 use report::{log, now};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -106,10 +106,13 @@ async fn lead_raft(client: Client, own: quorate::NodeId) -> Result<()> {
     client.move_leader(own).await
 }
 
-/// Reports whether this member leads Raft, the term, and the format level.
+/// Reports whether this member leads Raft, the term, the format level, and blocked tasks.
 async fn report_raft(node: &Node) -> std::convert::Infallible {
     let mut last = None;
     loop {
+        if node.health().problems.iter().any(|it| matches!(it, Problem::Blocked { .. })) {
+            log!("blocked");
+        }
         let status = node.status();
         let state = (status.leader == Some(node.id()), status.term, status.format_level);
         if last.replace(state) != Some(state) {

@@ -5,8 +5,11 @@
 
 use super::Client;
 use super::runtime::ForkSafe;
-use crate::erased::Tasks;
-use crate::error::{Error, ErrorKind, Reason};
+use crate::erased::{Tasks, spawn_blocking};
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::poison::IgnorePoison;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 /// Owns a task of [`Client::spawn`], and aborts the task when it is dropped. In a forked child, dropping it does nothing.
@@ -41,6 +44,62 @@ impl Client {
             tasks.spawn_on(work, self.sender().tokio());
         }
         Task { _owner: ForkSafe::new(tasks) }
+    }
+
+    /// Calls `work` on a thread for blocking work of this client's runtime, where it delays neither
+    /// the renewal nor the loss of a session. In a [test group](crate::_docs::test_your_service),
+    /// and if the runtime can get no thread at all, `work` runs on the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`](Reason::Closed) if the client has [ended](Self::ended).
+    ///
+    /// # Panics
+    ///
+    /// If `work` panics.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, `work` still runs to its end.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let exists = client.run_blocking(|| std::path::Path::new("rules.toml").exists()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        if let Some(error) = self.ended() {
+            return Err(error);
+        }
+        if crate::world::is_simulated() {
+            return Ok(work());
+        }
+        // tokio panics if the system refuses a thread, and keeps the job queued. So both threads
+        // can reach `work`, and the first one takes it.
+        let shared = Arc::new(Mutex::new((Some(work), None)));
+        let run_once = {
+            let shared = Arc::clone(&shared);
+            move || {
+                let (work, output) = &mut *shared.lock().ignore_poison();
+                if let Some(work) = work.take() {
+                    *output = Some(catch_unwind(AssertUnwindSafe(work)));
+                }
+            }
+        };
+        let spawn = || {
+            let _inside = self.sender().tokio().enter();
+            spawn_blocking(run_once.clone())
+        };
+        match catch_unwind(AssertUnwindSafe(spawn)) {
+            Ok(job) => drop(tokio::task::coop::unconstrained(job).await),
+            Err(_) => run_once(),
+        }
+        let output = shared.lock().ignore_poison().1.take();
+        let output = output.ok_or_else(|| self.sender().closed())?;
+        Ok(output.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     /// Sleeps for `duration`, or until the client has [ended](Self::ended). It works on any executor.

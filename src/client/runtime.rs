@@ -65,6 +65,9 @@ pub(crate) struct RuntimeHandle(Arc<SharedRuntime>);
 #[derive(Debug)]
 struct SharedRuntime {
     tokio: Handle,
+    /// A runtime without tasks, whose timers fire even while the threads of `tokio` are blocked.
+    /// Not set for a remote client, and in a simulation.
+    timer: OnceLock<RuntimeHandle>,
     process: ProcessId,
     ended: EndFlag,
     /// Set when a node shuts down. If the runtime has ended and this flag is not set, then the application has ended
@@ -238,9 +241,30 @@ impl RuntimeHandle {
         let was_shut_down = AtomicBool::new(false);
         let (process, _end_task) = (ProcessId::current(), ForkSafe::new(task));
         let cleanups = Arc::default();
-        let shared =
-            SharedRuntime { tokio, process, ended, was_shut_down, cleanups, sessions, _end_task };
+        let shared = SharedRuntime {
+            tokio,
+            timer: OnceLock::new(),
+            process,
+            ended,
+            was_shut_down,
+            cleanups,
+            sessions,
+            _end_task,
+        };
         Self(Arc::new(shared))
+    }
+
+    /// Lets the deadlines of sessions fire on `timer`, a runtime that runs nothing else.
+    pub(crate) fn with_timer(self, timer: Option<Handle>) -> Self {
+        if let Some(timer) = timer {
+            self.0.timer.get_or_init(|| Self::with_leases(timer, None, None));
+        }
+        self
+    }
+
+    /// The runtime on which to wait for the deadline of a session.
+    pub(super) fn timer(&self) -> &Self {
+        self.0.timer.get().filter(|timer| !timer.has_ended()).unwrap_or(self)
     }
 
     pub(crate) fn tokio(&self) -> &Handle {
@@ -335,6 +359,7 @@ impl RuntimeHandle {
     pub(crate) fn end(&self) {
         self.0.was_shut_down.store(true, Ordering::SeqCst);
         self.0.ended.set();
+        self.0.timer.get().into_iter().for_each(Self::end);
     }
 
     /// Whether the runtime has ended, or this is a forked child.

@@ -392,7 +392,8 @@ impl Drop for Node {
             // This is a forked child process, so leak the node. Dropping it would wait for threads that exist only in
             // the parent, and change files and sockets that are shared with the parent.
             let writes = Arc::clone(&self.writes);
-            let _leaked = ManuallyDrop::new((self.running.take(), self.runtime.own.take(), writes));
+            let runtimes = [self.runtime.own.take(), self.runtime.timer.take()];
+            let _leaked = ManuallyDrop::new((self.running.take(), runtimes, writes));
             return;
         }
         if self.running.is_some() {
@@ -460,12 +461,15 @@ struct PrivateRuntime {
     handle: Handle,
     /// `None` after `end` was called, and in a simulation, which provides the runtime.
     own: Option<Runtime>,
+    /// Fires the deadlines of sessions, and runs nothing else. A disk or a log subscriber can block
+    /// the threads of `own`, and the holder of a lock would then work beside its successor.
+    timer: Option<Runtime>,
 }
 
 impl PrivateRuntime {
     fn start() -> Result<Self> {
         if crate::world::is_simulated() {
-            return Ok(Self { handle: Handle::current(), own: None });
+            return Ok(Self { handle: Handle::current(), own: None, timer: None });
         }
         // All tasks are short, so two threads are enough. With one or two processors use a single thread: wake-ups
         // between two threads would cost more than the second thread gains.
@@ -477,7 +481,14 @@ impl PrivateRuntime {
                 .thread_keep_alive(THREADS_STAY_FOR)
                 .enable_all()
                 .build()?;
-            let started = Self { handle: runtime.handle().clone(), own: Some(runtime) };
+            let mut started =
+                Self { handle: runtime.handle().clone(), own: Some(runtime), timer: None };
+            let timer = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name("quorate-timer")
+                .enable_time()
+                .build()?;
+            started.timer = Some(timer);
             // Start one blocking thread now, so that tokio has one if the system later refuses new threads.
             drop(started.handle.spawn_blocking(|| ()));
             Ok(started)
@@ -490,6 +501,10 @@ impl PrivateRuntime {
 
     fn handle(&self) -> Handle {
         self.handle.clone()
+    }
+
+    fn timer(&self) -> Option<Handle> {
+        self.timer.as_ref().map(|timer| timer.handle().clone())
     }
 
     /// Runs a future on this runtime. The caller may await it on any executor. If the caller stops waiting, the future
@@ -510,6 +525,7 @@ impl PrivateRuntime {
     /// Ends all tasks and threads, and waits until they have ended.
     async fn end(&mut self) {
         if let Some(runtime) = self.own.take() {
+            let runtimes = self.timer.take().into_iter().chain([runtime]);
             let (hand_over, handed_over) = std::sync::mpsc::channel::<Runtime>();
             let (done, ended) = tokio::sync::oneshot::channel();
             // The wait for the threads blocks, so it must not run on a thread of the caller's executor.
@@ -519,12 +535,12 @@ impl PrivateRuntime {
             };
             match std::thread::Builder::new().name("quorate-end".to_owned()).spawn(wait) {
                 Ok(_) => {
-                    let _ = hand_over.send(runtime);
+                    runtimes.for_each(|runtime| drop(hand_over.send(runtime)));
                     drop(hand_over);
                     let _ = ended.await;
                 }
                 // No thread could be started, so do not wait. A plain drop would panic inside another runtime.
-                Err(_) => runtime.shutdown_background(),
+                Err(_) => runtimes.for_each(Runtime::shutdown_background),
             }
         }
     }
@@ -532,7 +548,7 @@ impl PrivateRuntime {
 
 impl Drop for PrivateRuntime {
     fn drop(&mut self) {
-        if let Some(runtime) = self.own.take() {
+        for runtime in self.timer.take().into_iter().chain(self.own.take()) {
             runtime.shutdown_background();
         }
     }

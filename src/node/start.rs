@@ -95,7 +95,8 @@ impl NodeBuilder {
                 let Identity { group, node, .. } = running.member.context.identity;
                 let leases = MemberLeases::new(group, node);
                 let client_runtime =
-                    RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits);
+                    RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits)
+                        .with_timer(runtime.timer());
                 let batches = Gateway::for_batches(Arc::clone(&running.member.context));
                 let writes = SharedWrites::batching(Service::new(batches), &client_runtime, false);
                 let mut node = Node { running: Some(running), client_runtime, writes, runtime };

@@ -5,6 +5,7 @@
 
 mod backup;
 mod bad_input;
+mod blocked;
 mod cancel;
 mod clients;
 mod crash;

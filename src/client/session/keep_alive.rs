@@ -31,7 +31,8 @@ use super::cleanup::{
     Action, CLEANUPS_PER_CALL, Cleanup, CleanupCounters, CountedCleanup, SEARCH_TIME,
 };
 use super::last_cleanups::LastCleanups;
-use super::state::{MARGIN_MIN, SessionState};
+use super::losses::LossCause;
+use super::state::{LossReport, MARGIN_MIN, SessionState};
 use crate::api::{Applied, Request, Response, SessionRenewal};
 use crate::client::answers::malformed;
 use crate::client::backoff::Backoff;
@@ -169,10 +170,7 @@ impl KeepAliveTask {
     ) {
         let (counted, before) = CountedCleanup::new(&self.counters);
         if before >= CLEANUPS_MAX {
-            if session.is_alive() {
-                tracing::warn!(lease = %session.lease(), "a session is ended: it has too many keys to delete");
-            }
-            session.lose();
+            session.lose(LossCause::TooManyKeys);
             return;
         }
         let search_until = created.is_none().then(|| Instant::now() + SEARCH_TIME);
@@ -239,6 +237,7 @@ struct KeptLease {
     backoff: Backoff,
     /// `Client::session` waits until this is dropped, at the end of the first attempt to bind the session.
     binding: Option<oneshot::Sender<()>>,
+    report: LossReport,
     _counted: CountedSession,
 }
 
@@ -255,6 +254,7 @@ enum CallResult {
         noticed: Instant,
         has_ended: bool,
     },
+    LossReported,
 }
 
 enum Event {
@@ -318,7 +318,7 @@ impl KeepAliveLoop {
                     changes.into_iter().for_each(|change| self.renew_all(change));
                 }
                 Event::Over => self.revoke_all(),
-                Event::SomethingIsDue => {}
+                Event::SomethingIsDue | Event::CallEnded(CallResult::LossReported) => {}
             }
             // Handle all queued messages first, so that their renewals and cleanups can share a call.
             while let Ok(message) = self.messages.try_recv() {
@@ -385,6 +385,7 @@ impl KeepAliveLoop {
                 let backoff = Backoff::new(ceiling / 8, ceiling);
                 self.due.insert((at, session.lease()));
                 let kept = KeptLease {
+                    report: LossReport(Arc::clone(&session)),
                     session,
                     due: at,
                     unanswered: None,
@@ -433,8 +434,15 @@ impl KeepAliveLoop {
     }
 
     fn forget(&mut self, lease: LeaseId) {
-        if let Some(kept) = self.leases.remove(&lease) {
-            self.due.remove(&(kept.due, lease));
+        let Some(KeptLease { due, report, .. }) = self.leases.remove(&lease) else { return };
+        self.due.remove(&(due, lease));
+        // A remote client shares its threads with the session's work, which has to stop first.
+        if self.last.is_some() && report.cause().is_some() {
+            self.calls.push(Box::pin(async move {
+                tokio::time::sleep(MARGIN_MIN).await;
+                drop(report);
+                CallResult::LossReported
+            }));
         }
     }
 

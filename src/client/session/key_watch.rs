@@ -86,6 +86,8 @@ impl Session {
                 Taken::Moved => {
                     let lost = lost.worded("an operator has forced the session out".to_owned());
                     session.upgrade().iter().for_each(|it| it.state.lose_to_group(lost.clone()));
+                    // Otherwise the loss would be logged only when the next renewal is due.
+                    client.keep_alive().renew_now(own.lease);
                     lost
                 }
             }

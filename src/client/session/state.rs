@@ -15,6 +15,8 @@
 //!   task that renews leases does not run.
 //! - Work that finishes after the deadline fails with `SessionLost`, even if it blocked its thread so that no timer
 //!   could fire.
+//! - Reading the state and marking a loss call neither the log subscriber nor the metrics recorder,
+//!   which can block. The task that renews leases reports the loss later, with a [`LossReport`].
 //! - In a forked child every session is lost.
 //! - A late answer from the group never revives a lost session.
 //! - If the connection that carried the latest renewal closes, the group may end the session early, so the client
@@ -23,7 +25,7 @@
 //! The clock is tokio's, which on most platforms stops while the machine is suspended. After a suspension a session can
 //! seem alive until its next renewal fails. Fencing tokens protect against that.
 
-use super::losses::LossCounter;
+use super::losses::{LossCause, LossCounter};
 use crate::client::runtime::ProcessId;
 use crate::client::sender::RequestSender;
 use crate::error::{Error, Reason, Result};
@@ -32,8 +34,8 @@ use crate::types::{LeaseId, limits};
 use futures::future::{poll_fn, select};
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -71,6 +73,8 @@ enum Liveness {
     Lost {
         /// The deadline that the session had when it was lost.
         deadline: Instant,
+        /// `None` if the application has ended the session or its client.
+        cause: Option<LossCause>,
     },
 }
 
@@ -106,7 +110,7 @@ impl SessionState {
 
     /// Whether the deadline has passed, so that the lease has expired or is about to.
     pub(super) fn is_past_deadline(&self) -> bool {
-        let (Liveness::Alive { deadline, .. } | Liveness::Lost { deadline }) =
+        let (Liveness::Alive { deadline, .. } | Liveness::Lost { deadline, .. }) =
             *self.liveness.borrow();
         deadline <= Instant::now()
     }
@@ -121,7 +125,7 @@ impl SessionState {
             Liveness::Alive { deadline, .. } if Instant::now() < deadline => Some(deadline),
             Liveness::Alive { .. } => {
                 // Record the loss, so that a renewal that is answered later cannot revive the session.
-                self.expire();
+                self.lose(LossCause::Deadline);
                 None
             }
             Liveness::Lost { .. } => None,
@@ -138,18 +142,19 @@ impl SessionState {
                 // Nothing renews the lease any more, so there is no reason to wait for the deadline.
                 return self.lose_because(sender.closed());
             }
-            let _ = select(pin!(changes.changed()), pin!(sender.sleep_until(deadline))).await;
+            let expiry = sender.runtime().timer().sleep_until(deadline);
+            let _ = select(pin!(changes.changed()), expiry).await;
         }
     }
 
     /// Marks the session as lost.
-    pub(super) fn lose(&self) {
-        self.end();
+    pub(super) fn lose(&self, cause: LossCause) {
+        self.end(Some(cause));
     }
 
     /// Marks the session as lost, because this client is about to revoke its lease.
     pub(super) fn begin_revocation(&self) {
-        let was_alive = self.end();
+        let was_alive = self.end(None);
         let mut open = self.open_revocations.lock().ignore_poison();
         *open = if was_alive { Some(1) } else { open.map(|count| count + 1) };
     }
@@ -166,6 +171,7 @@ impl SessionState {
         let mut open = self.open_revocations.lock().ignore_poison();
         *open = open.filter(|_| was_ended).map(|count| count - 1);
         if open.take_if(|count| *count == 0).is_some() {
+            drop(open);
             self.losses.increment();
         }
     }
@@ -175,19 +181,16 @@ impl SessionState {
         if self.is_alive() {
             self.set_last_error(Some(cause));
         }
-        self.end();
+        self.end(None);
     }
 
     /// Marks the session as lost because the group has ended its lease, or an operator is about to.
     pub(super) fn lose_to_group(&self, cause: Error) {
         if self.is_alive() {
-            tracing::warn!(lease = %self.lease, %cause, "a session is lost: the group has ended its lease");
             self.set_last_error(Some(cause));
         }
         self.may_be_forced_out.store(true, Ordering::SeqCst);
-        if self.end() {
-            self.losses.increment();
-        }
+        self.lose(LossCause::Group);
     }
 
     /// Whether the client must still delete this session's keys, which may block other clients. A lost session's keys
@@ -198,29 +201,12 @@ impl SessionState {
     }
 
     /// Marks the session as lost. Returns `false` if it was already marked.
-    fn end(&self) -> bool {
+    fn end(&self, cause: Option<LossCause>) -> bool {
         self.liveness.send_if_modified(|liveness| {
             let Liveness::Alive { deadline, .. } = *liveness else { return false };
-            *liveness = Liveness::Lost { deadline };
+            *liveness = Liveness::Lost { deadline, cause };
             true
         })
-    }
-
-    /// Marks the session as lost because its deadline has passed.
-    fn expire(&self) {
-        if self.end() {
-            self.losses.increment();
-            let (lease, error) = (self.lease, self.last_error.lock().ignore_poison().clone());
-            match error {
-                Some(error) => {
-                    tracing::warn!(%lease, %error, "a session is lost: its lease could not be renewed");
-                }
-                None => tracing::warn!(
-                    %lease,
-                    "a session is lost: this process did not run in time to renew its lease, or to receive the answer"
-                ),
-            }
-        }
     }
 
     /// Records why a renewal failed, or `None` after a successful one.
@@ -267,6 +253,30 @@ impl SessionState {
             _ => false,
         });
         self.is_alive()
+    }
+}
+
+/// Logs and counts the loss of a session when it is dropped. Each session has one report.
+pub(super) struct LossReport(pub(super) Arc<SessionState>);
+
+impl LossReport {
+    /// The cause of the loss, if there is one to report.
+    pub(super) fn cause(&self) -> Option<LossCause> {
+        match *self.0.liveness.borrow() {
+            Liveness::Lost { cause, .. } => cause,
+            Liveness::Alive { .. } => None,
+        }
+    }
+}
+
+impl Drop for LossReport {
+    fn drop(&mut self) {
+        let Some(cause) = self.cause() else { return };
+        let error = self.0.last_error.lock().ignore_poison().clone();
+        if cause != LossCause::TooManyKeys {
+            self.0.losses.increment();
+        }
+        cause.log(self.0.lease, error);
     }
 }
 

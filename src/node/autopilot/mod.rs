@@ -181,7 +181,7 @@ impl Replica {
             awaited: Awaited::default(),
         });
         shared.awaited.set(format!("the replicas in {}", autopilot.source()));
-        let clients = RuntimeHandle::of_replica(runtime.handle());
+        let clients = RuntimeHandle::of_replica(runtime.handle()).with_timer(runtime.timer());
         let client =
             Client::of_replica(route::service(shared.route.subscribe()), clients.clone(), TIMEOUT);
         clients.set_group(0);

@@ -103,6 +103,8 @@ async fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     disk(folder.path()).set(Disk::Slow(Duration::from_millis(1100)));
     let read = client.get("k").min_revision(revision.next()).timeout(LONG).into_future();
     futures::try_join!(client.put("k", "slow").timeout(LONG).into_future(), read).unwrap();
+    until("both are logged", || ["\"put\"", "\"get\""].iter().all(|it| !slow(&[it]).is_empty()))
+        .await;
     let seconds = |line: &str, phase: &str| -> Option<f64> {
         let time = line.split_once(phase).expect(line).1.split(' ').next()?;
         time.strip_suffix('s')?.parse().ok()
@@ -116,5 +118,6 @@ async fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     // Cause 100 slow requests (puts with `prev` are not batched). Only five may be logged per minute.
     let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
     try_join_all(puts).await.unwrap();
+    node.shutdown().await.unwrap();
     assert_eq!(slow(&[]).len(), 5);
 }

@@ -50,7 +50,8 @@ impl RecordCount {
 
 impl AuditLog {
     pub(crate) fn login(&self, node: u64, user: &str, with: &str) {
-        match self.logins.lock().ignore_poison().count() {
+        let skipped = self.logins.lock().ignore_poison().count();
+        match skipped {
             Some(skipped) => tracing::info!(target: TARGET, node, user, with, skipped, "logged in"),
             None => tracing::debug!(target: TARGET, node, user, with, "logged in"),
         }
@@ -58,7 +59,8 @@ impl AuditLog {
 
     /// Records a denied call or a refused login. `user` is the name that a login has claimed.
     pub(crate) fn denial(&self, node: u64, call: &str, user: Option<&str>, cause: &dyn Display) {
-        match self.denials.lock().ignore_poison().count() {
+        let skipped = self.denials.lock().ignore_poison().count();
+        match skipped {
             Some(skipped) => {
                 tracing::info!(target: TARGET, node, call, user, %cause, skipped, "denied");
             }

@@ -114,6 +114,7 @@ impl Monitor {
             self.context.state.watches.set_stale(!is_ready);
         }
         self.context.client_backups.drop_idle();
+        self.context.observation.slow_requests.log_queued();
         if Meters::ARE_ON {
             self.set_gauges();
             self.count_watches();
@@ -340,6 +341,7 @@ impl Drop for Monitor {
             self.report(GroupEvent::Failed { cause: error.to_string() });
         }
         self.context.observation.events.close();
+        self.context.observation.slow_requests.log_queued();
     }
 }
 

@@ -67,21 +67,24 @@ fn log_if_slow(
     context.state.meters.count(Count::SlowRequests, count as u64);
     let Some(skipped) = context.observation.slow_requests.may_log() else { return };
     let Phases { wait, forward, sync, commit, quorum, apply, read } = phases();
-    tracing::warn!(
-        node = context.identity.node,
-        kind = kind.name(),
-        outcome = outcome.name(),
-        ?took,
-        wait = wait.map(debug),
-        forward = forward.map(debug),
-        sync = sync.map(debug),
-        commit = commit.map(debug),
-        quorum = quorum.map(debug),
-        apply = apply.map(debug),
-        read = read.map(debug),
-        skipped = (skipped > 0).then_some(skipped),
-        "a request was slow"
-    );
+    let node = context.identity.node;
+    context.observation.slow_requests.queue(move || {
+        tracing::warn!(
+            node,
+            kind = kind.name(),
+            outcome = outcome.name(),
+            ?took,
+            wait = wait.map(debug),
+            forward = forward.map(debug),
+            sync = sync.map(debug),
+            commit = commit.map(debug),
+            quorum = quorum.map(debug),
+            apply = apply.map(debug),
+            read = read.map(debug),
+            skipped = (skipped > 0).then_some(skipped),
+            "a request was slow"
+        );
+    });
 }
 
 /// Runs and records a read that this member answers at once from its own state.

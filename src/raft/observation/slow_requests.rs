@@ -1,6 +1,11 @@
 //! Decides which requests are slow, and limits how many of them are logged.
+//!
+//! The monitor task writes the warnings. A request of an embedded client ends on the application's
+//! executor, for example while the work of a lost session is dropped. A log subscriber that blocks
+//! there would keep the rest of that work running.
 
 use crate::poison::IgnorePoison;
+use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,6 +21,16 @@ pub(crate) struct SlowRequests {
     /// A request is slow if it takes at least this long.
     pub(crate) from: Duration,
     period: Mutex<Period>,
+    /// At most `LOGGED_MAX` warnings that wait for the monitor task.
+    queued: Mutex<Vec<QueuedWarning>>,
+}
+
+struct QueuedWarning(Box<dyn FnOnce() + Send>);
+
+impl fmt::Debug for QueuedWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("QueuedWarning")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -28,7 +43,20 @@ struct Period {
 
 impl SlowRequests {
     pub(crate) fn new(from: Duration) -> Self {
-        Self { from, period: Mutex::default() }
+        Self { from, period: Mutex::default(), queued: Mutex::default() }
+    }
+
+    /// Leaves `warn` to the next call of [`Self::log_queued`].
+    pub(crate) fn queue(&self, warn: impl FnOnce() + Send + 'static) {
+        let mut queued = self.queued.lock().ignore_poison();
+        if queued.len() < LOGGED_MAX as usize {
+            queued.push(QueuedWarning(Box::new(warn)));
+        }
+    }
+
+    pub(crate) fn log_queued(&self) {
+        let queued = std::mem::take(&mut *self.queued.lock().ignore_poison());
+        queued.into_iter().for_each(|warning| warning.0());
     }
 
     /// Call this for each slow request. If it may be logged, returns how many were skipped since the last logged one.

@@ -129,8 +129,10 @@ impl<T> ConfigBuilder<T> {
     /// Adds a check that a value has to pass before this process writes or uses it. A value has to pass all checks. A
     /// check that panics refuses the value.
     ///
-    /// The check runs on the client's runtime, so it must not block. It should depend only on the value, because a
-    /// refused value is not checked again. The text of its error is logged, so it should contain no secret.
+    /// After a change of the key, the check runs on [another thread](Client::run_blocking).
+    /// Opening the configuration and methods such as [`Config::set`] run it in the calling task. It
+    /// should depend only on the value, because a refused value is not checked again. The text of
+    /// its error is logged, so it should contain no secret.
     /// [`Client::config_with`] has an example.
     pub fn validate<E: Display>(
         mut self,
@@ -188,7 +190,8 @@ where
     let (range, entries, _) = RangeWatch::open(&client, KeyRange::key(&rules.key)).await?;
     let (default, meters) = (Arc::new(default), ConfigMeters::new(label));
     let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone());
-    let reload = Reload { rules: rules.clone(), history: history.clone(), default };
+    let reload =
+        Reload { client: client.clone(), rules: rules.clone(), history: history.clone(), default };
     if let Some(entry) = entries.first() {
         reload.begin_with(entry, &updater).await?;
     } else if let Some(error) = unstored {
@@ -234,15 +237,19 @@ async fn store_default<T: Serialize>(
 
 /// Turns what is stored under the key into the local value.
 struct Reload<T> {
+    client: Client,
     rules: Arc<ValueRules<T>>,
     history: Arc<ValueHistory>,
     default: Arc<T>,
 }
 
-impl<T> Reload<T> {
+impl<T: Send + 'static> Reload<T> {
     /// Puts the stored value into effect, or else the newest earlier value that is good.
     async fn begin_with(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
-        let Err(error) = self.adopt(entry, updater) else { return Ok(()) };
+        let decoded = self.rules.decode_good(&entry.value);
+        let Err(error) = decoded.map(|value| self.adopt(entry, value, updater)) else {
+            return Ok(());
+        };
         let accept = |stored: &[u8]| self.rules.decode_good(stored);
         if let Some(good) = self.history.newest_before(entry, accept).await? {
             self.history.remember(good.revision, &good.stored);
@@ -275,20 +282,30 @@ impl<T> Reload<T> {
             if std::mem::replace(&mut seen, written) == written {
                 continue;
             }
-            match entry.map(|entry| self.adopt(&entry, updater)) {
-                Some(Ok(())) => {}
-                Some(Err(error)) => updater.report_refusal(error),
-                None => updater.take_effect(self.default.clone(), Revision::from(0)),
+            let Some(entry) = entry else {
+                updater.take_effect(self.default.clone(), Revision::from(0));
+                continue;
+            };
+            match self.decode_in_background(&entry).await {
+                Ok(Ok(value)) => self.adopt(&entry, value, updater),
+                Ok(Err(refusal)) => updater.report_refusal(refusal),
+                Err(closed) => return closed,
             }
         }
     }
 
-    /// Puts a stored value into effect if it is good.
-    fn adopt(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
-        let value = self.rules.decode_good(&entry.value)?;
+    /// Decodes and checks a value. The outer error means that the client has ended.
+    async fn decode_in_background(&self, entry: &KeyValue) -> Result<Result<T>> {
+        let rules = Arc::clone(&self.rules);
+        let stored = entry.value.clone();
+        let decode = move || rules.decode_good(&stored);
+        if self.rules.has_checks() { self.client.run_blocking(decode).await } else { Ok(decode()) }
+    }
+
+    /// Puts `value`, the good value of `entry`, into effect.
+    fn adopt(&self, entry: &KeyValue, value: T, updater: &ValueUpdater<T>) {
         // The application may ask for the history as soon as it sees the value, so this comes first.
         self.history.remember(entry.mod_revision, &entry.value);
         updater.take_effect(Arc::new(value), entry.mod_revision);
-        Ok(())
     }
 }

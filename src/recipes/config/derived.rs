@@ -35,7 +35,8 @@ impl<T: Send + Sync + 'static> Config<T> {
     ///   configuration with a history.
     /// - Changes in quick succession may cause one call of `build`, with the newest value.
     ///
-    /// `build` runs on the client's runtime, so it must not block: read files before. It is no
+    /// During this call `build` runs in the calling task, and after a change on
+    /// [another thread](crate::Client::run_blocking). It is no
     /// [check](super::ConfigBuilder::validate), so [`set`](Self::set) and the history accept a value for which it fails.
     ///
     /// # Errors
@@ -78,6 +79,7 @@ impl<T: Send + Sync + 'static> Config<T> {
                 updater
             }
         };
+        let build = Arc::new(build);
         let local = LocalValue::updated_by(&self.local.client, updater, async move |updater| {
             let updates = async {
                 loop {
@@ -88,9 +90,11 @@ impl<T: Send + Sync + 'static> Config<T> {
                     if std::mem::replace(&mut seen, revision) == revision {
                         continue;
                     }
-                    match build(&value) {
-                        Ok(derived) => updater.take_effect(derived, revision),
-                        Err(error) => updater.report_refusal(error),
+                    let build = Arc::clone(&build);
+                    match source.client.run_blocking(move || build(&value)).await {
+                        Ok(Ok(derived)) => updater.take_effect(derived, revision),
+                        Ok(Err(refusal)) => updater.report_refusal(refusal),
+                        Err(closed) => return closed,
                     }
                 }
             };

@@ -31,6 +31,10 @@ impl<T> ValueRules<T> {
         }
     }
 
+    pub(super) fn has_checks(&self) -> bool {
+        !self.checks.is_empty()
+    }
+
     /// Decodes and checks a stored value.
     pub(super) fn decode_good(&self, stored: &[u8]) -> Result<T> {
         let value = (self.decoder)(self.key.as_bytes(), stored)?;
@@ -42,7 +46,7 @@ impl<T> ValueRules<T> {
     /// the type skips or normalizes a field.
     pub(super) fn to_stored(&self, value: &T) -> Result<Bytes> {
         let stored = (self.encoder)(value)?;
-        if !self.checks.is_empty() {
+        if self.has_checks() {
             self.decode_good(&stored)?;
         }
         Ok(stored)

@@ -152,6 +152,9 @@ impl Job {
                     Ok(error) => {
                         runner.finish(&run.0, began.elapsed(), error, shutdown.as_mut()).await?
                     }
+                    // The client logs a lost session. A subscriber that blocks here would keep
+                    // this thread from dropping the other work of that session.
+                    Err(_) if !runner.session.is_alive() => {}
                     Err(loss) => runner.warn(&format!("a run is interrupted: {loss}")),
                 }
             }

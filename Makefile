@@ -2,15 +2,15 @@
 # Each target has a line that begins with `##` above it, which `make help` prints.
 
 SHELL := bash
-# The commits of the released versions: 0.1.0 and 0.1.1.
-RELEASED ?= 5fdf7b6 5570fb80
+# The commits of the released versions, the newest last: 0.1.0, 0.1.1 and 0.1.2.
+RELEASED ?= 5fdf7b6 5570fb80 1a65871d
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run
+	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -122,11 +122,15 @@ etcd-patroni: etcd-program
 
 # A program that compiles with a released version must compile with this one. `--release-type minor` demands that whatever the
 # version number is. The features `bench`, `fuzz` and `sim` are not part of the API, so they are not compared.
+SEMVER = cargo semver-checks --release-type minor --default-features
 ## Compare the public API with that of each released version (needs cargo-semver-checks)
 semver:
 	@cargo semver-checks --version || { echo 'install it with `cargo install cargo-semver-checks --locked`'; exit 1; }
-	cargo semver-checks -p quorate --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
-	cargo semver-checks -p quorate --baseline-rev 5570fb80 --release-type minor --default-features --features tls,discover,metrics
+	$(SEMVER) -p quorate --baseline-rev 5fdf7b6 --features discover,tls
+	$(SEMVER) -p quorate --baseline-rev 5570fb80 --features discover,metrics,tls
+	$(SEMVER) -p quorate --baseline-rev 1a65871d --features auth,cron,discover,metrics,testing,tls
+	$(SEMVER) -p quorate-etcd --baseline-rev 5570fb80 --features program
+	$(SEMVER) -p quorate-etcd --baseline-rev 1a65871d --features program
 
 # The simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
 # tests/sim/scenario.rs lists the values of SCENARIO.
@@ -256,7 +260,9 @@ fuzz:
 # The program in tests/released/member is built against each version, with the lock file of that version. Its manifest expects the
 # library three folders up, so it is copied to this path in the tree of each version.
 MEMBER = target/released/member
-UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/outside/build
+# A shell pattern for the versions that have neither replicas nor users.
+BEFORE_0_1_2 = 5fdf7b6|5570fb80
+UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features since-0-1-2 --target-dir target/outside/build
 ## Upgrade a group of each released version to this one under writes, and downgrade it again
 upgrade: upgrade-build
 	$(MAKE) upgrade-run
@@ -272,7 +278,9 @@ upgrade-build:
 		rm -rf $$old/$(MEMBER); \
 		cp -r tests/released/member $$old/target/released; \
 		cp $$old/Cargo.lock $$old/$(MEMBER); \
-		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --target-dir target/outside/build; \
+		case $$version in $(BEFORE_0_1_2)) features=;; *) features=since-0-1-2;; esac; \
+		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --features "$$features" \
+			--target-dir target/outside/build; \
 		cp target/outside/build/debug/released-member target/released/member-$$version; \
 	done
 	rm -rf $(MEMBER)
@@ -284,6 +292,11 @@ upgrade-build:
 upgrade-run:
 	set -e; for version in $(RELEASED); do \
 		echo "from $$version:"; \
+		case $$version in $(BEFORE_0_1_2)) skip=--skip=replicas_without_volumes;; *) skip=;; esac; \
 		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
-			$(UPGRADE_TEST) -- --nocapture --test-threads 1; \
+			$(UPGRADE_TEST) -- --nocapture --test-threads 1 $$skip; \
 	done
+
+## Print the commit of the newest released version
+newest-release:
+	@echo $(lastword $(RELEASED))

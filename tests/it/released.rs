@@ -5,20 +5,31 @@
 
 #[path = "../released/member/src/data.rs"]
 mod data;
+#[path = "../released/member/src/replica_data.rs"]
+mod replica_data;
 
 use crate::kit::{PATIENCE, until};
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_three};
-use quorate::{Backup, Client, Node};
+use quorate::auth::Credentials;
+use quorate::recipes::job::RunOutcome;
+use quorate::{Backup, Client, ErrorKind, Node, Replica};
+use replica_data::{LEASE_TTL, PASSWORD, ReplicaNotes, log_in, start_replicas};
 use std::fmt::Debug;
 use std::fs;
 use std::io::Read;
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, timeout};
 
 /// The archives in `tests/released`: one for each level of formats.
-const VERSIONS: [&str; 2] = ["5fdf7b6", "level-2"];
+const VERSIONS: [&str; 3] = ["5fdf7b6", "level-2", "1a65871d"];
+/// The archives that also have a group of replicas, with users and the records of recipes.
+const WITH_REPLICAS: [&str; 1] = ["1a65871d"];
+/// A restart may add one tick of 10 s to the stored lease. Starting its time again would add 90 s.
+const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
@@ -36,7 +47,7 @@ async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_group_of_an_earlier_release_restarts_with_all_its_data() {
-    let _ports = reserve_ports();
+    let _ports = reserve_ports().await;
     for folder in VERSIONS.map(unpack) {
         let expected = noted(&folder.path().join("three.json"));
         for _ in 0..2 {
@@ -73,6 +84,106 @@ async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
         assert_same(read_leases(&node.client()).await.unwrap(), expected.leases);
         node.shutdown().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_of_an_earlier_release_restart_with_their_users_leases_and_recipes() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(folder.path());
+        let began = Instant::now();
+        // The first start may convert the data.
+        for is_last in [false, true] {
+            let replicas = timeout(PATIENCE, start_replicas(folder.path())).await.unwrap().unwrap();
+            assert_same(replicas.iter().map(Replica::member_id), notes.members.clone());
+            let client = replicas[0].client();
+            check_long_lease(&client, &notes, began).await;
+            for (replica, address) in replicas.iter().zip(ADDRESSES) {
+                assert_eq!(replica.client().status().await.unwrap().group, notes.group);
+                check_keys_and_users(&replica.client(), address, &notes).await;
+                let billing = log_in(address, Credentials::token(&notes.token)).await.unwrap();
+                assert_eq!(billing.auth().status().await.unwrap().user.unwrap(), "billing");
+            }
+            if is_last {
+                timeout(PATIENCE, continue_recipes(&client, &notes)).await.unwrap();
+            }
+            for replica in replicas {
+                replica.shutdown().await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_an_earlier_release_is_restored_with_users_and_recipes_but_no_tokens() {
+    for folder in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(folder.path());
+        let data = folder.path().join("restored");
+        Backup::restore(folder.path().join("replicas.backup"), &data).await.unwrap();
+        let node = Node::builder(&data).listen("127.0.0.1:0").solo().await.unwrap();
+        let address = node.local_address().unwrap().to_string();
+        check_keys_and_users(&node.client(), &address, &notes).await;
+        let login = node.authenticator().log_in(&Credentials::token(&notes.token)).await;
+        assert_eq!(login.unwrap_err().kind(), ErrorKind::Unauthenticated);
+        timeout(PATIENCE, continue_recipes(&node.client(), &notes)).await.unwrap();
+        node.shutdown().await.unwrap();
+    }
+}
+
+fn replica_notes(folder: &Path) -> ReplicaNotes {
+    serde_json::from_slice(&fs::read(folder.join("replicas.json")).unwrap()).unwrap()
+}
+
+/// Checks that the lease continues its time in a group that has run at most since `began`.
+async fn check_long_lease(client: &Client, notes: &ReplicaNotes, began: Instant) {
+    let lease = client.lease_time_to_live(notes.lease).await.unwrap().unwrap();
+    assert_eq!(lease.ttl, LEASE_TTL);
+    let least = notes.lease_remaining.saturating_sub(began.elapsed());
+    let expected = least..notes.lease_remaining + LEASE_GAIN_MAX;
+    assert!(expected.contains(&lease.remaining), "{lease:?}, not {expected:?}");
+}
+
+/// Checks the member that has this client and listens at `address`.
+async fn check_keys_and_users(client: &Client, address: &str, notes: &ReplicaNotes) {
+    assert_same(&read_keys(client).await.unwrap().1, &notes.keys);
+    assert_eq!(client.auth().policy().await.unwrap(), notes.policy);
+    let billing = log_in(address, Credentials::password("billing", PASSWORD)).await.unwrap();
+    assert!(billing.get("billing/counted").await.unwrap().is_some());
+    assert_eq!(billing.get("api/limit").await.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    // Any user could revoke the lease if it had lost its owner.
+    let guest = log_in(address, Credentials::password("guest", PASSWORD)).await.unwrap();
+    let denial = guest.lease_revoke(notes.lease).await.unwrap_err();
+    assert_eq!(denial.kind(), ErrorKind::PermissionDenied);
+}
+
+/// Checks that each recipe goes on from its stored records. This changes keys.
+async fn continue_recipes(client: &Client, notes: &ReplicaNotes) {
+    assert_eq!(client.counter("visits").add(1).await.unwrap(), -6);
+    assert!(client.ids("orders").next().await.unwrap() > notes.last_id);
+
+    let limit = client.config_with("api/limit", 0_u32).await.unwrap();
+    let history = limit.history().await.unwrap();
+    assert_same(history.iter().map(|version| version.value), [30, 20, 10, 0]);
+    limit.rollback(history[2].revision).await.unwrap();
+    assert_eq!(client.get("api/limit").await.unwrap().unwrap().value, "10");
+
+    let mails = client.queue::<String>("mail");
+    let dead = mails.dead().await.unwrap();
+    assert_same(dead.iter().map(|(_, task)| task.as_deref().unwrap()), ["dead"]);
+    let session = client.session(PATIENCE).await.unwrap();
+    for expected in [("delivered", 2), ("waiting", 1)] {
+        let task = mails.take(&session).await.unwrap();
+        assert_eq!((task.value().as_str(), task.delivery()), expected);
+        task.ack().await.unwrap();
+    }
+
+    // The job does not run again here: its stored slots can be ahead of this machine's clock.
+    let mut job = client.job_status("report").await.unwrap().unwrap();
+    assert_eq!(job.next, Some(notes.slots[1] + Duration::from_secs(1)));
+    job.runs.sort_by_key(|run| run.slot);
+    assert_same(job.runs.iter().map(|run| run.slot), notes.slots);
+    let outcomes = [RunOutcome::Succeeded, RunOutcome::Failed("no paper".to_owned())];
+    assert_same(job.runs.iter().map(|run| &run.outcome), &outcomes);
 }
 
 /// Unpacks the archive of a version into a new folder.
@@ -133,7 +244,10 @@ fn assert_same<T: Debug + PartialEq>(
 
 /// Lets one test at a time use the addresses of the released groups, also if several test runs share this machine.
 /// Members use TCP, so a UDP port of the same number can serve as the lock.
-fn reserve_ports() -> UdpSocket {
+async fn reserve_ports() -> (UdpSocket, MutexGuard<'static, ()>) {
+    // The tests of this run wait here, so that their turns do not count against `PATIENCE`.
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let turn = TURN.lock().await;
     let lock = || UdpSocket::bind(ADDRESSES[0]).ok();
     let lock = until("another test run uses the ports of the released groups", lock);
     for address in ADDRESSES {
@@ -144,5 +258,5 @@ fn reserve_ports() -> UdpSocket {
             );
         }
     }
-    lock
+    (lock, turn)
 }

@@ -8,6 +8,7 @@ use std::fmt::Debug;
 
 const FIRST: &str = include_str!("../../released/5fdf7b6.forms");
 const SECOND: &str = include_str!("../../released/5570fb80.forms");
+const THIRD: &str = include_str!("../../released/1a65871d.forms");
 
 /// One value, as a released version has written it.
 struct Sample {
@@ -55,7 +56,7 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
-    for (file, is_final) in [(FIRST, false), (SECOND, true)] {
+    for (file, is_final) in [(FIRST, false), (SECOND, true), (THIRD, true)] {
         for sample in samples(file) {
             macro_rules! check_as_one_of {
                 ($($type:ty),*) => {
@@ -68,7 +69,8 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
             check_as_one_of! {
                 (Revision, NodeId, LeaseId, FencingToken), Vec<KeyRange>, Vec<Consistency>, Vec<SortBy>, Changes, TxnOutcome,
                 LeaseStatus, Member, Status, Vec<Status>, (Status, Vec<u8>, Vec<u8>), Vec<Role>, Vec<SessionOwner>,
-                Vec<LeaderLoss>, RecentEvent, Vec<GroupEvent>
+                Vec<LeaderLoss>, RecentEvent, Vec<GroupEvent>, Vec<Alarm>, Vec<Problem>,
+                AutopilotStatus, auth::AuthStatus, auth::Policy, Vec<auth::Permission>
             }
             panic!("{} is not in the list", sample.kind);
         }

@@ -55,7 +55,7 @@ fn main() {
         // In 0.1.0 the zeros after the status are also valid values of the fields that 0.1.1 has added.
         (Status, Vec<u8>, Vec<u8>) = "[$STATUS,[0,0,0,0,0,0,0,0,0,0,0,1,9],[0]]";
     }
-    #[cfg(feature = "levels")]
+    #[cfg(feature = "since-0-1-1")]
     print_all! {
         Vec<Role> = r#"["leader","follower","candidate","learner"]"#;
         Vec<SessionOwner> = r#"[{"member":1},"remote_client"]"#;
@@ -65,5 +65,26 @@ fn main() {
             {"member_joined":{"member":4,"address":"a:1"}},{"member_promoted":{"member":5}},{"member_removed":{"member":6}},
             {"alarm_raised":{"alarm":"no_space"}},{"alarm_cleared":{"alarm":"slow_disk"}},{"failed":{"cause":"c"}},
             {"missed":{"events":7}}]"#;
+    }
+    #[cfg(feature = "since-0-1-2")]
+    print_all! {
+        Vec<Alarm> = r#"["two_groups","options_differ","auth_without_tls"]"#;
+        Vec<Problem> = r#"[{"majority_lost":{"copies":2}}]"#;
+        Vec<GroupEvent> = r#"[{"member_demoted":{"member":1}},
+            {"member_moved":{"member":2,"address":"a:1"}},{"decided":{"decision":"d"}},
+            {"refounded":{"group":340282366920938463463374607431768211455}}]"#;
+        AutopilotStatus = r#"{"voters_wanted":3,"learners_wanted":4,"clients":5,"zones":[[1,"z"]],
+            "leaving":[2],"summary":"s"}"#;
+        auth::AuthStatus = r#"{"is_enabled":true,"revision":2,"user":"u","is_member":false}"#;
+        auth::Policy = r#"{"anonymous_role":"a","token_idle_seconds":301,
+            "users":[{"name":"u","roles":["r"],"certificate_names":["c"],
+                "subjects":[{"issuer":"i","name":"s"}],"has_password":true}],
+            "roles":[{"name":"r","permissions":["monitor"]}],
+            "issuers":[{"name":"i","audience":"q","keys":"{}","user_claim":"email"}]}"#;
+        Vec<auth::Permission> = r#"["read key a%20%25%FF","write prefix b/","read-write range c e",
+            "read from f","read all","lock n","lock n within p/","election n","observe n",
+            "register n","discover n","shards n","route n","job n","semaphore n","rw-lock n",
+            "barrier n","counter n","ids n","worker-id n","queue n","monitor","operate",
+            "backup"]"#;
     }
 }

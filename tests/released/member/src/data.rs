@@ -25,7 +25,7 @@ pub(crate) struct Contents {
 }
 
 /// The value of a key, its create and mod revisions, its version, and whether it has a lease.
-type Entry = (String, u64, u64, u64, bool);
+pub(crate) type Entry = (String, u64, u64, u64, bool);
 
 /// The revision of an event, the key, its value unless it was deleted, and its previous value.
 type Change = (u64, String, Option<String>, Option<String>);

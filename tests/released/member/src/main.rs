@@ -2,25 +2,35 @@
 //!
 //! ```text
 //! member NAME SEEN FOLDER ADDRESS OTHERS…   a member, which writes and watches through its own node
-//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica, in the current version
+//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica, since 0.1.2
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
+//! write-replicas FOLDER                     adds the data of replicas, users and recipes
+//! level FOLDER                              prints the newest format level of this version
+//! rolled …, outside …                       the processes of a rolling update: see rollout.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //! recipes …                                 a member that uses an election and a service: see recipes.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
 //!       end                                  ack VERSION REVISION PAUSE_US
 //!                                            event REVISION NAME VERSION   every revision after SEEN
-//!                                            level                     the group uses new formats
+//!                                            level LEVEL               the group's format level
 //!                                            stopped, ended, failed TEXT
 //! ```
 //!
 //! Each line is written at once, so that a kill cannot cut it.
 
 mod data;
+mod level;
 mod permissions;
 mod recipes;
+#[cfg(feature = "since-0-1-2")]
+mod replica_data;
+#[cfg(feature = "since-0-1-2")]
+mod rollout;
 mod write;
+#[cfg(feature = "since-0-1-2")]
+mod write_replicas;
 
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
 use std::error::Error;
@@ -41,7 +51,7 @@ async fn main() {
         ["member", name, seen, folder, address, ..] => {
             run_member(name, seen, folder, address, &arguments[4..]).await
         }
-        #[cfg(feature = "levels")]
+        #[cfg(feature = "since-0-1-2")]
         ["replica", name, seen, folder, address, ..] => {
             run_replica(name, seen, folder, address, &arguments[4..]).await
         }
@@ -54,7 +64,16 @@ async fn main() {
             recipes::run_member(shared, folder, address, &arguments[3..]).await
         }
         ["write", folder] => write::write(Path::new(folder)).await,
-        _ => panic!("member, client, secure, limited, recipes or write, not {arguments:?}"),
+        #[cfg(feature = "since-0-1-2")]
+        ["write-replicas", folder] => write_replicas::write(Path::new(folder)).await,
+        #[cfg(feature = "since-0-1-2")]
+        ["rolled", shared, name, address] => {
+            rollout::run_replica(Path::new(shared), name, address).await
+        }
+        #[cfg(feature = "since-0-1-2")]
+        ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
+        ["level", folder] => level::say_newest(folder).await,
+        _ => panic!("this build has no mode for {arguments:?}"),
     };
     match done {
         Ok(()) => say("ended"),
@@ -81,7 +100,7 @@ async fn run_member(
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
     let builder = Node::builder(folder).listen(address);
-    #[cfg(feature = "levels")]
+    #[cfg(feature = "since-0-1-2")]
     let builder = if std::env::var_os("HOLD_LEVEL").is_some() {
         builder.hold_format_level()
     } else {
@@ -93,12 +112,12 @@ async fn run_member(
     tokio::select! {
         done = serve(&client, name, seen) => done?,
         cause = node.failed() => return Err(cause.into()),
-        never = say_level(&node) => match never {},
+        never = level::report(&node) => match never {},
     }
     Ok(node.shutdown().await?)
 }
 
-#[cfg(feature = "levels")]
+#[cfg(feature = "since-0-1-2")]
 async fn run_replica(
     name: &str,
     seen: &str,
@@ -123,18 +142,6 @@ async fn run_replica(
 async fn run_client(name: &str, seen: &str, addresses: &[&str]) -> Result<(), Box<dyn Error>> {
     let client = Client::connect(addresses.iter().copied()).await?;
     serve(&client, name, seen).await
-}
-
-/// Reports when the group uses the formats that the oldest version does not know.
-async fn say_level(_node: &Node) -> std::convert::Infallible {
-    #[cfg(feature = "levels")]
-    {
-        while _node.status().format_level < 3 {
-            sleep(Duration::from_millis(100)).await;
-        }
-        say("level");
-    }
-    std::future::pending().await
 }
 
 /// Writes until the order `stop`, and watches until the order `end`.

@@ -10,7 +10,8 @@
 //!     instances, instances-or-all                         their names
 //! ```
 //!
-//! Released versions ignore the priority, `eligible` and `serving`, and do not know `instances-or-all`.
+//! Versions before 0.1.2 ignore the priority, `eligible` and `serving`, and do not know
+//! `instances-or-all`.
 //!
 //! Each leader creates the file `SHARED/leading` while it works, and appends its name and token to `SHARED/leaders`.
 
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const TTL: Duration = Duration::from_secs(30);
+pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub async fn run_member(
     shared: &str,
@@ -38,7 +39,7 @@ pub async fn run_member(
     let client = node.client();
     let session = client.session(TTL).await?;
     let instances = client.discover::<String>("mail").await?;
-    #[cfg(feature = "levels")]
+    #[cfg(feature = "since-0-1-2")]
     let instances_or_all = client.discover_or_all::<String>("mail").await?;
     let (eligible, serving) = (watch::Sender::new(true), watch::Sender::new(false));
     let (mut candidate, mut registration) = (None, None);
@@ -49,16 +50,16 @@ pub async fn run_member(
         match order.split(' ').collect::<Vec<_>>()[..] {
             ["stand", name, _priority] => {
                 let election = session.election("boss");
-                #[cfg(feature = "levels")]
+                #[cfg(feature = "since-0-1-2")]
                 let election = election.priority(_priority.parse()?).eligible(eligible.subscribe());
                 candidate = Some(tokio::spawn(stand(election, name.to_owned(), shared.into())));
             }
             ["withdraw"] => candidate.take().ok_or("not a candidate")?.abort(),
             ["eligible", is] => drop(eligible.send_replace(is.parse()?)),
             ["register", name] => {
-                #[cfg(feature = "levels")]
+                #[cfg(feature = "since-0-1-2")]
                 let new = session.register_with_health("mail", &name, serving.subscribe()).await?;
-                #[cfg(not(feature = "levels"))]
+                #[cfg(not(feature = "since-0-1-2"))]
                 let new = session.register("mail", &name).await?;
                 registration = Some(new);
             }
@@ -74,7 +75,7 @@ pub async fn run_member(
                 answer = queue.entries.len().to_string();
             }
             ["instances"] => answer = names(&instances),
-            #[cfg(feature = "levels")]
+            #[cfg(feature = "since-0-1-2")]
             ["instances-or-all"] => answer = names(&instances_or_all),
             _ => return Err(format!("unknown order: {order}").into()),
         }
@@ -89,7 +90,7 @@ fn names(instances: &Mirror<String>) -> String {
     names.join(" ")
 }
 
-async fn stand(election: Election, name: String, shared: PathBuf) {
+pub(crate) async fn stand(election: Election, name: String, shared: PathBuf) {
     let work = |leadership: Arc<Leadership>| {
         let (name, shared) = (name.clone(), shared.clone());
         async move {

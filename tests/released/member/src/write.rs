@@ -1,7 +1,8 @@
 //! Makes the data that later versions have to open. `tests/released/README.md` says how to add it to the tests.
 
 use crate::data::{Contents, start_solo, start_three};
-use quorate::{Client, Compare, Node, Op, Result};
+use crate::level;
+use quorate::{Client, Compare, Op, Result};
 use std::error::Error;
 use std::fs;
 use std::path::Path;
@@ -10,14 +11,14 @@ use std::time::Duration;
 /// Leaves a group of one that was shut down, a group of three that was killed, and a backup of the latter.
 pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let node = start_solo(folder).await?;
-    use_newest_formats(&node).await;
+    level::risen(&node).await;
     fill(&node.client()).await?;
     note(&node.client(), &folder.join("solo.json")).await?;
     node.shutdown().await?;
 
     let nodes = start_three(folder).await?;
     for node in &nodes {
-        use_newest_formats(node).await;
+        level::risen(node).await;
     }
     fill(&nodes[0].client()).await?;
     let mut backup = Vec::new();
@@ -27,14 +28,6 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     note(&nodes[2].client(), &folder.join("three.json")).await?;
     // No member is shut down, as if all of them were killed.
     std::process::abort()
-}
-
-/// Waits until the level has risen: a new group begins with the formats of the first version.
-async fn use_newest_formats(_node: &Node) {
-    #[cfg(feature = "levels")]
-    while _node.status().format_level < 3 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 async fn note(client: &Client, file: &Path) -> Result<(), Box<dyn Error>> {

@@ -4,7 +4,7 @@
 
 mod process;
 
-use process::{NEW, PATIENCE, Process, form, old};
+use process::{NEW, PATIENCE, Process, form, newest_level, old};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,6 +14,8 @@ const TLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/outside/t
 const SECURE: [&str; 2] = ["secure", TLS];
 /// A tenth of the client's timeout.
 const DENIAL_MS_MAX: u64 = 2000;
+/// The first format level with users and roles.
+const AUTH_LEVEL: u64 = 3;
 
 /// Repeats an order until the group has noticed that all its members support users.
 fn enable(member: &mut Process, order: &str) {
@@ -61,14 +63,19 @@ fn an_old_client_is_known_by_its_certificate_and_fails_at_once_when_denied() {
 }
 
 #[test]
-fn switching_on_is_refused_until_the_last_old_member_is_upgraded() {
+fn authentication_can_be_switched_on_exactly_when_all_members_support_it() {
     let folder = tempfile::tempdir().unwrap();
     let ([mut first, mut second, last], addresses) =
         form([NEW, NEW, &old()], SECURE, folder.path());
-    for member in [&mut first, &mut second] {
-        let answer = member.ask("enable client");
-        println!("{answer}");
-        assert!(answer.starts_with("refused") && answer.contains("0.1.2 or later"), "{answer}");
+    if newest_level(&old()) >= AUTH_LEVEL {
+        enable(&mut first, "enable client");
+        addresses.iter().for_each(|address| check_old_client(address, "client"));
+    } else {
+        for member in [&mut first, &mut second] {
+            let answer = member.ask("enable client");
+            println!("{answer}");
+            assert!(answer.starts_with("refused") && answer.contains("0.1.2 or later"), "{answer}");
+        }
     }
     drop(last);
     let upgraded = Process::member(NEW, SECURE, folder.path(), &addresses, 2);

@@ -5,10 +5,7 @@
 
 mod process;
 
-use process::{NEW, PATIENCE, Process, form, old};
-use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use process::{NEW, Process, form, leaders, old, until};
 
 const OLD: usize = 0;
 const LOW: usize = 1;
@@ -58,23 +55,6 @@ impl Mixed {
     }
 }
 
-/// The name and the token of each leader that has worked, the first one first.
-fn leaders(folder: &Path) -> Vec<String> {
-    let text = std::fs::read_to_string(folder.join("leaders")).unwrap_or_default();
-    text.lines().map(str::to_owned).collect()
-}
-
-fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(state) => assert!(began.elapsed() < PATIENCE, "{state}"),
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
 #[test]
 fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
     let mut it = Mixed::start();
@@ -119,6 +99,7 @@ fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
     it.order(LOW, "register a");
     it.order(HIGH, "register b");
     it.expect_instances("", "a b");
+    it.order(OLD, "serving true");
     it.order(OLD, "register old");
     it.expect_instances("old", "old");
     it.order(LOW, "serving true");

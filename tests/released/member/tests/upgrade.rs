@@ -14,8 +14,9 @@
 #![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
 
 mod group;
+mod process;
 
-use group::{Group, Stop, Version};
+use group::{Group, NEW_LEVEL, OLD_LEVEL, Stop, Version};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -38,9 +39,14 @@ fn no_write_or_event_is_lost_during_an_upgrade() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [(0, Version::New), (1, Version::New), (2, Version::New)];
         let mut group = roll("upgrade", stop, &steps);
-        if cfg!(feature = "levels") {
-            group.wait_for_level();
+        group.wait_for_level(*NEW_LEVEL);
+        if *NEW_LEVEL > *OLD_LEVEL {
             check_refusal(&mut group);
+        } else {
+            // Both versions have the same formats, so a member can still go back.
+            group.stop(0, stop);
+            group.start_member(0, Version::Old);
+            group.all_write();
         }
         group.finish();
     }

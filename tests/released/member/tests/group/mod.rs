@@ -1,9 +1,10 @@
 //! The processes of the test, and the check of what they report.
 
+use crate::process::{NEW, addresses, newest_level, old};
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,6 +15,11 @@ const NAMES: [&str; 5] = ["member-0", "member-1", "member-2", "old-client", "new
 const WRITES: u64 = 20;
 /// How long the test waits for a condition. Much longer than normal, for busy machines.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The newest format level of the old version.
+pub static OLD_LEVEL: LazyLock<u64> = LazyLock::new(|| newest_level(&old()));
+/// The newest format level of the new version.
+pub static NEW_LEVEL: LazyLock<u64> = LazyLock::new(|| newest_level(NEW));
 
 /// What a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,14 +64,15 @@ struct Process {
     /// The latest line that is not about writes and events.
     state: String,
     was_killed: bool,
-    uses_new_formats: bool,
+    /// The format level of the group, as a member has last reported it.
+    level: u64,
 }
 
 impl Version {
     fn program(self) -> PathBuf {
         match self {
-            Self::Old => std::env::var_os("OLD_MEMBER").expect("`make upgrade` runs this").into(),
-            _ => env!("CARGO_BIN_EXE_released-member").into(),
+            Self::Old => old().into(),
+            _ => NEW.into(),
         }
     }
 }
@@ -79,6 +86,7 @@ impl Group {
         let mut group = Self { folder, addresses, processes, lines, sender, history };
         (0..3).for_each(|member| group.spawn_member(member, Version::Old));
         group.until("the group is founded", |group| group.are_writing(0..3));
+        group.wait_for_level(*OLD_LEVEL);
         for (client, version) in [(3, Version::Old), (4, Version::New)] {
             let mut command = Command::new(version.program());
             command.args(["client", NAMES[client], "1"]).args(&group.addresses);
@@ -162,10 +170,10 @@ impl Group {
         });
     }
 
-    /// Waits until all members know that the group uses the new formats.
-    pub fn wait_for_level(&mut self) {
-        self.until("the group uses the new formats", |group| {
-            group.processes[..3].iter().all(|member| member.uses_new_formats)
+    /// Waits until all members know that the group uses this format level.
+    pub fn wait_for_level(&mut self, level: u64) {
+        self.until("the group uses the expected level", |group| {
+            group.processes[..3].iter().all(|member| member.level == level)
         });
     }
 
@@ -227,7 +235,7 @@ impl Group {
                 assert_eq!(word(1), process.seen, "{name} has missed an event, or seen one twice");
                 self.add_to_history(number, (author, word(3)));
             }
-            "level" => process.uses_new_formats = true,
+            "level" => process.level = word(1),
             "failed" if process.state == "refused" => process.state = line.to_owned(),
             "failed" => panic!("{name} has {line}"),
             "exited" => process.exit(name),
@@ -281,14 +289,4 @@ impl Drop for Process {
             let _ = child.wait();
         }
     }
-}
-
-/// Loopback addresses with ports that were free a moment ago.
-///
-/// On Linux they have another host than outgoing connections, which could otherwise take the port of a member that is
-/// down.
-fn addresses() -> [String; 3] {
-    let host = if cfg!(target_os = "linux") { "127.0.7.1" } else { "127.0.0.1" };
-    let ports = [0; 3].map(|port| TcpListener::bind((host, port)).unwrap());
-    ports.map(|port| port.local_addr().unwrap().to_string())
 }

@@ -1,0 +1,188 @@
+//! Rolls replicas without volumes from a released version to the current one, as a Deployment with
+//! a surge of one does. `make upgrade` builds the programs, and runs this from 0.1.2 on.
+//!
+//! Each replica has a new address and an empty folder. It writes, watches, and stands in an
+//! election. An old remote client writes, watches, and holds a lock throughout.
+
+#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
+
+mod process;
+
+use process::{NEW, Process, addresses, leaders, newest_level, old, until};
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+
+/// All replicas, in the order of their starts. A name begins with the version.
+const REPLICAS: [&str; 11] = [
+    "old-1", "old-2", "old-3", "new-1", "new-2", "old-4", "old-5", "new-3", "new-4", "new-5",
+    "new-6",
+];
+const CLIENT: &str = "client";
+/// How often each process writes before the next replica starts or stops.
+const WRITES: u64 = 20;
+
+/// One step of a rolling update.
+#[derive(Debug)]
+struct Step {
+    /// The leader of Raft when the step begins.
+    leader: &'static str,
+    joins: &'static str,
+    leaves: &'static str,
+}
+
+#[test]
+fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeated() {
+    let old_level = newest_level(&old()).to_string();
+    let new_level = newest_level(NEW).to_string();
+    let mut service = Service::start();
+    service.expect("level", &old_level);
+    service.roll(&Step { leader: "old-1", joins: "new-1", leaves: "old-1" });
+    service.roll(&Step { leader: "new-1", joins: "new-2", leaves: "old-2" });
+
+    // The undo: an old replica joins the mixed group under a leader of each version.
+    service.roll(&Step { leader: "new-1", joins: "old-4", leaves: "new-1" });
+    service.roll(&Step { leader: "old-3", joins: "old-5", leaves: "new-2" });
+
+    service.roll(&Step { leader: "old-4", joins: "new-3", leaves: "old-3" });
+    service.roll(&Step { leader: "new-3", joins: "new-4", leaves: "old-4" });
+    service.expect("level", &old_level);
+    service.roll(&Step { leader: "old-5", joins: "new-5", leaves: "old-5" });
+    service.expect("level", &new_level);
+
+    // The old client also has to follow a group that uses the newest level.
+    service.roll(&Step { leader: "new-3", joins: "new-6", leaves: "new-3" });
+    service.shut_down("new-4");
+    service.shut_down("new-5");
+    // The last replica is killed when the test ends. Its shutdown would wait for a successor.
+    service.shut_down(CLIENT);
+    service.check_leaders();
+}
+
+struct Service {
+    processes: BTreeMap<&'static str, Process>,
+    addresses: BTreeMap<&'static str, String>,
+    /// The number of acknowledged writes of each process that has ended.
+    written: BTreeMap<&'static str, String>,
+    folder: tempfile::TempDir,
+}
+
+impl Service {
+    fn start() -> Self {
+        let mut service = Self {
+            processes: BTreeMap::new(),
+            addresses: REPLICAS.into_iter().zip(addresses::<{ REPLICAS.len() }>()).collect(),
+            written: BTreeMap::new(),
+            folder: tempfile::tempdir().unwrap(),
+        };
+        service.publish();
+        REPLICAS[..3].iter().for_each(|name| service.spawn(name));
+        service.processes.values().for_each(|replica| assert_eq!(replica.line(), "ready"));
+
+        // The client gets the addresses of the later replicas too, in place of a name in DNS.
+        let mut command = Command::new(old());
+        command.args(["outside", CLIENT]).args(REPLICAS.map(|name| &service.addresses[name]));
+        let client = Process::start(&mut command);
+        assert_eq!(client.line(), "ready");
+        service.processes.insert(CLIENT, client);
+        service.check();
+        service
+    }
+
+    fn spawn(&mut self, name: &'static str) {
+        let program = if name.starts_with("old") { old() } else { NEW.to_owned() };
+        let mut command = Command::new(program);
+        command.arg("rolled").arg(self.folder.path()).args([name, &self.addresses[name]]);
+        self.processes.insert(name, Process::start(&mut command));
+        self.publish();
+    }
+
+    /// The sorted addresses of the running replicas.
+    fn listed(&self) -> Vec<String> {
+        let running = self.processes.keys().filter_map(|name| self.addresses.get(name));
+        let mut listed: Vec<String> = running.cloned().collect();
+        listed.sort();
+        listed
+    }
+
+    /// Lists the running replicas. The rename keeps a replica from reading half of the list.
+    fn publish(&self) {
+        let draft = self.folder.path().join("peers.new");
+        fs::write(&draft, self.listed().join("\n")).unwrap();
+        fs::rename(draft, self.folder.path().join("peers")).unwrap();
+    }
+
+    fn roll(&mut self, step: &Step) {
+        let began = Instant::now();
+        let order = format!("move-leader {}", self.addresses[step.leader]);
+        assert_eq!(self.processes.get_mut(step.leader).unwrap().ask(&order), "done", "{step:?}");
+        self.spawn(step.joins);
+        assert_eq!(self.processes[step.joins].line(), "ready", "{step:?}");
+        self.all_write();
+        self.shut_down(step.leaves);
+        println!("{step:?}: {:.1?}", began.elapsed());
+    }
+
+    fn shut_down(&mut self, name: &'static str) {
+        let mut process = self.processes.remove(name).unwrap();
+        self.written.insert(name, process.ask("stop"));
+        assert_eq!(process.ask("end"), "ended", "{name}");
+        drop(process);
+        self.publish();
+        self.check();
+    }
+
+    /// Checks that exactly the running replicas are members and vote, that one of them leads the
+    /// election, and that each process finds all writes of the ended ones.
+    fn check(&mut self) {
+        self.expect("members", &self.listed().join(" "));
+        self.all_write();
+        until(|| match leaders(self.folder.path()).pop() {
+            Some(line) if self.processes.keys().any(|name| line.starts_with(name)) => Ok(()),
+            last => Err(format!("no running replica leads the election after {last:?}")),
+        });
+        for (writer, count) in self.written.clone() {
+            for (name, process) in &mut self.processes {
+                let stored = process.ask(&format!("stored load/{writer}"));
+                assert_eq!(stored, count, "the writes of {writer}, as {name} reads them");
+            }
+            self.expect(&format!("watched load/{writer}"), &count);
+        }
+    }
+
+    /// Waits until each process gives this answer.
+    fn expect(&mut self, question: &str, expected: &str) {
+        for (name, process) in &mut self.processes {
+            until(|| match process.ask(question) {
+                answer if answer == expected => Ok(()),
+                answer => Err(format!("{question} of {name}: {answer:?}, not {expected:?}")),
+            });
+        }
+    }
+
+    /// Waits until each process has written some more.
+    fn all_write(&mut self) {
+        let written = |process: &mut Process| process.ask("written").parse::<u64>().unwrap();
+        let before: Vec<u64> = self.processes.values_mut().map(written).collect();
+        for ((name, process), before) in self.processes.iter_mut().zip(before) {
+            until(|| match written(process) - before {
+                WRITES.. => Ok(()),
+                few => Err(format!("{name} has written only {few} times")),
+            });
+        }
+    }
+
+    /// Checks that the leaders of the election have worked one at a time, with rising tokens, and
+    /// that each has led until its shutdown.
+    fn check_leaders(&self) {
+        let leaders = leaders(self.folder.path());
+        println!("leaders: {leaders:?}\nwrites: {:?}", self.written);
+        let token = |line: &String| line.split_once(' ').unwrap().1.parse::<u64>().expect(line);
+        assert!(leaders.iter().map(token).is_sorted_by(|one, next| one < next), "{leaders:?}");
+        for name in REPLICAS {
+            let terms = leaders.iter().filter(|line| line.starts_with(name)).count();
+            assert!(terms <= 1, "{name} has lost its leadership: {leaders:?}");
+        }
+    }
+}

@@ -26,6 +26,9 @@ struct Blocker(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    /// Whether the work has a slow request in flight, whose end is logged. That end can also wake
+    /// the work, which would hide a deadline that does not fire.
+    has_requests: bool,
     running: watch::Sender<usize>,
     is_blocking: Mutex<bool>,
     released: Condvar,
@@ -54,11 +57,12 @@ impl Blocker {
         self.0.waits.send_modify(|all| all.push((what.to_owned(), waited.timed_out())));
     }
 
-    /// Work that always has a slow request in flight.
     async fn work(&self, client: &Client) -> Result<()> {
         self.0.running.send_modify(|count| *count += 1);
         let _running = RunningWork(&self.0);
-        drop(client.get("k").min_revision((u64::MAX / 2).into()).timeout(PATIENCE).await);
+        if self.0.has_requests {
+            drop(client.get("k").min_revision((u64::MAX / 2).into()).timeout(PATIENCE).await);
+        }
         pending().await
     }
 
@@ -99,7 +103,7 @@ impl Blocker {
     }
 
     fn subscribed() -> Self {
-        let blocker = Self::default();
+        let blocker = Self(Arc::new(Shared { has_requests: true, ..Shared::default() }));
         tracing::subscriber::set_global_default(Registry::default().with(blocker.clone())).unwrap();
         blocker
     }

@@ -118,6 +118,7 @@ async fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     // Cause 100 slow requests (puts with `prev` are not batched). Only five may be logged per minute.
     let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
     try_join_all(puts).await.unwrap();
-    node.shutdown().await.unwrap();
+    until("five are logged", || slow(&[]).len() >= 5).await;
+    node.shared().observation.slow_requests.log_queued();
     assert_eq!(slow(&[]).len(), 5);
 }

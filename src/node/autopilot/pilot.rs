@@ -42,7 +42,7 @@ use crate::raft::run_blocking;
 use crate::types::{Consistency, GroupEvent, TxnOp};
 use crate::wire::Service;
 use futures::{FutureExt, select_biased};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -98,6 +98,8 @@ pub(super) struct Pilot {
     /// The addresses of the latest lookup.
     listed: Vec<String>,
     list_history: ListHistory,
+    /// When each address has last refused a connection, as long as the replica has not joined.
+    refused: BTreeMap<String, Instant>,
     /// Set while this replica's address is a guess: when the list has last lacked this replica.
     guessed_at: Option<Instant>,
     /// The addresses of the members according to the latest answer of a member.
@@ -146,6 +148,7 @@ impl Pilot {
             restored: None,
             listed: Vec::new(),
             list_history: ListHistory::default(),
+            refused: BTreeMap::new(),
             guessed_at: None,
             members: Vec::new(),
             leader: None,

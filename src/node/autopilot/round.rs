@@ -61,7 +61,7 @@ impl Round {
         self.answers.values().map(|(_, located)| &located.callee)
     }
 
-    fn reports(&self) -> impl Iterator<Item = &ReplicaPresence> + Clone {
+    pub(super) fn reports(&self) -> impl Iterator<Item = &ReplicaPresence> + Clone {
         self.nodes().filter_map(|node| node.replica.as_ref())
     }
 

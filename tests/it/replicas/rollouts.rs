@@ -38,10 +38,12 @@ async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_
 #[tokio::test]
 async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() {
     let service = Service::new(|it| it);
-    let [old, _] = [(); 2].map(|()| service.place().1);
+    let _old = [(); 2].map(|()| service.place().1);
     let released = service.open(service.place()).await;
     until_released(&released).await;
-    let _silent = std::net::TcpListener::bind(old).unwrap();
+    let silent = free_address();
+    let _port = std::net::TcpListener::bind(&silent).unwrap();
+    service.list.lock().unwrap().push(silent);
     assert_holds(&service, service.place()).await;
     assert_eq!(released.replica.rollout_waits_for(), None);
 }
@@ -89,4 +91,16 @@ async fn the_patience_of_a_start_begins_again_with_each_step_of_a_rollout() {
     let (started, (stepped, _second)) = tokio::join!(first.replica.started(), step);
     assert!(matches!(started.unwrap_err().reason(), Reason::Unreachable { .. }));
     assert!(stepped.elapsed() >= patience);
+}
+
+#[tokio::test]
+async fn the_second_step_of_a_rollout_does_not_wait_for_the_list_to_change() {
+    let service = Service::new(|it| it);
+    let [deleted, _] = [(); 2].map(|()| service.place().1);
+    let first = service.open(service.place()).await;
+    until_released(&first).await;
+    let _silent = std::net::TcpListener::bind(deleted).unwrap();
+    let place = service.place();
+    service.list.lock().unwrap().pop();
+    until_released(&service.open(place).await).await;
 }

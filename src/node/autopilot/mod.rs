@@ -86,7 +86,8 @@ impl NodeBuilder {
     /// members by themselves. [Replicas](crate::_docs::replicas) says what that guarantees.
     ///
     /// The builder needs [`listen`](Self::listen) and [`group_name`](Self::group_name). A replica that listens on
-    /// `0.0.0.0` finds its own address by itself. The folder may be empty, or hold a member of the group.
+    /// `0.0.0.0` finds its own address by itself. The folder may be empty, or hold a member of the
+    /// group.
     ///
     /// The call returns when the replica is ready. It also returns if the folder holds a member whose group has had no
     /// leader for five seconds, or if a member is still catching up after [`patience`](Self::patience).
@@ -109,10 +110,10 @@ impl NodeBuilder {
         self.boxed_replica(autopilot, |replica| replica.started().boxed()).await
     }
 
-    /// Like [`autopilot`](Self::autopilot), but returns as soon as the folder and the port are open.
-    /// The application can then answer probes with [`Replica::rollout_waits_for`], and can shut the
-    /// replica down in order, while the replica looks for its group. Requests wait for the group
-    /// until their timeout.
+    /// Like [`autopilot`](Self::autopilot), but returns as soon as the folder and the port are
+    /// open. The application can then answer probes with [`Replica::rollout_waits_for`], and can
+    /// shut the replica down in order, while the replica looks for its group. Requests wait for the
+    /// group until their timeout.
     ///
     /// # Errors
     ///
@@ -134,8 +135,8 @@ impl NodeBuilder {
         self.boxed_replica(autopilot, |replica| replica.opened().boxed()).await
     }
 
-    /// Starts a replica, and returns it after `wait`. Boxes the future, so that its code is compiled
-    /// once in this crate.
+    /// Starts a replica, and returns it after `wait`. Boxes the future, so that its code is
+    /// compiled once in this crate.
     fn boxed_replica(
         self,
         autopilot: Autopilot,
@@ -204,7 +205,8 @@ impl Replica {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped and called again. Each call has the whole [`patience`](NodeBuilder::patience).
+    /// May be dropped and called again. Each call has the whole
+    /// [`patience`](NodeBuilder::patience).
     pub async fn started(&self) -> Result<()> {
         let shared = Arc::clone(&self.0.shared);
         let patience = self.0.patience;
@@ -283,8 +285,8 @@ impl Replica {
         Health { is_alive, is_ready, has_leader: is_ready, behind: None, problems }
     }
 
-    /// What a rolling update has to wait for before it stops another replica, or `None` if it may go
-    /// on. Use it for the readiness probe, from [`NodeBuilder::open_replica`] on. Never waits.
+    /// What a rolling update has to wait for before it stops another replica, or `None` if it may
+    /// go on. Use it for the readiness probe, from [`NodeBuilder::open_replica`] on. Never waits.
     ///
     /// - The update waits while a group may be working that this replica has not joined.
     /// - It goes on when the other addresses have shown for five seconds that no member runs there.
@@ -376,8 +378,8 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// - [`Reason::DeadlinePassed`] if the replica has stopped without giving its vote back, so that
-    ///   other members still count on it. The last replica of a group gets no such error.
+    /// - [`Reason::DeadlinePassed`] if the replica has stopped without giving its vote back, so
+    ///   that other members still count on it. The last replica of a group gets no such error.
     /// - If the replica has failed before, the cause of that failure.
     /// - The errors of [`Node::shutdown`](super::Node::shutdown).
     ///

@@ -103,7 +103,8 @@ impl Round {
         self.nodes().max_by_key(rank).map(|node| node.process)
     }
 
-    /// Chooses `count` founders in as many zones and hosts as possible, beginning with the process `first`.
+    /// Chooses `count` founders in as many zones and hosts as possible, beginning with the process
+    /// `first`.
     pub(super) fn founders(&self, first: u64, count: usize) -> Vec<&Presence> {
         let place = |node: &&Presence| Place::of(node.replica.as_ref());
         let (mut chosen, mut others): (Vec<_>, Vec<_>) =
@@ -154,7 +155,8 @@ impl Round {
         self.nodes().filter(move |node| node.is_in(group.id)).filter_map(|it| it.member.as_ref())
     }
 
-    /// Whether `are_enough(running, all)` holds for each set of voters in the newest log of `group`.
+    /// Whether `are_enough(running, all)` holds for each set of voters in the newest log of
+    /// `group`.
     fn has_voters(&self, group: GroupOrigin, are_enough: fn(usize, usize) -> bool) -> bool {
         let runs = |id: &&u64| self.members(group).any(|it| it.id == **id && !it.has_failed);
         let holds =

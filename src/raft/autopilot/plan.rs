@@ -151,7 +151,8 @@ impl Situation {
         fit.min_by_key(|seat| (self.voters_near(seat), Reverse(seat.id)))
     }
 
-    /// The voter that the group needs least: a silent one, or else the oldest with the most voters near it.
+    /// The voter that the group needs least: a silent one, or else the oldest with the most voters
+    /// near it.
     fn spare_voter(&self) -> Option<&Seat> {
         self.voters().filter(|seat| seat.id != self.leader).max_by_key(|seat| {
             (self.is_silent(seat, SILENT_HEARTBEATS), self.voters_near(seat), Reverse(seat.id))

@@ -68,8 +68,8 @@ pub(super) struct Reports {
     pub(super) members: BTreeMap<u64, ReplicaPresence>,
     /// The replicas that are not members, by process, with the times of their first and their latest report.
     pub(super) clients: BTreeMap<u64, (Instant, Instant)>,
-    /// The replicas that were told to join and are not members yet, by incarnation, with their places and the times of
-    /// the instructions.
+    /// The replicas that were told to join and are not members yet, by incarnation, with their
+    /// places and the times of the instructions.
     pub(super) invited: BTreeMap<u64, (Place, Instant)>,
     /// The members that have not answered the latest leader. Each has the length of its silence,
     /// and the time at which that length was noted. A new leader continues these times.

@@ -170,12 +170,14 @@ impl Pilot {
     /// Takes the listed address at which this replica has answered itself.
     ///
     /// A DNS cache can hide that address for longer than the old members wait for a successor. So
-    /// the replica meanwhile guesses its address. The leader tests the guess before it adds a member.
+    /// the replica meanwhile guesses its address. The leader tests the guess before it adds a
+    /// member.
     async fn find_address(&mut self, own: &Presence, round: &Round) {
         let listed = round.answers.get(&own.process).map(|(address, _)| address.clone());
         self.guessed_at = listed.is_none().then(Instant::now);
         let found = match listed {
-            // A member that hears its leader is reached at its recorded address, and needs no guess.
+            // A member that hears its leader is reached at its recorded address, and needs no
+            // guess.
             None if own.address.is_empty() && own.leader().is_none() => {
                 self.guess_address(round).await
             }

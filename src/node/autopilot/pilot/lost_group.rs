@@ -141,8 +141,9 @@ impl Pilot {
         left.is_zero() || bug(Bug::SessionsAreNotAwaited)
     }
 
-    /// Whether this replica has the most recent log of `group`, also compared with replicas that have stopped answering
-    /// a short time ago. The survivor closes its port while it refounds, and another replica must not refound meanwhile.
+    /// Whether this replica has the most recent log of `group`, also compared with replicas that
+    /// have stopped answering a short time ago. The survivor closes its port while it refounds, and
+    /// another replica must not refound meanwhile.
     fn is_survivor(&mut self, round: &Round, group: GroupOrigin) -> bool {
         let remembered = self.roster.heartbeats(SURVIVOR_HEARTBEATS);
         let is_recent =
@@ -172,8 +173,8 @@ impl Pilot {
         self.vacate().await
     }
 
-    /// Tells the application if this replica has found another group after it had forgotten its own.
-    /// Fails if that group has lower revisions, because the reads of a client never go back.
+    /// Tells the application if this replica has found another group after it had forgotten its
+    /// own. Fails if that group has lower revisions, because the reads of a client never go back.
     pub(super) fn report_replacement(&mut self) -> Result<()> {
         let Some(new) = self.group() else { return Ok(()) };
         let Some(old) = self.forgotten.take().filter(|old| old.id != new.id) else { return Ok(()) };
@@ -186,8 +187,8 @@ impl Pilot {
         Ok(())
     }
 
-    /// Founds the successor of `group` alone, with this replica's copy of the data if it has one. The other replicas
-    /// recognize the successor by its id, and join it.
+    /// Founds the successor of `group` alone, with this replica's copy of the data if it has one.
+    /// The other replicas recognize the successor by its id, and join it.
     async fn refound(&mut self, group: GroupOrigin, clock: u64) -> Result<()> {
         let own = self.presence();
         self.shared.route.send_replace(CallRoute::None);
@@ -201,7 +202,8 @@ impl Pilot {
                     log_kept(kept);
                     base
                 }
-                // Go on as the old member if its files are still there. Without a volume, an exit would lose them.
+                // Go on as the old member if its files are still there. Without a volume, an exit
+                // would lose them.
                 Err(error) => {
                     tracing::error!(%error, "the group could not be founded again");
                     self.open().await?;

@@ -59,8 +59,8 @@ impl Pilot {
         round.gaps.len() == round.unanswered.len() && !round.nodes().any(is_awaited)
     }
 
-    /// Whether each address that has not answered refuses connections, or seems to have been deleted
-    /// by the rollout that this replica has released.
+    /// Whether each address that has not answered refuses connections, or seems to have been
+    /// deleted by the rollout that this replica has released.
     async fn do_all_others_refuse(&mut self, round: &Round) -> bool {
         // A list that lacks this replica, or is too short for a founding, may lack members too.
         if !round.answers.contains_key(&self.roster.process)

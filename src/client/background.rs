@@ -48,7 +48,8 @@ impl Client {
 
     /// Calls `work` on a thread for blocking work of this client's runtime, where it delays neither
     /// the renewal nor the loss of a session. In a [test group](crate::_docs::test_your_service),
-    /// and if the runtime can get no thread at all, `work` runs on the calling thread.
+    /// and if the runtime can get no thread at all, `work` runs on the calling thread. At most
+    /// eight calls run at once, and further ones wait.
     ///
     /// # Errors
     ///
@@ -60,7 +61,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped after its first poll, `work` still runs to its end.
+    /// If the future is dropped after `work` has begun, `work` still runs to its end.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -77,6 +78,11 @@ impl Client {
         if crate::world::is_simulated() {
             return Ok(work());
         }
+        let permit = self.sender().runtime().admit_blocking_call().await;
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
         // tokio panics if the system refuses a thread, and keeps the job queued. So both threads
         // can reach `work`, and the first one takes it.
         let shared = Arc::new(Mutex::new((Some(work), None)));

@@ -51,12 +51,15 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 /// The range of the first id that a client chooses for a plain lease. It lies above the ids that a group counts from 1,
 /// and below those of sessions. The ids stay below 2^53, so that they are exact as numbers in JSON.
 const FIRST_PLAIN_LEASE: Range<u64> = 1 << 52..(1 << 53) - (1 << 40);
+/// The limit of concurrent calls of `Client::run_blocking`. A node keeps each thread until it ends,
+/// and needs threads of the same pool for its own work.
+const BLOCKING_CALLS_MAX: usize = 8;
 
 /// A tokio runtime handle that also tracks whether the runtime has ended. Clones share that state.
 #[derive(Clone, Debug)]
@@ -68,6 +71,7 @@ struct SharedRuntime {
     /// A runtime without tasks, whose timers fire even while the threads of `tokio` are blocked.
     /// Not set for a remote client, and in a simulation.
     timer: OnceLock<RuntimeHandle>,
+    blocking_calls: Arc<Semaphore>,
     process: ProcessId,
     ended: EndFlag,
     /// Set when a node shuts down. If the runtime has ended and this flag is not set, then the application has ended
@@ -244,6 +248,7 @@ impl RuntimeHandle {
         let shared = SharedRuntime {
             tokio,
             timer: OnceLock::new(),
+            blocking_calls: Arc::new(Semaphore::new(BLOCKING_CALLS_MAX)),
             process,
             ended,
             was_shut_down,
@@ -260,6 +265,12 @@ impl RuntimeHandle {
             self.0.timer.get_or_init(|| Self::with_leases(timer, None, None));
         }
         self
+    }
+
+    /// Waits until a further blocking call of the application may run.
+    pub(super) async fn admit_blocking_call(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.0.blocking_calls).acquire_owned();
+        tokio::task::coop::unconstrained(permit).await.ok()
     }
 
     /// The runtime on which to wait for the deadline of a session.

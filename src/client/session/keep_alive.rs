@@ -436,7 +436,8 @@ impl KeepAliveLoop {
     fn forget(&mut self, lease: LeaseId) {
         let Some(KeptLease { due, report, .. }) = self.leases.remove(&lease) else { return };
         self.due.remove(&(due, lease));
-        // A remote client shares its threads with the session's work, which has to stop first.
+        // Dropping `report` calls the log subscriber, which may block this thread. A remote client
+        // shares the thread with the session's work, so that work gets time to stop first.
         if self.last.is_some() && report.cause().is_some() {
             self.calls.push(Box::pin(async move {
                 tokio::time::sleep(MARGIN_MIN).await;

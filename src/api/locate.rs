@@ -124,8 +124,9 @@ pub(crate) struct ReplicaDetails {
     /// The members that do not answer, each with the length of its silence. Only the leader lists
     /// them.
     pub(crate) silent: Vec<(u64, Duration)>,
-    /// Whether the replica lets a rollout go on, and its own latest round supports that.
-    pub(crate) sees_no_group: bool,
+    /// Set if the replica lets a rollout go on, and its own latest round supports that. Has the
+    /// addresses that have recently refused its connections, and have been deleted since.
+    pub(crate) deleted: Option<Vec<String>>,
 }
 
 /// The options of a replica that other replicas need to know. `Autopilot` explains them.
@@ -263,7 +264,7 @@ layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
     options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
 } without details);
-layout!(struct ReplicaDetails { host, longest_session, silent, sees_no_group });
+layout!(struct ReplicaDetails { host, longest_session, silent, deleted });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
 #[cfg(test)]
@@ -283,11 +284,12 @@ mod tests {
             host: "h".into(),
             longest_session: Duration::from_millis(1),
             silent: vec![(2, Duration::from_millis(3))],
-            sees_no_group: true,
+            deleted: Some(Vec::new()),
         });
         let long = u64::to_be_bytes;
         let details =
-            [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3), &[1]].concat();
+            [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3), &[1, 0, 0, 0, 0]]
+                .concat();
 
         let [old_request, request] = [&old, &new].map(|it| Locate::of(it.clone()));
         assert_eq!(request.to_bytes(), [&old_request.to_bytes()[..], &details].concat());

@@ -98,6 +98,6 @@ pub(crate) use runtime::check as check_runtime;
 pub(crate) use security::Security;
 pub(crate) use shortage::is_own_shortage;
 pub(crate) use shown::{CertificateNames, Shown};
-pub(crate) use tcp::{refuses_connections, resolve, source_towards};
+pub(crate) use tcp::{PortState, port_state, refuses_connections, resolve, source_towards};
 #[cfg(feature = "tls")]
 pub use tls::Tls;

@@ -181,6 +181,26 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
     }
 }
 
+/// How a port answers an attempt to connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PortState {
+    Accepts,
+    Refuses,
+    /// The attempt has timed out, or has not reached the host.
+    Silent,
+}
+
+/// Tries to connect to `address` for at most `limit`, and sends no data.
+#[boxed]
+pub(crate) async fn port_state(address: &str, security: &Security, limit: Duration) -> PortState {
+    let attempt = async { Some(connect_first(candidates(address, security).await.ok()?).await) };
+    match timeout(limit, attempt).await.ok().flatten() {
+        Some(Ok(_)) => PortState::Accepts,
+        Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PortState::Refuses,
+        _ => PortState::Silent,
+    }
+}
+
 /// The IP address from which this host sends packets to `peer`. Sends no packet itself.
 pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
     if crate::world::is_simulated() {

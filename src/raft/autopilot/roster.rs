@@ -58,7 +58,8 @@ pub(crate) struct OwnState {
     pub(crate) refounding_obstacle: Option<String>,
     /// The longest time to live among the group's sessions, according to the latest leader.
     pub(crate) longest_session: Duration,
-    pub(crate) sees_no_group: bool,
+    /// See [`ReplicaDetails::deleted`].
+    pub(crate) deleted: Option<Vec<String>>,
 }
 
 /// The latest reports of other replicas of this group.
@@ -177,7 +178,7 @@ impl Roster {
                 host: self.host.clone(),
                 longest_session: own.longest_session,
                 silent: Vec::new(),
-                sees_no_group: own.sees_no_group,
+                deleted: own.deleted.clone(),
             },
         }
     }

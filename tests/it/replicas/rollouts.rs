@@ -7,6 +7,17 @@ async fn until_released(pod: &Pod) {
     until("the rollout goes on", async || pod.replica.rollout_waits_for().is_none()).await;
 }
 
+/// Opens a port and fills its backlog, so that the kernel drops further attempts to connect.
+fn silence(address: &str) -> impl Sized + use<> {
+    let address = address.parse().unwrap();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(address).unwrap();
+    let port = socket.listen(0).unwrap();
+    let connect = || std::net::TcpStream::connect_timeout(&address, HEARTBEAT).ok();
+    (port, Vec::from_iter(std::iter::from_fn(connect)))
+}
+
 /// Checks the probe after twice the time in which it would have changed.
 async fn assert_holds(
     service: &Service,
@@ -42,7 +53,7 @@ async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() 
     let released = service.open(service.place()).await;
     until_released(&released).await;
     let silent = free_address();
-    let _port = std::net::TcpListener::bind(&silent).unwrap();
+    let _port = silence(&silent);
     service.list.lock().unwrap().push(silent);
     assert_holds(&service, service.place()).await;
     assert_eq!(released.replica.rollout_waits_for(), None);
@@ -99,8 +110,21 @@ async fn the_second_step_of_a_rollout_does_not_wait_for_the_list_to_change() {
     let [deleted, _] = [(); 2].map(|()| service.place().1);
     let first = service.open(service.place()).await;
     until_released(&first).await;
-    let _silent = std::net::TcpListener::bind(deleted).unwrap();
+    let _silent = silence(&deleted);
     let place = service.place();
     service.list.lock().unwrap().pop();
     until_released(&service.open(place).await).await;
+}
+
+#[tokio::test]
+async fn a_port_that_has_opened_again_holds_the_second_step_of_a_rollout() {
+    let service = Service::new(|it| it);
+    let [restarted, _] = [(); 2].map(|()| service.place().1);
+    let first = service.open(service.place()).await;
+    until_released(&first).await;
+    let port = tokio::net::TcpListener::bind(restarted).await.unwrap();
+    tokio::select! {
+        () = async { while port.accept().await.is_ok() {} } => panic!("the port has failed"),
+        () = assert_holds(&service, service.place()) => {}
+    }
 }

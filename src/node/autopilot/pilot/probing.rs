@@ -9,10 +9,10 @@ use crate::api::locate::Presence;
 use crate::erased::boxed;
 use crate::node::autopilot::rollout::RolloutState::{Holds, Joined, Released};
 use crate::node::autopilot::round::Round;
-use crate::wire::refuses_connections;
+use crate::wire::{PortState, port_state};
 use futures::stream::{self, StreamExt};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// An address counts as silent unless it refuses a connection within this many heartbeats.
 const REFUSAL_HEARTBEATS: u32 = 2;
@@ -25,14 +25,24 @@ impl Pilot {
     #[boxed]
     pub(super) async fn check_rollout(&mut self, round: &Round) {
         let state = self.shared.rollout.state();
-        let is_vacant = state != Joined && self.shows_no_member(round);
-        let sees_no_group = is_vacant && self.do_all_others_refuse(round).await;
-        self.roster.own().sees_no_group = sees_no_group && state == Released;
-        let is_told = is_vacant && round.reports().any(|it| it.details.sees_no_group);
+        let began = Instant::now();
+        self.refused.retain(|_, at| state == Released && at.elapsed() < DELETED_FOR);
+        let silent = match state != Joined && self.shows_no_member(round) {
+            true => self.silent_addresses(round).await,
+            false => None,
+        };
+        let explains_silence = |deleted: &Vec<String>| {
+            silent.as_ref().is_some_and(|all| all.iter().all(|address| deleted.contains(address)))
+        };
+        let deleted = self.refused.iter().filter(|(_, at)| **at < began).map(|it| it.0.clone());
+        let own = self.is_list_whole(round).then(|| deleted.collect()).filter(explains_silence);
+        let mut reported = round.reports().filter_map(|it| it.details.deleted.as_ref());
+        let is_vacant = own.is_some() || reported.any(explains_silence);
+        self.roster.own().deleted = own.filter(|_| state == Released);
         let shown = match state {
             Joined => return,
             _ if round.nodes().any(|node| node.leader().is_some()) => Holds,
-            _ if sees_no_group || is_told => Released,
+            _ if is_vacant => Released,
             unchanged => unchanged,
         };
         self.shared.rollout.note_replicas(round.answers.len());
@@ -59,32 +69,31 @@ impl Pilot {
         round.gaps.len() == round.unanswered.len() && !round.nodes().any(is_awaited)
     }
 
-    /// Whether each address that has not answered refuses connections, or seems to have been
-    /// deleted by the rollout that this replica has released.
-    async fn do_all_others_refuse(&mut self, round: &Round) -> bool {
-        // A list that lacks this replica, or is too short for a founding, may lack members too.
-        if !round.answers.contains_key(&self.roster.process)
-            || round.answers.len() + round.unanswered.len() < self.roster.options.expect as usize
-        {
-            return false;
-        }
-        let is_released = self.shared.rollout.state() == Released;
-        self.refused.retain(|_, at| is_released && at.elapsed() < DELETED_FOR);
+    /// A list that lacks this replica, or is too short for a founding, may lack members too.
+    fn is_list_whole(&self, round: &Round) -> bool {
+        round.answers.contains_key(&self.roster.process)
+            && round.answers.len() + round.unanswered.len() >= self.roster.options.expect as usize
+    }
+
+    /// Connects to the addresses that have not answered. Records those that refuse, and returns the
+    /// silent ones. Returns `None` if one accepts: it may have a member with other certificates.
+    async fn silent_addresses(&mut self, round: &Round) -> Option<Vec<String>> {
         let limit = self.roster.heartbeats(REFUSAL_HEARTBEATS);
         let security = &self.builder.security;
-        let connect = |address: String| async move {
-            let refuses = timeout(limit, refuses_connections(&address, security)).await;
-            (address, refuses == Ok(true))
-        };
+        let connect = |at: String| async move { (port_state(&at, security, limit).await, at) };
         let addresses = stream::iter(round.unanswered.clone());
         let mut attempts = addresses.map(connect).buffer_unordered(CONNECTIONS_AT_ONCE);
-        while let Some((address, refuses)) = attempts.next().await {
-            if refuses {
-                self.refused.insert(address, Instant::now());
-            } else if !self.refused.contains_key(&address) {
-                return false;
+        let mut silent = Vec::new();
+        while let Some((state, address)) = attempts.next().await {
+            match state {
+                PortState::Refuses => drop(self.refused.insert(address, Instant::now())),
+                PortState::Silent => silent.push(address),
+                PortState::Accepts => {
+                    self.refused.remove(&address);
+                    return None;
+                }
             }
         }
-        true
+        Some(silent)
     }
 }

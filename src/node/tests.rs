@@ -105,6 +105,9 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
     let follower = 1 - group.leader().await;
     // A shutdown would hand the leadership to the follower.
     group.nodes[1 - follower] = None;
+    // Until then, a request can fail with the `ConnectionLost` of the follower's call to the leader.
+    let status = || group.nodes[follower].as_ref().unwrap().status();
+    until("the follower has no leader", || status().leader.is_none()).await;
     let (address, runtime) = (group.addresses[follower].clone(), Handle::current());
     let stub = RpcClient::new(address, Endpoint::client(), Security::Loopback, runtime);
     let call = |request| stub.call(Call { request, timeout: LONG });
@@ -124,7 +127,7 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
     );
     let error = read.unwrap_err();
     assert!(error.to_string().contains("the node was shut down"), "{error}");
-    assert_ne!(*members.unwrap_err().reason(), Reason::ConnectionLost);
+    assert_eq!(*members.unwrap_err().reason(), Reason::NoLeader);
 }
 
 /// The group stores a limited number of client ids. A program that creates a client per request must not use them up.

@@ -82,7 +82,7 @@ named! {
     /// A known bug that a test can switch on.
     Bug {
         // Consensus and durability.
-        LeaderRestore, AcknowledgeBeforeSync, StateAheadOfLog, PurgePastDurableState, VoteNotSynced,
+        AcknowledgeBeforeSync, StateAheadOfLog, PurgePastDurableState, VoteNotSynced,
         WipedFounderVotes, TailNotRewritten, FoundNamesNotSynced,
         // Entries that are applied but not flushed.
         MemtableDroppedEarly, ViewAfterTransaction, AnsweredBeforeVisible, CacheReturnsOlderValue,

@@ -528,13 +528,13 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
     node.shutdown().await.unwrap();
 }
 
-/// While openraft's core task waits for the disk, a timer keeps sending ticks to the core's bounded notification
-/// channel. The ticks must not fill the channel, because the core also sends to it and would then deadlock.
+/// While openraft's core task waits for the disk, its timers must not fill its bounded notification
+/// channel. The core also sends to that channel, and would deadlock.
 #[tokio::test]
 async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() {
     let folder = tempfile::tempdir().unwrap();
     let hasty = |mut builder: NodeBuilder| {
-        builder.retention.notifications = 400;
+        builder.retention.notifications = 16;
         builder
     };
     let nodes = three(folder.path(), hasty).await;
@@ -546,7 +546,7 @@ async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() 
     let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
     leader.shared().raft.trigger().transfer_leader(other.id().get()).await.unwrap();
     until("another leads", || is_leader(other)).await;
-    // openraft's timer ticks five times per heartbeat, so this wait is long enough to fill the channel's 400 slots.
+    // One notification for each election timeout would fill the channel in this time.
     tokio::time::sleep(HEARTBEAT * 130).await;
     disk.set(Disk::Works);
     let revision = other.client().put("k", "v").await.unwrap();

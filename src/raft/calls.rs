@@ -11,8 +11,9 @@ use openraft::errors::{
     ClientWriteError, Fatal, Infallible, InitializeError, LinearizableReadError, RaftError,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, ClientWriteResponse, SnapshotResponse,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse, WriteResult,
+    AppendEntriesRequest, AppendResult, ClientWriteResponse, SnapshotResponse,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse, WriteOption,
+    WriteResult,
 };
 use openraft::{ChangeMembers, Precondition, ReadPolicy};
 use std::collections::BTreeMap;
@@ -48,7 +49,7 @@ pub(super) fn client_write_many(
     raft: &Raft,
     payloads: Vec<Payload>,
 ) -> PlainCall<'_, BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>> {
-    quietly(Openraft, raft.client_write_many(payloads))
+    quietly(Openraft, raft.client_write_many(payloads, WriteOption::default()))
 }
 
 pub(super) fn change_membership_if(
@@ -70,7 +71,7 @@ pub(super) fn get_read_log_id(
 pub(super) fn append_entries(
     raft: &Raft,
     request: AppendEntriesRequest<Types>,
-) -> RefusableCall<'_, AppendEntriesResponse<Types>> {
+) -> RefusableCall<'_, AppendResult<Types>> {
     quietly(Openraft, raft.append_entries(request))
 }
 
@@ -98,6 +99,16 @@ pub(super) fn handle_transfer_leader(
     request: TransferLeaderRequest<Types>,
 ) -> PlainCall<'_, TransferLeaderResponse<Types>> {
     quietly(Openraft, raft.handle_transfer_leader(request))
+}
+
+/// Lets this member grant votes although it has recently heard from the leader with this vote.
+/// openraft does that when it is told of a leadership transfer. A transfer from the leader to
+/// itself has no other effect.
+pub(super) fn disable_lease(
+    raft: &Raft,
+    leader: Vote,
+) -> PlainCall<'_, TransferLeaderResponse<Types>> {
+    handle_transfer_leader(raft, TransferLeaderRequest::new(leader, leader.leader_id.node_id, None))
 }
 
 /// An action that openraft begins at once, instead of at its own time.

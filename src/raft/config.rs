@@ -3,7 +3,6 @@
 //! Timing is a setting of the *group*: all members must use the same values, and they compare them when they connect.
 
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::time::Duration;
 
@@ -174,10 +173,9 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // Without pre-vote, a member that returns after a network partition has a higher term, and forces a healthy
         // leader to step down.
         enable_pre_vote: Some(true),
-        // Leader restore must stay off, or a restarted leader would continue its old term. If it had replicated entries
-        // that had not reached its own disk, it could reuse their log ids for new entries. Followers compare only log
-        // ids, so the members' logs would diverge undetected.
-        enable_leader_restore: Some(bug(Bug::LeaderRestore)),
+        // With this option, a restarted leader would campaign at once and without a pre-vote, even
+        // before the member has checked that its folder is not a copy.
+        enable_leader_restore: Some(false),
         // Make a leader that has lost its quorum pause its heartbeats. It may still reach some followers, and its
         // heartbeats would keep them from voting for another candidate, which could block elections for ever.
         quorum_loss_probe_interval: Some(2 * millis(timing.election_max())),
@@ -194,7 +192,7 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         notification_channel_size: Some(retention.notifications),
         // Retry replication after at most one heartbeat or 200 ms, whichever is longer. A restarted follower must catch
         // up soon: only then does it see all sessions that its previous process opened, and can revoke their leases.
-        backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200)),
+        backoff: Some(format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200))),
         removed_leader_step_down: StepDownPolicy::After(500),
         // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.
         allow_log_reversion: None,

@@ -2,7 +2,7 @@
 
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::vote::RaftCommittedLeaderId;
-use openraft::{Entry, LogId, Membership};
+use openraft::{Entry, LogId};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl<L: RaftCommittedLeaderId, P: RaftPayload> fmt::Display for SharedEntry<L, P
     }
 }
 
-impl<L: RaftCommittedLeaderId, P: RaftPayload + Clone> RaftEntry for SharedEntry<L, P> {
+impl<L: RaftCommittedLeaderId, P: RaftPayload> RaftEntry for SharedEntry<L, P> {
     type CommittedLeaderId = L;
     type Payload = P;
 
@@ -47,11 +47,7 @@ impl<L: RaftCommittedLeaderId, P: RaftPayload + Clone> RaftEntry for SharedEntry
         self.0.log_id_parts()
     }
 
-    fn set_log_id(&mut self, new: LogId<L>) {
-        Arc::make_mut(&mut self.0).log_id = new;
-    }
-
-    fn get_membership(&self) -> Option<Membership<P::NodeId, P::Node>> {
+    fn get_membership(&self) -> Option<P::Membership> {
         self.0.get_membership()
     }
 }

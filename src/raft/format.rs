@@ -17,7 +17,8 @@ use crate::erased::Gather;
 use crate::mvcc::LogPosition;
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,7 +187,46 @@ impl Layout for AppendEntriesRequest<Types> {
     }
 }
 
-impl Layout for AppendEntriesResponse<Types> {
+/// A follower's answer to an append request, without the log ids that the request has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AppendAnswer {
+    Success,
+    /// The follower has accepted the entries only up to this one.
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendAnswer {
+    /// `last` is the last log id of the request.
+    pub(crate) fn new(result: &AppendResult<Types>, last: Option<LogId>) -> Self {
+        match *result {
+            Ok(accepted) if accepted == last => Self::Success,
+            Ok(accepted) => Self::PartialSuccess(accepted),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// The result of `request`. Fails if no follower can give this answer to it.
+    pub(crate) fn result_of(
+        self,
+        request: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, Malformed> {
+        let (prev, last) = (request.prev_log_id, request.last_log_id());
+        Ok(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(accepted) if (prev..=last).contains(&accepted) => Ok(accepted),
+            Self::PartialSuccess(_) => return Err(Malformed),
+            Self::Conflict => {
+                Err(AppendError::Conflict { log_id: prev.ok_or(Malformed)?, hint: None })
+            }
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
+impl Layout for AppendAnswer {
     fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Success => out.push(1),
@@ -212,16 +252,33 @@ impl Layout for AppendEntriesResponse<Types> {
     }
 }
 
-impl Layout for VoteRequest<Types> {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.vote.write(out);
-        self.last_log_id.write(out);
-        self.leadership_transfer.write(out);
+/// A candidate's request for a vote or a pre-vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct VoteCall {
+    pub(crate) vote: Vote,
+    pub(crate) last_log_id: Option<LogId>,
+    /// Whether the leader of the previous term has chosen the candidate as its successor.
+    pub(crate) is_hand_over: bool,
+}
+
+layout!(struct VoteCall { vote, last_log_id, is_hand_over });
+
+impl VoteCall {
+    pub(crate) fn new(request: &VoteRequest<Types>) -> Self {
+        let is_hand_over = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote, last_log_id: request.last_log_id, is_hand_over }
     }
-    fn read(input: &mut Input) -> Result<Self, Malformed> {
-        let mut request = Self::new(Vote::read(input)?, Option::read(input)?);
-        request.leadership_transfer = bool::read(input)?;
-        Ok(request)
+
+    /// The request for a voter whose current vote is `own`.
+    ///
+    /// openraft needs the vote of the leader that hands over, which the message does not carry.
+    /// If `own` is of the previous term, it is taken to be that vote. A mistake can cause an
+    /// election, but no stale read, because no read relies on the leader's lease.
+    pub(crate) fn request(self, own: Vote) -> VoteRequest<Types> {
+        let is_previous = own.leader_id.term + 1 == self.vote.leader_id.term;
+        let mut request = VoteRequest::new(self.vote, self.last_log_id);
+        request.leadership_transfer_from = (self.is_hand_over && is_previous).then_some(own);
+        request
     }
 }
 
@@ -320,11 +377,36 @@ mod tests {
         };
         let back = AppendEntriesRequest::<Types>::from_bytes(append.to_bytes()).unwrap();
         assert_eq!(format!("{back:?}"), format!("{append:?}"));
-        let mut request = VoteRequest::<Types>::new(vote, Some(at(1, 1, 1)));
-        request.leadership_transfer = true;
-        assert_eq!(VoteRequest::from_bytes(request.to_bytes()).unwrap(), request);
+        let request = VoteCall { vote, last_log_id: Some(at(1, 1, 1)), is_hand_over: true };
+        assert_eq!(VoteCall::from_bytes(request.to_bytes()).unwrap(), request);
         let transfer = TransferLeaderRequest::<Types>::new(vote, 2, None);
         assert_eq!(TransferLeaderRequest::from_bytes(transfer.to_bytes()).unwrap(), transfer);
+    }
+
+    #[test]
+    fn a_hand_over_overrides_only_the_lease_of_the_leader_of_the_previous_term() {
+        let call = VoteCall { vote: Vote::new(4, 2), last_log_id: None, is_hand_over: true };
+        let golden = [1, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 1];
+        assert_eq!(call.to_bytes()[..], golden);
+        let overrides = |call: VoteCall, term| {
+            call.request(Vote::new_committed(term, 1)).leadership_transfer_from.is_some()
+        };
+        assert!(overrides(call, 3));
+        assert!(!overrides(call, 4), "the request is late");
+        assert!(!overrides(VoteCall { is_hand_over: false, ..call }, 3));
+    }
+
+    #[test]
+    fn an_append_answer_that_does_not_fit_its_request_is_malformed() {
+        let request = AppendEntriesRequest::<Types> {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: vec![Entry::new(at(1, 1, 0), EntryPayload::Blank)],
+            leader_commit: None,
+        };
+        assert_eq!(AppendAnswer::Success.result_of(&request).unwrap(), Ok(Some(at(1, 1, 0))));
+        assert!(AppendAnswer::Conflict.result_of(&request).is_err());
+        assert!(AppendAnswer::PartialSuccess(Some(at(1, 1, 1))).result_of(&request).is_err());
     }
 
     #[test]

@@ -74,9 +74,6 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-/// If openraft's main task processes no message for this many heartbeats, it is probably waiting for the disk.
-const WAITS_HEARTBEATS: u32 = if cfg!(test) { 20 } else { 600 };
-
 /// The maximum number of concurrent long reads (reads of ranges or of many keys). Each of them occupies a thread.
 const LONG_READS_MAX: usize = 8;
 
@@ -164,8 +161,11 @@ impl RaftMember {
         let config = Arc::new(config(timing, retention));
         let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
         let raft = quietly(Library::Openraft, panic.noted(raft)).await;
-        let raft = raft.map_err(|fatal| {
-            let refused = super::refused_to_start(&fatal, &panic);
+        let raft = raft.map_err(|error| {
+            let refused = match error {
+                RaftError::APIError(config) => Some(Fault::assertion(config.to_string())),
+                RaftError::Fatal(fatal) => super::refused_to_start(&fatal, &panic),
+            };
             refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
         })?;
         // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
@@ -272,7 +272,6 @@ impl RaftMember {
         tasks.spawn(watch_health(local(), failed));
         tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir));
         tasks.spawn(bound_log(space(), log.clone(), retention));
-        tasks.spawn(stop_clock_while_core_waits(context.raft.clone(), timing));
         tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
         Ok(Self { context, log, tasks })
     }
@@ -287,9 +286,7 @@ impl RaftMember {
         match calls::initialize(&self.context.raft, members).await {
             // `NotAllowed` means that Raft was initialized before.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(Fault::assertion(error.to_string()).into())
-            }
+            Err(RaftError::APIError(error)) => Err(Fault::assertion(error.to_string()).into()),
             Err(RaftError::Fatal(_)) => Err(self.context.stopped()),
         }
     }
@@ -322,25 +319,6 @@ impl RaftMember {
         let _ = timeout(grace, self.log.flush()).await;
         let _ = timeout(grace, self.context.state.flush()).await;
         (self.log.clone(), Arc::clone(&self.context.state))
-    }
-}
-
-/// Pauses openraft's timer ticks while its main task is blocked on a stalled disk.
-///
-/// This prevents a deadlock. The ticks go to a bounded queue that only the main task reads. If that task is blocked for
-/// most of an hour, the ticks fill the queue. The main task also sends to this queue, so it would then block for ever
-/// on its own send, even after the disk works again.
-async fn stop_clock_while_core_waits(raft: Raft, timing: Timing) {
-    let patience = timing.heartbeat * WAITS_HEARTBEATS;
-    let clock = raft.runtime_config();
-    loop {
-        tokio::time::sleep(patience).await;
-        let mut answer = calls::current_vote(&raft);
-        if timeout(patience, &mut answer).await.is_err() {
-            clock.tick(false);
-            let _ = answer.await;
-            clock.tick(true);
-        }
     }
 }
 

@@ -41,7 +41,7 @@
 //! change.
 //!
 //! Invariants
-//! - A leader that restarts never resumes its term ([`mod@config`]). It may have replicated entries that had not
+//! - A leader that restarts never resumes its term. It may have replicated entries that had not
 //!   reached its own disk, and in the same term it would reuse their log ids for different entries. Followers compare
 //!   only ids, and would not notice the difference.
 //! - An entry's effect on the state is never durable before the log entry itself is ([`state::state_machine`]).
@@ -113,7 +113,7 @@ openraft::declare_raft_types!(
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 pub(crate) type Entry = openraft::alias::EntryOf<Types>;
-pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, Peer>;
+pub(crate) type EntryPayload = openraft::EntryPayload<Payload, Membership>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 

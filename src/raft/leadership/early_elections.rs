@@ -30,7 +30,6 @@ use crate::wire::{identify, is_own_shortage};
 use futures::future::select;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::pin;
@@ -65,11 +64,8 @@ pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
         let (lost, _) = select(next, campaign).await.factor_first();
         let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
         local.leader.note_unreachable(lost.vote.leader_id.term);
-        // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
-        // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
-        let nowhere = TransferLeaderRequest::new(lost.vote, member, None);
-        let disabled = calls::handle_transfer_leader(&local.raft, nowhere);
-        let _ = timeout(local.timing.patience(), disabled).await;
+        let _ =
+            timeout(local.timing.patience(), calls::disable_lease(&local.raft, lost.vote)).await;
         point(Point::LeaderEnded);
         if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
             tracing::info!(node, member, "the leader is unreachable: this node starts an election");

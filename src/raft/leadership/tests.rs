@@ -4,9 +4,7 @@
 //! leader then loses power, restarts at once and resumes its term. It issues the same log id again, for another entry.
 //! Followers compare only ids, so they accept it, and the members disagree about an acknowledged write for ever.
 //!
-//! The tests run this scenario with quorate's log, on a disk that they can stall. With quorate's openraft
-//! configuration, the members must end up with the same values. With openraft's default, they must end up with
-//! different values, which proves that the scenario triggers the bug.
+//! The test runs this scenario with quorate's log, on a disk that it can stall.
 
 use crate::api::{Command, Proposal};
 use crate::raft::config::{Retention, Timing, config};
@@ -19,7 +17,7 @@ use crate::types::{Op, OpResult, TxnOp};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -67,7 +65,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.router.reach(self.target)?.append_entries(rpc).await.map_err(failed)
     }
 
@@ -110,15 +108,12 @@ struct Member {
 const MAP: usize = 64 << 20;
 
 impl Member {
-    async fn start(id: u64, folder: &Path, router: &Router, restore: bool) -> Self {
+    async fn start(id: u64, folder: &Path, router: &Router) -> Self {
         let log = LogStore::open(&folder.join("raft"), 1 << 20).unwrap();
         let state = State::open(folder, MAP).unwrap();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let timing = Timing { heartbeat: Duration::from_millis(150) };
-        let mut config = config(timing, Retention::default());
-        if restore {
-            config.enable_leader_restore = Some(true);
-        }
+        let config = config(timing, Retention::default());
         let raft = Raft::new(id, Arc::new(config), router.clone(), log.clone(), machine);
         let raft = raft.await.unwrap();
         router.0.lock().unwrap().insert(id, raft.clone());
@@ -177,15 +172,15 @@ async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Runs the scenario. With `restore`, the restarted leader resumes its term. Returns, for each member, the values of
-/// the two keys that were written before and after the loss of power.
-async fn run(restore: bool) -> Vec<[Option<String>; 2]> {
+/// Runs the scenario. Returns, for each member, the values of the two keys that were written
+/// before and after the loss of power.
+async fn run() -> Vec<[Option<String>; 2]> {
     let folder = tempfile::tempdir().unwrap();
     let router = Router::default();
     let path = |id: u64| folder.path().join(id.to_string());
-    let first = Member::start(1, &path(1), &router, restore).await;
-    let second = Member::start(2, &path(2), &router, restore).await;
-    let third = Member::start(3, &path(3), &router, restore).await;
+    let first = Member::start(1, &path(1), &router).await;
+    let second = Member::start(2, &path(2), &router).await;
+    let third = Member::start(3, &path(3), &router).await;
     let peers: BTreeMap<u64, Peer> = (1..=3).map(|id| (id, Peer::default())).collect();
     first.raft.initialize(peers).await.unwrap();
     until("node 1 leads", || first.raft.is_leader()).await;
@@ -208,7 +203,7 @@ async fn run(restore: bool) -> Vec<[Option<String>; 2]> {
 
     // The leader loses power, and restarts before the followers start an election.
     let first = first.lose_power(&router).await;
-    let first = Member::start(1, &first, &router, restore).await;
+    let first = Member::start(1, &first, &router).await;
     let members = [&first, &second, &third];
     write_anywhere(&members, &put("b", "later")).await;
     // Limit the wait: if the members have diverged, they never all have both values.
@@ -226,15 +221,5 @@ async fn run(restore: bool) -> Vec<[Option<String>; 2]> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acknowledged_write_survives_a_power_loss_of_the_leader() {
     let both = [Some("acknowledged".to_owned()), Some("later".to_owned())];
-    assert_eq!(run(false).await, [both.clone(), both.clone(), both]);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_diverge_if_the_leader_resumes_its_term_after_a_power_loss() {
-    let values = run(true).await;
-    let first = &values[0];
-    assert!(
-        values.iter().any(|other| other != first),
-        "all members agree, so our setting is not needed any more: {values:?}"
-    );
+    assert_eq!(run().await, [both.clone(), both.clone(), both]);
 }

@@ -303,8 +303,8 @@ impl LeaderTracker {
         }
     }
 
-    /// The leader according to openraft.
-    fn reported_by_raft(&self, raft: &Raft) -> LeadershipTerm {
+    /// The leader according to openraft. `None` if openraft has ended.
+    fn reported_by_raft(&self, raft: &Raft) -> Option<LeadershipTerm> {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let is_me = metrics.state == ServerState::Leader && metrics.vote.committed;
@@ -313,7 +313,13 @@ impl LeaderTracker {
         let members = metrics.membership_config.membership();
         let peer = leader.and_then(|leader| members.get_node(&leader));
         let address = peer.map(|peer| self.addresses.of(peer).into());
-        LeadershipTerm { term: metrics.vote.leader_id.term, leader, address, is_me }
+        let term = metrics.vote.leader_id.term;
+        (metrics.state != ServerState::Shutdown).then_some(LeadershipTerm {
+            term,
+            leader,
+            address,
+            is_me,
+        })
     }
 }
 
@@ -330,7 +336,8 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
         // Mark the metrics as seen before reading them, so that every later change ends the wait below.
         drop(changes.borrow_and_update());
         addresses.mark_unchanged();
-        let mut now = leader.reported_by_raft(&raft);
+        // Once openraft has ended, the last report stays. Requests then fail with the cause.
+        let Some(mut now) = leader.reported_by_raft(&raft) else { return };
         led_since = now.is_me.then(|| led_since.unwrap_or_else(Instant::now));
         let sign = leader.last_sign(&raft, &now, led_since);
         let pause = match sign.map(|at| at.elapsed()) {

@@ -319,7 +319,7 @@ fn plan(
 
 /// Returns the id of the group's only learner, or fails. Used if a replacement does not name the new member.
 fn only_learner(members: &Membership) -> Result<u64, Error> {
-    let learners: Vec<u64> = members.learner_ids().collect();
+    let learners: Vec<u64> = members.non_write_voter_ids().collect();
     let detail = match learners[..] {
         [learner] => return Ok(learner),
         [] => "there is no learner to take its place: a node has to join first".to_owned(),

@@ -31,7 +31,7 @@ use crate::raft::addresses::table::{AddressTable, Addresses};
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
 use crate::raft::exits::processes::ProcessExits;
-use crate::raft::format::position;
+use crate::raft::format::{AppendAnswer, VoteCall, position};
 use crate::raft::levels::group_level::GroupLevel;
 use crate::raft::observation::connection_log::ConnectionLog;
 use crate::raft::observation::meters::names::{Count, Timed};
@@ -39,7 +39,7 @@ use crate::raft::requests::group_commit::GroupCommit;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
-use crate::raft::{Peer, Types, Vote};
+use crate::raft::{LogId, Peer, Types, Vote};
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
 use bytes::Bytes;
 use futures::future::{BoxFuture, select};
@@ -48,8 +48,8 @@ use futures::{FutureExt, select_biased};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -57,6 +57,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use sync_wrapper::SyncWrapper;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -103,6 +104,9 @@ const RESUME_LIMIT: Duration = Duration::from_secs(30);
 const SLOWEST: f64 = 128.0 * 1024.0;
 /// The maximum factor by which timeouts are extended after calls that have timed out.
 const TIMEOUT_FACTOR_MAX: u32 = 64;
+/// The timeout of a heartbeat. openraft sends the next one only after an answer or an error. With
+/// this timeout, the leader replaces a connection that has broken unnoticed before its lease ends.
+const HEARTBEAT_TIMEOUT_INTERVALS: u32 = 3;
 /// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
 const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 /// The time limit for a call that carries one chunk.
@@ -248,7 +252,9 @@ impl Network {
             target,
             peer: peer.clone(),
             network: self.clone(),
+            timeout_min: self.timing.election_max(),
             timeout_factor: 1,
+            transfer: None,
         }
     }
 }
@@ -289,6 +295,11 @@ impl RaftNetworkFactory<Types> for Network {
         self.connection(PeerKind::Raft, target, node)
     }
 
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> PeerConnection {
+        let timeout_min = self.timing.heartbeat * HEARTBEAT_TIMEOUT_INTERVALS;
+        PeerConnection { timeout_min, ..self.connection(PeerKind::Raft, target, node) }
+    }
+
     async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> PeerConnection {
         self.connection(PeerKind::Snapshot, target, node)
     }
@@ -303,8 +314,24 @@ pub(crate) struct PeerConnection {
     peer: Peer,
     /// What all connections of this member share.
     network: Network,
+    /// The timeout of a small message.
+    timeout_min: Duration,
     /// Multiplies the timeout of large messages. It doubles after a call has timed out, and halves after a fast answer.
     timeout_factor: u32,
+    transfer: Option<SnapshotTransfer>,
+}
+
+/// An unfinished transfer of a snapshot.
+///
+/// openraft cancels a transfer whenever the leader's lease ends, and begins another one later. If
+/// the leader needs the receiver for its quorum and their connection is poor, no transfer would
+/// ever complete. Such a leader commits nothing, so its next snapshot equals the cancelled one, and
+/// this transfer is continued instead.
+#[derive(Debug)]
+struct SnapshotTransfer {
+    /// The leader's vote, and the last log id of the snapshot.
+    of: (Vote, Option<LogId>),
+    sending: SyncWrapper<BoxFuture<'static, Result<Vote, Error>>>,
 }
 
 impl PeerConnection {
@@ -332,7 +359,7 @@ impl PeerConnection {
         let body = Bytes::from(body);
         // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
         // connection, and would otherwise time out and be sent again for ever.
-        let least = option.hard_ttl().max(self.network.timing.election_max());
+        let least = option.hard_ttl().max(self.timeout_min);
         let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
         let timeout = (least * self.timeout_factor).min(least + transmission);
         let sent = Instant::now();
@@ -368,7 +395,7 @@ impl PeerConnection {
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         self.follow_address();
-        let mut other = self.client.another();
+        let (request, mut other) = (&VoteCall::new(request), self.client.another());
         let answer = {
             // A new leader needs two connections, for entries and heartbeats. Open the second one during the vote.
             let ahead = pin!(async {
@@ -404,6 +431,21 @@ impl PeerConnection {
         );
         let detail = "the entries that this member lacks are about to be purged".to_owned();
         Err(RPCError::Unreachable(Unreachable::new(&Error::from(Reason::Unreachable { detail }))))
+    }
+
+    /// Like [`Self::send`], but continues the transfer of a cancelled call with the same snapshot.
+    async fn send_or_continue(&mut self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, Error> {
+        let of = (vote, snapshot.meta.last_log_id);
+        self.transfer.take_if(|transfer| transfer.of != of);
+        let transfer = self.transfer.get_or_insert_with(|| {
+            let mut connection =
+                self.network.connection(PeerKind::Snapshot, self.target, &self.peer);
+            let sending = async move { connection.send(vote, snapshot).await };
+            SnapshotTransfer { of, sending: SyncWrapper::new(sending.boxed()) }
+        });
+        let sent = transfer.sending.get_mut().await;
+        self.transfer = None;
+        sent
     }
 
     /// Sends a snapshot in chunks, has the receiver install it, and returns the receiver's vote.
@@ -554,8 +596,11 @@ fn is_lost(error: &Error) -> bool {
 }
 
 pub(crate) fn read_answer<A: Layout>(bytes: Bytes) -> Result<A, Error> {
-    let malformed = |_| Reason::Malformed { what: "answer of a member".to_owned() }.into();
-    A::from_bytes(bytes).map_err(malformed)
+    A::from_bytes(bytes).map_err(|_| malformed_answer())
+}
+
+fn malformed_answer() -> Error {
+    Reason::Malformed { what: "answer of a member".to_owned() }.into()
 }
 
 /// Turns the error of a call into openraft's error type. A timeout becomes `Network`, which openraft retries at once.
@@ -569,7 +614,7 @@ fn rpc_error(error: &Error) -> RPCError<Types> {
 
 type AppendAnswers<'s> = BoxFuture<
     's,
-    Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
 >;
 
 impl RaftNetworkV2<Types> for PeerConnection {
@@ -579,10 +624,11 @@ impl RaftNetworkV2<Types> for PeerConnection {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         audible(async {
             self.check_not_purged(&rpc)?;
-            self.call(method::APPEND, &rpc, &option).await
+            let answer: AppendAnswer = self.call(method::APPEND, &rpc, &option).await?;
+            answer.result_of(&rpc).map_err(|_| rpc_error(&malformed_answer()))
         })
         .await
     }
@@ -621,7 +667,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let sent = audible(async {
             let began = Instant::now();
-            let sent = self.send(vote, snapshot).await;
+            let sent = self.send_or_continue(vote, snapshot).await;
             if sent.is_ok() {
                 self.state().meters.count(Count::SnapshotsSent, 1);
                 self.state().meters.time(Timed::SnapshotSend, began.elapsed());

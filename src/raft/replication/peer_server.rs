@@ -3,13 +3,6 @@
 //! A message is refused if its vote does not name the member at the other end of the connection. Raft messages do not
 //! name their receiver, so the handshake checks the receiver's id. Without these checks, a wrong address could make the
 //! vote of one member count as that of another.
-//!
-//! A leader that has lost contact with this member may send a snapshot although the log here already has later entries.
-//! If that snapshot were installed, openraft would see its write position move backwards, and fail an assertion. So
-//! `install` first checks, with an empty append, whether the log has the last entry that the snapshot covers. If so,
-//! this member acknowledges the snapshot without installing it. From this check to the end of the installation, the
-//! lock `gate` blocks all other appends. The lock adds no delay to heartbeats: openraft would not answer them anyway
-//! during an installation, or before it has written the accepted entries.
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
 use super::network::{CHUNK_TIMEOUT, DAMAGED, method};
@@ -23,26 +16,21 @@ use crate::mvcc::{ANOTHER_VERSION, LoadError};
 use crate::poison::IgnorePoison;
 use crate::raft::calls;
 use crate::raft::context::MemberContext;
+use crate::raft::format::{AppendAnswer, VoteCall};
 use crate::raft::integrity::hash_checkpoints::Verdict;
 use crate::raft::observation::meters::names::Count;
 use crate::raft::space::quota::RESERVE_MIN;
 use crate::raft::state::draft::{Draft, Loaded};
-use crate::raft::state::state_machine::{SnapshotData, SnapshotMetaOf, SnapshotOf, meta};
-use crate::raft::{EntryPayload, LogId, Types, Vote, drop_in_background, run_blocking};
+use crate::raft::state::state_machine::{SnapshotData, SnapshotMetaOf, meta};
+use crate::raft::{EntryPayload, Types, Vote, drop_in_background, run_blocking};
 use crate::wire::{Hello, PeerKind, PreambleStatus};
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::poll_immediate;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::RaftError;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use openraft::storage::Snapshot;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long an incoming snapshot waits for a running defragmentation to stop. The wait must be shorter than the
@@ -59,8 +47,6 @@ pub(crate) struct PeerServer {
     needs_snapshot: bool,
     /// The snapshots that are being received, one for each sender.
     snapshots: IncomingSnapshots,
-    /// Locked for reading while entries are passed to openraft, and for writing while a snapshot is installed.
-    gate: RwLock<()>,
     /// Rate-limits the warning that a snapshot was refused because the disk has too little free space.
     full: Mutex<LoggedCondition>,
     /// Rate-limits the warning that the process has too few file descriptors for a snapshot.
@@ -70,9 +56,9 @@ pub(crate) struct PeerServer {
 impl PeerServer {
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let needs_snapshot = context.bootstrap.has_joined() && context.bootstrap.began_restored();
-        let (snapshots, gate) = (IncomingSnapshots::default(), RwLock::default());
+        let snapshots = IncomingSnapshots::default();
         let [full, short] = [(); 2].map(|()| Mutex::new(LoggedCondition::new(Duration::ZERO)));
-        Self { context, needs_snapshot, snapshots, gate, full, short }
+        Self { context, needs_snapshot, snapshots, full, short }
     }
 
     /// Checks the handshake of another member.
@@ -166,17 +152,10 @@ impl PeerServer {
             drop_in_background(idle);
         }
         point(Point::PeerAsked);
-        let gate = self.gate.read().await;
-        let mut append = pin!(calls::append_entries(&self.context.raft, request));
-        // The first poll puts the request into openraft's queue, so the gate can be released.
-        let answer = poll_immediate(append.as_mut()).await;
-        drop(gate);
-        let answer = match answer {
-            Some(answer) => answer,
-            None => append.await,
-        };
+        let last = request.last_log_id();
+        let result = calls::append_entries(&self.context.raft, request).await;
         point(Point::PeerAnswers);
-        answer.map(|answer| answer.to_bytes()).map_err(|_| self.context.stopped())
+        Ok(AppendAnswer::new(&result.map_err(|_| self.context.stopped())?, last).to_bytes())
     }
 
     /// Refuses an entry that raises the group's format level (the version of its log and message formats) above what
@@ -200,7 +179,7 @@ impl PeerServer {
     }
 
     async fn vote(&self, from: u64, body: Bytes, pre_vote: bool) -> Result<Bytes, Error> {
-        let request: VoteRequest<Types> = read(body)?;
+        let request: VoteCall = read(body)?;
         speaks_for(from, &request.vote)?;
         // Check again after the handshake: the candidate may have been removed since it opened this connection.
         if self.context.is_removed(from) {
@@ -208,14 +187,22 @@ impl PeerServer {
         }
         // The candidate is the successor in a hand-over of the leadership. Record the hand-over here as well as in
         // `transfer`, because this vote request can arrive before the old leader's own message.
-        if request.leadership_transfer {
+        if request.is_hand_over {
             self.context.leader.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
         }
         // Probe the leader now: this member grants the pre-vote only if it too finds the leader unreachable.
         if pre_vote {
             self.context.leader.request_probe();
         }
-        let answer = calls::vote(&self.context.raft, request, pre_vote).await;
+        let raft = &self.context.raft;
+        let own = raft.server_metrics().borrow_watched().vote;
+        // A leader that campaigns for a later term has stopped leading. Its lease would only delay
+        // the election, for example after a restart of all members.
+        if own.committed && own.leader_id.node_id == from && request.vote.leader_id > own.leader_id
+        {
+            let _ = calls::disable_lease(raft, own).await;
+        }
+        let answer = calls::vote(raft, request.request(own), pre_vote).await;
         answer.map(|answer| answer.to_bytes()).map_err(|_| self.context.stopped())
     }
 
@@ -411,24 +398,8 @@ impl PeerServer {
         point(Point::SnapshotValid);
         self.context.state.meters.count(Count::SnapshotsReceived, 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };
-        let answer = self.install(vote, snapshot).await;
-        answer.map(|vote| vote.to_bytes()).map_err(|_| self.context.stopped())
-    }
-
-    /// Installs a snapshot, unless the log already has all its entries. Returns the vote of this member.
-    async fn install(&self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, RaftError<Types>> {
-        let raft = &self.context.raft;
-        let _gate = self.gate.write().await;
-        if let Some(last) = snapshot.meta.last_log_id {
-            let asked = calls::append_entries(raft, nothing_after(vote, last));
-            match asked.await? {
-                AppendEntriesResponse::Success => return Ok(vote),
-                AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
-                AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::Conflict => {}
-            }
-        }
-        let installed = calls::install_full_snapshot(raft, vote, snapshot);
-        Ok(installed.await?.vote)
+        let answer = calls::install_full_snapshot(&self.context.raft, vote, snapshot).await;
+        answer.map(|answer| answer.vote.to_bytes()).map_err(|_| self.context.stopped())
     }
 
     /// Runs disk work on a blocking thread. Malformed data is the sender's mistake and is reported to it. A fault of
@@ -451,16 +422,6 @@ impl PeerServer {
             Err(LoadError::Malformed(what)) => Err(malformed(what)),
             Err(LoadError::Fault(fault)) => Err(self.context.state.fail(fault)),
         }
-    }
-}
-
-/// An append request without entries. If the log has `entry`, the request succeeds as soon as `entry` is on the disk.
-fn nothing_after(vote: Vote, entry: LogId) -> AppendEntriesRequest<Types> {
-    AppendEntriesRequest {
-        vote,
-        prev_log_id: Some(entry),
-        entries: Vec::new(),
-        leader_commit: None,
     }
 }
 

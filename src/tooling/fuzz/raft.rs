@@ -19,10 +19,9 @@ use super::replication::peer_server::speaks_for;
 use super::{Entry, LogId, Membership, StoredMembership, Types, Vote};
 use crate::codec;
 use crate::codec::layout::{Input, Layout};
+use crate::raft::format::{AppendAnswer, VoteCall};
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use std::fmt::Debug;
 
 /// The node id of the member that sends the fuzzed messages.
@@ -53,9 +52,9 @@ pub(crate) fn peer_call(input: &[u8]) {
     let body = Bytes::copy_from_slice(body);
     match (number, is_answer) {
         (method::APPEND, false) => check_vote::<AppendEntriesRequest<Types>>(body, |it| it.vote),
-        (method::APPEND, true) => drop(round_trips::<AppendEntriesResponse<Types>>(body)),
+        (method::APPEND, true) => drop(round_trips::<AppendAnswer>(body)),
         (method::VOTE | method::PRE_VOTE, false) => {
-            check_vote::<VoteRequest<Types>>(body, |it| it.vote);
+            check_vote::<VoteCall>(body, |it| it.vote);
         }
         (method::VOTE | method::PRE_VOTE, true) => {
             check_vote::<VoteResponse<Types>>(body, |it| it.vote);
@@ -204,11 +203,10 @@ pub(crate) mod seeds {
             entries: entries().into(),
             leader_commit: Some(at(2)),
         };
-        let mut asked = VoteRequest::<Types>::new(vote(), Some(at(4)));
-        asked.leadership_transfer = true;
+        let asked = VoteCall { vote: vote(), last_log_id: Some(at(4)), is_hand_over: true };
         let transfer = TransferLeaderRequest::<Types>::new(vote(), 2, Some(at(4)));
-        let partly = AppendEntriesResponse::<Types>::PartialSuccess(Some(at(2)));
-        let higher = AppendEntriesResponse::<Types>::HigherVote(vote());
+        let partly = AppendAnswer::PartialSuccess(Some(at(2)));
+        let higher = AppendAnswer::HigherVote(vote());
         let granted = VoteResponse::<Types>::new(vote(), Some(at(4)), true);
         let chunk = [&[0; 8], &b"QSNP\x03"[..]].concat();
         let mark = |index: u64| HashCheckpoint { index, hash: u128::from(index) << 64 };

@@ -232,6 +232,27 @@ async fn a_snapshot_resumes_after_its_connection_broke() {
 }
 
 #[tokio::test]
+async fn a_cancelled_transfer_is_continued_only_for_the_same_snapshot() {
+    for (has_changed, transfers) in [(false, 1), (true, 2)] {
+        let ((_folder, state), mut kit) = (filled(), kit(&[], 8 << 20).await);
+        let (vote, first) = (Vote::new_committed(1, 1), of(state.durable_view().await.unwrap()));
+        let mut cancelled = kit.connection.send_or_continue(vote, first).boxed();
+        while kit.receiver.lock().unwrap().chunks == 0 {
+            assert!(futures::poll!(&mut cancelled).is_pending());
+            sleep(Duration::from_millis(1)).await;
+        }
+        drop(cancelled);
+        if has_changed {
+            state.apply_for_test(&[op_entry(6, Op::put("later", "v"))]);
+        }
+        let second = of(state.durable_view().await.unwrap());
+        assert_eq!(kit.connection.send_or_continue(vote, second).await.unwrap(), vote);
+        assert_eq!(kit.receiver.lock().unwrap().begun, transfers);
+        assert!(!kit.connection.state().sending.is_any());
+    }
+}
+
+#[tokio::test]
 async fn a_snapshot_transfer_fails_instead_of_resuming_if_the_receiver_restarted() {
     let (_folder, snapshot, _) = snapshot();
     let mut kit = kit(&[(2, Then::Forgets)], 1 << 40).await;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::mvcc::{self, EntryBody, LogPosition, SnapshotReader};
+use crate::raft::LogId;
 use crate::raft::bootstrap::identity::{Identity, Records};
 use crate::raft::bootstrap::{BootstrapState, Founders};
 use crate::raft::config::{History, Quota, Retention, Timing};
@@ -17,9 +18,11 @@ use crate::raft::state::State;
 use crate::raft::state::tests::empty_state;
 use crate::raft::{Entry, EntryPayload, Membership, Peer};
 use crate::wire::Security;
+use futures::future::poll_immediate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -187,26 +190,26 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     assert!(matches!(refused, Err(LoadError::Malformed(_))), "{refused:?}");
 }
 
-/// Installing the snapshot would move openraft's log position backwards, which panics in a build with assertions.
+/// A leader that has lost contact with a member can send it such a snapshot.
 #[tokio::test]
-async fn a_snapshot_is_acknowledged_but_not_installed_if_the_log_has_all_its_entries() {
+async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries() {
     let (_folder, member, leader) = follower(3).await;
     leader.append(0, 4, None).await;
     assert_eq!(leader.install(2).await, leader.vote());
-    assert_eq!(member.context.progress().applied, None, "nothing was installed");
-    // The log is unchanged, so the leader can append after its last entry.
+    assert_eq!(member.context.progress().applied, Some(2));
+    // The leader can append after the last entry of the log.
     leader.append(4, 5, Some(4)).await;
     timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
 }
 
 /// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
 #[tokio::test]
-async fn a_snapshot_is_not_installed_if_the_log_has_its_entries_from_an_earlier_leader() {
+async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries_of_an_earlier_leader() {
     let (_folder, member, older) = follower(3).await;
     let leader = older.other(3, 4);
     leader.append_of(&older, 0, 4, None).await;
     assert_eq!(leader.install_of(&older, 2).await, leader.vote());
-    assert_eq!(member.context.progress().applied, None, "nothing was installed");
+    assert_eq!(member.context.progress().applied, Some(2));
     // The earlier leader's snapshot is answered with the new leader's vote, which tells it that it was replaced.
     assert_eq!(older.install(3).await, leader.vote());
     leader.append_of(&older, 4, 5, Some(4)).await;

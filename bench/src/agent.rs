@@ -15,7 +15,7 @@ use crate::ours::Quorate;
 use crate::role::Role;
 use crate::store::{Error, Result, Store};
 use crate::work::Worker;
-use quorate::{Client, Node};
+use quorate::{Autopilot, Client, Node, Replica};
 use std::io::{BufRead, Write};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -46,6 +46,15 @@ async fn serve(role: Role) -> Result {
             let node = node.form(founders).await?;
             run_jobs(vec![vec![Quorate(node.client())]], OwnMember::Quorate(Box::new(node))).await
         }
+        Role::Replica { folder, address, peers } => {
+            let expect = peers.len();
+            let list = move || std::future::ready(Ok::<_, std::io::Error>(peers.clone()));
+            let builder = Node::builder(folder).listen(address).group_name("bench");
+            let replica = builder.autopilot(Autopilot::from_fn(list, expect)).await?;
+            let client = replica.client();
+            let _config = client.config_with("limit", 1_u64).await?;
+            run_jobs(vec![vec![Quorate(client)]], OwnMember::Replica(Box::new(replica))).await
+        }
         Role::Remote { addresses, connections } => {
             let connect = async |address: &str| Ok(Quorate(Client::connect([address]).await?));
             let stores = connect_all(&addresses, connections, connect).await?;
@@ -70,6 +79,7 @@ async fn serve(role: Role) -> Result {
 enum OwnMember {
     None,
     Quorate(Box<Node>),
+    Replica(Box<Replica>),
     #[cfg(feature = "hiqlite")]
     Hiqlite(Hiqlite),
 }
@@ -82,6 +92,10 @@ impl OwnMember {
                 let status = node.status();
                 Ok(status.leader == Some(status.id))
             }
+            Self::Replica(replica) => {
+                let leader = replica.client().status().await?.leader;
+                Ok(leader.is_some() && leader == replica.member_id())
+            }
             #[cfg(feature = "hiqlite")]
             Self::Hiqlite(member) => member.leads().await,
         }
@@ -91,6 +105,7 @@ impl OwnMember {
         match self {
             Self::None => Ok(()),
             Self::Quorate(node) => Ok(node.shutdown().await?),
+            Self::Replica(replica) => Ok(replica.shutdown().await?),
             #[cfg(feature = "hiqlite")]
             Self::Hiqlite(member) => member.shut_down().await,
         }

@@ -43,7 +43,7 @@ fn svg(report: &Report) -> Result<Option<String>> {
     if rows.is_empty() {
         return Ok(None);
     }
-    // Only the dots determine the scale. After few rounds a spread can cover many powers of ten, and is cut off.
+    // Only the dots determine the scale. A spread that reaches beyond it is cut off.
     let ratios = rows.iter().flat_map(|(_, ratios)| ratios.iter().flatten());
     let scale = LogScale::covering(ratios.map(|ratio| ratio.mean));
 
@@ -82,7 +82,7 @@ fn advantage(row: &Row, column: &str) -> Option<Ratio> {
     let ratio = row.ratios.get(column)?.figure;
     let inverted = Ratio { mean: 1.0 / ratio.mean, low: 1.0 / ratio.high, high: 1.0 / ratio.low };
     let ratio = if row.figure == Figure::PerSecond { ratio } else { inverted };
-    (ratio.mean.is_finite() && ratio.mean > 0.0).then_some(ratio)
+    (ratio.is_meaningful() && ratio.mean.is_finite() && ratio.mean > 0.0).then_some(ratio)
 }
 
 /// The beginning of the file: the background, the caption, and the names of the columns.

@@ -34,5 +34,6 @@ pub(crate) fn settings(common: &Common, etcd: Option<PathBuf>) -> Settings {
         quorate_etcd: find_quorate_etcd().ok(),
         connections: common.connections,
         history: None,
+        has_replicas: false,
     }
 }

@@ -109,7 +109,7 @@ impl Run {
         if self.steps(station, side).next().is_none() {
             return Ok(());
         }
-        let mut group = Group::start(side, &self.settings).await?;
+        let mut group = Group::start(side, &station.settings(&self.settings)).await?;
         prepare(&mut group, station).await?;
         bar.inc(station_ms(side));
         for (index, column) in self.steps(station, side) {

@@ -17,6 +17,7 @@ use crate::proc::{self, Memory};
 use crate::role::{HiqliteMember, Part, Role};
 use crate::store::{Result, Store};
 use bytes::Bytes;
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(crate) struct Settings {
     pub(crate) connections: usize,
     /// How long quorate keeps history, if not the default.
     pub(crate) history: Option<Duration>,
+    /// Whether quorate runs as replicas with default options, instead of as fixed members.
+    pub(crate) has_replicas: bool,
 }
 
 /// The system that a group runs.
@@ -184,6 +187,11 @@ impl Group {
         let folder = self.folder.path().join(format!("member-{index}"));
         std::fs::create_dir_all(&folder)?;
         match self.side {
+            Side::Quorate if self.settings.has_replicas => {
+                let role =
+                    Role::Replica { folder, address: self.address(index), peers: self.addresses() };
+                Ok(Member::Agent(Agent::spawn(&self.settings, &role)?))
+            }
             Side::Quorate => {
                 let founders = (0..self.ports.len()).map(|index| self.address(index)).collect();
                 let heartbeat_ms = self.settings.heartbeat_ms;
@@ -356,13 +364,16 @@ impl Group {
     pub(crate) async fn ask_to_stop(&mut self, index: usize) -> Result {
         match &mut self.members[index] {
             Some(Member::Agent(agent)) => agent.tell(&Job::ShutDown).await,
-            Some(Member::Server(process)) => {
-                let id = process.id().and_then(|id| i32::try_from(id).ok());
-                let pid = id.and_then(rustix::process::Pid::from_raw).ok_or("it has ended")?;
-                Ok(rustix::process::kill_process(pid, rustix::process::Signal::TERM)?)
-            }
+            Some(Member::Server(_)) => self.signal(index, Signal::TERM),
             None => Ok(()),
         }
+    }
+
+    /// Sends a signal to the process of a member.
+    pub(crate) fn signal(&self, index: usize, signal: Signal) -> Result {
+        let id = self.members[index].as_ref().and_then(Member::pid);
+        let pid = id.and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or("it has ended")?;
+        Ok(kill_process(pid, signal)?)
     }
 
     /// Starts killed members. Returns the time until the first one served a linearizable read, or, if all members were
@@ -453,6 +464,11 @@ impl Group {
     /// The processor time of all members so far.
     pub(crate) fn processor_ns(&self) -> u64 {
         self.pids().into_iter().map(proc::processor_ns).sum()
+    }
+
+    /// How often the threads of all members have been scheduled so far.
+    pub(crate) fn wake_ups(&self) -> u64 {
+        self.pids().into_iter().map(proc::wake_ups).sum()
     }
 
     /// The processor time of the remote callers so far.

@@ -66,6 +66,10 @@ pub(crate) enum Job {
         turns: usize,
         waited_ms: u64,
     },
+    /// Starts candidates of one election, each with a session. They stay until the agent ends.
+    Campaign {
+        candidates: usize,
+    },
     /// Tries a put every 20 ms until one is acknowledged. `at_ns` is the time of the acknowledgement.
     FirstWrite {
         limit_ms: u64,
@@ -213,6 +217,9 @@ impl Job {
                     first += callers;
                 }
                 jobs
+            }
+            Self::Campaign { candidates } => {
+                all.map(|part| Self::Campaign { candidates: share(candidates, part) }).collect()
             }
             Self::CloseWatches => vec![Self::CloseWatches; parts],
             job => vec![job],

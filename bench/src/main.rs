@@ -286,7 +286,8 @@ async fn profile(options: Profile) -> Result {
         Side::Etcd => Some(etcd::server::find()?),
         Side::Quorate | Side::QuorateEtcd | Side::Hiqlite | Side::HiqliteSql => None,
     };
-    let mut group = Group::start(column.side(), &settings(&options.common, program)).await?;
+    let settings = plan.station.settings(&settings(&options.common, program));
+    let mut group = Group::start(column.side(), &settings).await?;
     measure::prepare(&mut group, plan.station).await?;
     // Run it once before, so that all processes exist when their ids are printed.
     measure::measure(&mut group, column, plan, &scale).await?;

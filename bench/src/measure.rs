@@ -7,6 +7,7 @@ use crate::plan::{Cost, Plan, Scale, Task};
 use crate::report::Figure;
 use crate::store::Result;
 use crate::{meter::monotonic_ns, plan};
+use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -74,7 +75,16 @@ pub(crate) async fn measure(
             let job = Job::HandOver { turns: *turns, waited_ms: *waited_ms };
             Ok(timed(group.work(column, &job).await?))
         }
-        Task::IdleProcessor => Ok(idle_processor(group, scale).await),
+        Task::IdleProcessor => Ok(idle_processor(group, scale.idle_ms).await),
+        Task::IdleService => {
+            let count = group.size();
+            // A replica follows a configuration from its start. With etcd that is a watch.
+            if column.side() != Side::Quorate {
+                group.work(column, &Job::OpenWatches { count, apart: false }).await?;
+            }
+            group.work(column, &Job::Campaign { candidates: count }).await?;
+            Ok(idle_processor(group, plan::IDLE_SERVICE_MS).await)
+        }
         Task::Memory { resident } => {
             let memory = group.memory();
             Ok(plain(if *resident { memory.resident } else { memory.anonymous } as f64))
@@ -83,7 +93,8 @@ pub(crate) async fn measure(
         Task::Written { callers } => written(group, column, *callers, scale).await,
         Task::RestartMember => restart(group, false).await,
         Task::RestartGroup => restart(group, true).await,
-        Task::Failover { kills } => failover(group, column, *kills).await,
+        Task::Failover { kills } => failover(group, column, *kills, Failure::Killed).await,
+        Task::SilentLeader { pauses } => failover(group, column, *pauses, Failure::Paused).await,
         Task::StopLeader => stop_leader(group).await,
     }
 }
@@ -155,12 +166,15 @@ async fn idle_watches(group: &mut Group, column: Column, watchers: usize) -> Res
     Ok(outcome)
 }
 
-async fn idle_processor(group: &Group, scale: &Scale) -> Outcome {
-    let (before, began) = (group.processor_ns(), monotonic_ns());
-    sleep(Duration::from_millis(scale.idle_ms)).await;
+async fn idle_processor(group: &Group, idle_ms: u64) -> Outcome {
+    let (before, woken, began) = (group.processor_ns(), group.wake_ups(), monotonic_ns());
+    sleep(Duration::from_millis(idle_ms)).await;
     let used = group.processor_ns().saturating_sub(before) as f64;
     let passed = (monotonic_ns() - began) as f64;
-    plain(100.0 * used / passed / group.size() as f64)
+    let mut outcome = plain(100.0 * used / passed / group.size() as f64);
+    let wake_ups = group.wake_ups().saturating_sub(woken) as f64 / group.size() as f64;
+    outcome.sample.extra.insert("wake_ups_per_second".to_owned(), wake_ups * 1e9 / passed);
+    outcome
 }
 
 async fn written(
@@ -210,9 +224,22 @@ async fn restart(group: &mut Group, all: bool) -> Result<Outcome> {
     Ok(plain(took.as_secs_f64() * 1e3))
 }
 
-async fn failover(group: &mut Group, column: Column, kills: usize) -> Result<Outcome> {
+/// What happens to the process of the leader.
+#[derive(Clone, Copy)]
+enum Failure {
+    Killed,
+    /// It answers nothing, and its connections stay open, as if its host had died.
+    Paused,
+}
+
+async fn failover(
+    group: &mut Group,
+    column: Column,
+    times: usize,
+    failure: Failure,
+) -> Result<Outcome> {
     let mut sample = Sample::default();
-    for _ in 0..kills {
+    for _ in 0..times {
         let leader = group.find_leader().await?;
         let survivors: Vec<usize> = (0..group.size()).filter(|index| *index != leader).collect();
         let probe = Job::FirstWrite { limit_ms: 30_000 };
@@ -220,16 +247,27 @@ async fn failover(group: &mut Group, column: Column, kills: usize) -> Result<Out
             Side::Etcd | Side::QuorateEtcd => Some(group.callers(&survivors).await?),
             Side::Quorate | Side::Hiqlite | Side::HiqliteSql => None,
         };
-        let killed = monotonic_ns();
-        group.kill(leader).await?;
+        let failed = monotonic_ns();
+        match failure {
+            Failure::Killed => group.kill(leader).await?,
+            Failure::Paused => group.signal(leader, Signal::STOP)?,
+        }
         let caller = match &mut callers {
             Some(agent) => agent,
             None => group.agent(survivors[0])?,
         };
-        let first = caller.ask(&probe).await?.at_ns.ok_or("the reply has no time")?;
-        sample.times.push((first.saturating_sub(killed).max(1), 1));
+        let written = caller.ask(&probe).await;
+        match failure {
+            Failure::Killed => drop(group.start_again(&[leader]).await?),
+            Failure::Paused => {
+                group.signal(leader, Signal::CONT)?;
+                // The random part lets the next pause begin at any time between two heartbeats.
+                sleep(Duration::from_millis(plan::RESUMED_MS + fastrand::u64(..200))).await;
+            }
+        }
+        let first = written?.at_ns.ok_or("the reply has no time")?;
+        sample.times.push((first.saturating_sub(failed).max(1), 1));
         sample.operations += 1;
-        group.start_again(&[leader]).await?;
     }
     Ok(timed(sample))
 }

@@ -7,6 +7,7 @@ use crate::common::{Common, settings};
 use crate::group::{Column, Group, Settings, Side};
 use crate::measure::{measure, prepare};
 use crate::plan::{Scale, Station, plans};
+use crate::report::Ratio;
 use crate::store::Result;
 use clap::Args;
 use std::path::PathBuf;
@@ -58,9 +59,11 @@ pub(crate) async fn pair(options: Options) -> Result {
             let [low, ratio, high] = quartiles(ratios.collect());
             let [other, this] = figures.map(|figures| quartiles(figures)[1]);
             let (row, column) = (&plan.name, column.name());
-            println!(
-                "{row:<24}{column:<10}{other:>12.2}{this:>12.2}  {ratio:.2}x ({low:.2} - {high:.2})"
-            );
+            let ratio = match (Ratio { mean: ratio, low, high }).is_meaningful() {
+                true => format!("{ratio:.2}x ({low:.2} - {high:.2})"),
+                false => "unclear".to_owned(),
+            };
+            println!("{row:<24}{column:<10}{other:>12.2}{this:>12.2}  {ratio}");
         }
     }
     for group in groups {

@@ -3,7 +3,7 @@
 //! A *station* is a set of rows that run on one fresh group. Stations are short, so that the sides are measured at
 //! nearly the same time. If the machine becomes slower, this affects both.
 
-use crate::group::{Column, Side};
+use crate::group::{Column, Settings, Side};
 use crate::job::Act;
 use crate::report::Figure;
 use crate::store::Fresh;
@@ -72,10 +72,23 @@ pub(crate) enum Station {
     Waits,
     /// An idle group, then many keys, then failures and restarts of members.
     Life,
+    /// A service with an election and a configuration. Each side has its default timing.
+    Service,
 }
 
 impl Station {
-    pub(crate) const ALL: [Self; 3] = [Self::Keys, Self::Waits, Self::Life];
+    pub(crate) const ALL: [Self; 4] = [Self::Keys, Self::Waits, Self::Life, Self::Service];
+
+    /// The settings of this station's groups in a run with the settings `run`.
+    pub(crate) fn settings(self, run: &Settings) -> Settings {
+        match self {
+            // These times are etcd's defaults. A replica ignores them.
+            Self::Service => {
+                Settings { heartbeat_ms: 100, election_ms: 1000, has_replicas: true, ..run.clone() }
+            }
+            Self::Keys | Self::Waits | Self::Life => run.clone(),
+        }
+    }
 }
 
 /// One workload, and its columns.
@@ -129,6 +142,8 @@ pub(crate) enum Task {
         waited_ms: u64,
     },
     IdleProcessor,
+    /// The same while each member has a candidate and follows a configuration.
+    IdleService,
     Memory {
         resident: bool,
     },
@@ -142,6 +157,10 @@ pub(crate) enum Task {
     /// Kills the leader.
     Failover {
         kills: usize,
+    },
+    /// Pauses the process of the leader, as often as `pauses` says.
+    SilentLeader {
+        pauses: usize,
     },
     /// Tells the leader to shut down.
     StopLeader,
@@ -184,11 +203,17 @@ impl Task {
             Self::RestartMember => 600 + at_rate(scale.many_keys, 150_000, 2_000_000),
             Self::RestartGroup => 1_700 + at_rate(scale.many_keys, 80_000, 2_000_000),
             Self::Failover { kills } => *kills as u64 * 2_200,
+            Self::SilentLeader { pauses } => *pauses as u64 * (1_500 + RESUMED_MS),
+            Self::IdleService => 2_000 + IDLE_SERVICE_MS,
             Self::StopLeader => 2_600,
         }
     }
 }
 
+/// How long an idle service is measured: long enough for each of its periodic messages.
+pub(crate) const IDLE_SERVICE_MS: u64 = 5000;
+/// The time that a resumed leader gets to become a follower.
+pub(crate) const RESUMED_MS: u64 = 1000;
 /// How long the bytes of a disk are still counted after the last put. Both sides flush soon after puts pause.
 pub(crate) const LAST_FLUSH_MS: u64 = 400;
 /// How long puts run while the bytes of a disk are counted: the longest interval between flushes under load.
@@ -206,6 +231,7 @@ pub(crate) fn plans(scale: &Scale) -> Vec<Plan> {
     let mut plans = keys();
     plans.extend(waits(scale));
     plans.extend(life(scale));
+    plans.extend(service(scale));
     for plan in &mut plans {
         plan.columns.extend(of_hiqlite(plan));
     }
@@ -442,6 +468,27 @@ fn life(scale: &Scale) -> Vec<Plan> {
     ]
 }
 
+fn service(scale: &Scale) -> Vec<Plan> {
+    let plan = |name: &str, title: &str, figure, task| Plan {
+        station: Station::Service,
+        name: name.to_owned(),
+        title: title.to_owned(),
+        figure,
+        columns: GROUP.to_vec(),
+        task,
+    };
+    let silent = Task::SilentLeader { pauses: scale.kills + 2 };
+    vec![
+        plan(
+            "idle/replica",
+            "idle replica with an election",
+            Figure::CorePercent,
+            Task::IdleService,
+        ),
+        plan("silent-leader", "leader silent, to the next write", Figure::Milliseconds, silent),
+    ]
+}
+
 impl Plan {
     /// The numbers that the results depend on.
     pub(crate) fn parameters(&self, scale: &Scale) -> BTreeMap<String, u64> {
@@ -482,6 +529,7 @@ impl Plan {
             Task::HandOver { turns, waited_ms } => {
                 named.extend([("turns", *turns as u64), ("waited_ms", *waited_ms)]);
             }
+            Task::SilentLeader { pauses } => named.push(("pauses", *pauses as u64)),
             Task::Failover { kills } => named.push(("kills", *kills as u64)),
             Task::Memory { .. } | Task::Files | Task::RestartMember | Task::RestartGroup
                 if self.name != "idle/memory" =>
@@ -489,6 +537,7 @@ impl Plan {
                 named.extend([("value_bytes", 256), ("keys", scale.many_keys)]);
             }
             Task::IdleProcessor
+            | Task::IdleService
             | Task::Memory { .. }
             | Task::Files
             | Task::RestartMember
@@ -551,7 +600,7 @@ mod tests {
         "restart/member",
         "failover",
     ];
-    const LAST: [&str; 2] = ["stop-leader", "restart/group"];
+    const LAST: [&str; 4] = ["stop-leader", "restart/group", "idle/replica", "silent-leader"];
 
     /// Each name once, because a row may be measured at two places of a station.
     fn names(scale: &Scale) -> Vec<String> {

@@ -44,10 +44,20 @@ fn names(folder: String) -> u64 {
 
 /// The processor time of all threads of a process, in nanoseconds.
 pub(crate) fn processor_ns(pid: u32) -> u64 {
+    scheduler_statistic(pid, 0)
+}
+
+/// How often the threads of a process have been scheduled.
+pub(crate) fn wake_ups(pid: u32) -> u64 {
+    scheduler_statistic(pid, 2)
+}
+
+/// The sum of one field of `schedstat` over all threads.
+fn scheduler_statistic(pid: u32, field: usize) -> u64 {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return 0 };
     let of_thread = |thread: fs::DirEntry| {
         let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        stat.split_whitespace().next()?.parse::<u64>().ok()
+        stat.split_whitespace().nth(field)?.parse::<u64>().ok()
     };
     threads.flatten().filter_map(of_thread).sum()
 }

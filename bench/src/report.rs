@@ -148,6 +148,14 @@ pub(crate) struct Ratio {
     pub(crate) high: f64,
 }
 
+impl Ratio {
+    /// Whether the spread is narrow enough for the mean to be shown: its ends differ by a factor of
+    /// four at most.
+    pub(crate) fn is_meaningful(self) -> bool {
+        self.high <= 4.0 * self.low
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;

@@ -16,6 +16,8 @@ pub(crate) enum Role {
         heartbeat_ms: u64,
         history: Option<Duration>,
     },
+    /// A replica with default options that follows a configuration, with callers in its process.
+    Replica { folder: PathBuf, address: String, peers: Vec<String> },
     /// Remote callers of a quorate group; the leader's address comes first.
     Remote { addresses: Vec<String>, connections: usize },
     /// Callers of an etcd cluster; the leader's address comes first.

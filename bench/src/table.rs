@@ -164,8 +164,18 @@ fn times(latency: Option<&Latency>) -> String {
     format!("{}/{}/{}", show(latency.p50), show(latency.p99), show(latency.p999))
 }
 
+/// A ratio with its spread. Of a wide spread, only the end that shows which side is ahead.
 pub(crate) fn spread(ratio: Ratio) -> String {
-    format!("{}x ({} - {})", digits(ratio.mean), digits(ratio.low), digits(ratio.high))
+    let [mean, low, high] = [ratio.mean, ratio.low, ratio.high].map(digits);
+    if ratio.is_meaningful() {
+        format!("{mean}x ({low} - {high})")
+    } else if ratio.low > 1.0 {
+        format!("above {low}x")
+    } else if ratio.high < 1.0 {
+        format!("below {high}x")
+    } else {
+        "unclear".to_owned()
+    }
 }
 
 fn faults(own: &Column, beside: Option<&Column>) -> String {
@@ -220,6 +230,13 @@ mod tests {
     fn ratios(low: f64, high: f64) -> Ratios {
         let figure = Ratio { mean: f64::midpoint(low, high), low, high };
         Ratios { beside: "etcd".into(), figure, p50: None }
+    }
+
+    #[test]
+    fn a_ratio_with_a_wide_spread_is_not_printed() {
+        let spreads = [(1.0, 3.0), (2.0, 90.0), (0.001, 0.2), (0.3, 7.0)];
+        let printed = spreads.map(|(low, high)| spread(ratios(low, high).figure));
+        assert_eq!(printed, ["2.0x (1.0 - 3.0)", "above 2.0x", "below 0.20x", "unclear"]);
     }
 
     /// A column, and the ends of the spread of its ratio.

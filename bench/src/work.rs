@@ -24,6 +24,8 @@ const FILL_CALLERS: usize = 16;
 const FILL_BYTES_MAX: usize = 256 << 10;
 /// The TTL of sessions.
 const SESSION_TTL: Duration = Duration::from_secs(10);
+/// The time after which new candidates have opened their watches, and their keys are flushed.
+const CAMPAIGN_SETTLES: Duration = Duration::from_secs(2);
 /// The time limit for a single event, after which the job fails.
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -37,6 +39,7 @@ pub(crate) struct Worker<S: Store> {
     /// The connections by member. The first member is the one that led when they were opened.
     stores: Vec<Vec<S>>,
     watches: JoinSet<()>,
+    candidates: JoinSet<Result>,
     /// The number of events that all watches have received.
     seen: Arc<AtomicU64>,
     leases: Vec<u64>,
@@ -47,7 +50,14 @@ pub(crate) struct Worker<S: Store> {
 impl<S: Store> Worker<S> {
     pub(crate) fn new(stores: Vec<Vec<S>>) -> Self {
         let (watches, seen) = (JoinSet::new(), Arc::default());
-        Self { stores, watches, seen, leases: Vec::new(), tag: fastrand::u64(..) }
+        Self {
+            stores,
+            watches,
+            candidates: JoinSet::new(),
+            seen,
+            leases: Vec::new(),
+            tag: fastrand::u64(..),
+        }
     }
 
     pub(crate) async fn carry_out(&mut self, job: Job) -> Result<Sample> {
@@ -75,6 +85,7 @@ impl<S: Store> Worker<S> {
                 self.lock(first..first + callers, names, millis(run_ms)).await
             }
             Job::HandOver { turns, waited_ms } => self.hand_over(turns, millis(waited_ms)).await,
+            Job::Campaign { candidates } => self.campaign(candidates).await,
             Job::FirstWrite { limit_ms } => self.first(true, millis(limit_ms)).await,
             Job::FirstRead { limit_ms } => self.first(false, millis(limit_ms)).await,
             Job::Gap { run_ms } => Ok(self.gap(millis(run_ms)).await),
@@ -378,6 +389,21 @@ impl<S: Store> Worker<S> {
         let times = times.iter_recorded();
         let times = times.map(|it| (it.value_iterated_to(), it.count_at_value())).collect();
         Ok(Sample { operations: turns as u64, times, ..Sample::default() })
+    }
+
+    async fn campaign(&mut self, candidates: usize) -> Result<Sample> {
+        for index in self.candidates.len()..candidates {
+            let session = self.store(index, Place::Spread).session(SESSION_TTL).await?;
+            self.candidates.spawn(async move {
+                let _leadership = session.campaign("idle", "candidate").await?;
+                std::future::pending().await
+            });
+        }
+        // A candidate ends only with an error.
+        if let Ok(Some(ended)) = timeout(CAMPAIGN_SETTLES, self.candidates.join_next()).await {
+            ended??;
+        }
+        Ok(Sample::default())
     }
 
     // ------------------------------------------------------------------------------------------------- failures

@@ -96,10 +96,14 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
             connect_to_all(&context, &mut connections);
         }
         last = now;
+        let pause = match runtime.has_watched_sessions() {
+            true => sleep(left_to_wait.unwrap_or(heartbeat)),
+            false => context.cadence.next(heartbeat),
+        };
         one_has_left = select_biased! {
             _ = left.changed().fuse() => true,
             _ = leadership.changed().fuse() => false,
-            () = sleep(left_to_wait.unwrap_or(heartbeat)).fuse() => false,
+            () = pause.fuse() => false,
         };
     }
 }

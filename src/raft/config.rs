@@ -14,8 +14,7 @@ pub(crate) struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        // The heartbeat interval must be long enough for a slow disk, because a follower syncs the entries that it has
-        // accepted before it answers a heartbeat.
+        // All members need the same interval, so another default would break a rolling upgrade.
         Self { heartbeat: Duration::from_millis(200) }
     }
 }
@@ -38,9 +37,9 @@ impl Timing {
         Err(Reason::BadOption { detail }.into())
     }
 
-    /// The lower bound of the election timeout. After the last message of its leader, a follower first waits for
-    /// [`Self::election_max`], and meanwhile refuses to vote for other candidates. It then waits for a random time
-    /// between `election_min` and `election_max`, and starts an election.
+    /// The lower bound of the election timeout. After the last message of its leader, a follower
+    /// refuses to vote for [`Self::election_max`], and then starts an election. If that fails,
+    /// openraft repeats it after random times between `election_min` and `election_max`.
     pub(crate) fn election_min(self) -> Duration {
         self.heartbeat * 4
     }

@@ -24,6 +24,7 @@ use crate::api::{Command, EncodedProposal};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::mvcc::StateVersion;
+use crate::raft::cadence::Cadence;
 use crate::raft::calls;
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
@@ -49,6 +50,7 @@ pub(crate) struct LocalMember {
     /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
     pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) timing: Timing,
+    pub(crate) cadence: Cadence,
     pub(crate) level: GroupLevel,
     pub(crate) security: Security,
     pub(crate) raft: Raft,

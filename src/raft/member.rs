@@ -60,6 +60,7 @@ use super::state::state_machine::{Raft, StateMachine};
 use crate::erased::{Gather, Tasks, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
+use crate::raft::cadence::Cadence;
 use crate::raft::calls;
 use crate::types::MemberProfile;
 use crate::wire::{ClientSlots, Security, Traffic};
@@ -185,6 +186,7 @@ impl RaftMember {
             addresses,
             roster,
             timing,
+            cadence: Cadence::new(),
             level,
             security,
             raft,
@@ -252,7 +254,7 @@ impl RaftMember {
         let starting = state();
         tasks.spawn(async move { starting.started(last).await });
         tasks.spawn(compact_in_steps(state()));
-        tasks.spawn(defragment_when_needed(state()));
+        tasks.spawn(defragment_when_needed(state(), context.cadence));
         tasks.spawn(compact_history(local(), history));
         tasks.spawn(forget_clients(local()));
         tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
@@ -270,7 +272,7 @@ impl RaftMember {
         }
         tasks.spawn(leave(local(), refusals));
         tasks.spawn(watch_health(local(), failed));
-        tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir));
+        tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));
         tasks.spawn(bound_log(space(), log.clone(), retention));
         tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
         Ok(Self { context, log, tasks })

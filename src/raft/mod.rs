@@ -52,6 +52,7 @@ pub(crate) mod auth;
 pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
+mod cadence;
 mod calls;
 pub(crate) mod config;
 #[cfg(test)]

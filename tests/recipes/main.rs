@@ -5,6 +5,7 @@
 mod config;
 mod discovery;
 mod elections;
+mod failover;
 mod group;
 mod jobs;
 mod kit;

@@ -33,7 +33,7 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("initial-cluster", Text, "the members, as name=URL,name=URL [this member alone]"),
     ("initial-cluster-state", Text, "new founds the group, existing joins it, as a learner unless `member add` has added a voter [new]"),
     ("initial-cluster-token", Text, "the name of the group [etcd-cluster, or any name for a member that joins]"),
-    ("heartbeat-interval", Text, "in milliseconds. An election begins after about ten of them [100]"),
+    ("heartbeat-interval", Text, "in milliseconds. An election begins after about five of them [100]"),
     ("quota-backend-bytes", Text, "the quota [8 GiB]"),
     ("auto-compaction-mode", Text, "periodic or revision [periodic]"),
     ("auto-compaction-retention", Text, "the history to keep: hours, a time such as 30m, or revisions [0, all]"),

@@ -179,14 +179,14 @@ fn check_first_start(flags: &Flags, has_data: bool) -> Result<(), Failure> {
 /// Says what happens instead of `--election-timeout`. The heartbeat is not derived from that flag, because members with
 /// different heartbeats refuse each other, and etcd's operators change the flag on one member at a time.
 fn warn_about_elections(flags: &Flags, heartbeat_ms: u64) {
-    let actual = heartbeat_ms.saturating_mul(10);
+    let actual = heartbeat_ms.saturating_mul(5);
     if let Some(wanted) = flags.text("election-timeout").and_then(number).filter(|it| *it != actual)
     {
         tracing::warn!(
-            "--election-timeout={wanted} has no effect: a silent leader is replaced after ten heartbeats, which is {actual} ms, \
+            "--election-timeout={wanted} has no effect: a silent leader is replaced after five heartbeats, which is {actual} ms, \
              and a lease lasts at least {} ms. To change that, stop all members, and start them with --heartbeat-interval={}",
             heartbeat_ms.saturating_mul(15),
-            (wanted / 10).clamp(20, 10_000)
+            (wanted / 5).clamp(20, 10_000)
         );
     }
 }

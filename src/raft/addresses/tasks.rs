@@ -13,7 +13,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// An announced address is forgotten unless the member repeats it within this many heartbeats.
 const ANNOUNCED_HEARTBEATS: u32 = 50;
@@ -78,7 +78,7 @@ impl Announcer {
             if !self.has_moved() && Instant::now() < next_without_leader {
                 // Close the connections.
                 self.locator.ask(vec![], &mut |_| false).await;
-                sleep(timing.election_max()).await;
+                self.local.cadence.next(timing.election_max()).await;
                 continue;
             }
             if let Err(error) = self.announce().await {
@@ -150,7 +150,7 @@ pub(crate) async fn record_addresses(local: Arc<LocalMember>) {
             }
         };
         let pause = if is_pending { timing.heartbeat / 4 } else { timing.election_max() };
-        if timeout(pause, changed).await == Ok(false) {
+        if timeout_at(local.cadence.next_at(pause), changed).await == Ok(false) {
             return;
         }
     }

@@ -11,7 +11,7 @@ use crate::raft::context::MemberContext;
 use crate::raft::requests::gateway::Gateway;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::Instant;
 use tower::Service;
 
 /// The longest pause between two rounds of the task.
@@ -37,8 +37,8 @@ pub(crate) async fn manage_tokens(context: Arc<MemberContext>) -> Option<()> {
     // How long this member has led since the tick with the number `ticks`.
     let (mut led, mut ticks, mut pause) = (Duration::ZERO, 0, PAUSE_MAX);
     loop {
-        let before = context.leader.current();
-        sleep(pause).await;
+        let (before, began) = (context.leader.current(), Instant::now());
+        context.cadence.next(pause).await;
         let used = context.auth.used_tokens.take();
         let version = context.state.version().ok()?;
         let (policy, tokens) = (version.policy(), version.tokens());
@@ -47,7 +47,7 @@ pub(crate) async fn manage_tokens(context: Arc<MemberContext>) -> Option<()> {
         if tokens.is_empty() || tokens.ticks() != ticks {
             (led, ticks) = (Duration::ZERO, tokens.ticks());
         } else if before.is_me && context.leader.current().has_lasted_since(&before) {
-            led += pause;
+            led += pause.min(began.elapsed());
         }
         let interval = Duration::from_secs(policy.token_idle_seconds().into()) / TOKEN_TICKS;
         pause = if tokens.is_empty() { PAUSE_MAX } else { PAUSE_MAX.min(interval / 4) };

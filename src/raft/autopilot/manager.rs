@@ -41,7 +41,7 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
             failing.ends();
             select_biased! {
                 () = roster.reported.notified().fuse() => {}
-                () = sleep(pause).fuse() => {}
+                () = context.cadence.next(pause).fuse() => {}
             }
             continue;
         };
@@ -249,5 +249,7 @@ pub(crate) fn is_last(context: &MemberContext) -> bool {
     let members = context.membership();
     let metrics = metrics(&context.raft);
     members.voter_ids().all(|id| id == own)
-        && !members.learner_ids().any(|id| changes::is_alive(context, lag(own, &metrics, id).1))
+        && !members
+            .non_write_voter_ids()
+            .any(|id| changes::is_alive(context, lag(own, &metrics, id).1))
 }

@@ -10,19 +10,24 @@ use super::known_files;
 use crate::erased::boxed;
 use crate::error::Fault;
 use crate::lmdb::KnownFile;
+use crate::raft::cadence::Cadence;
 use crate::raft::log::LogStore;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log folder, if any.
 #[boxed]
-pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Option<PathBuf>) {
+pub(crate) async fn watch_files(
+    state: Arc<State>,
+    log: LogStore,
+    log_dir: Option<PathBuf>,
+    cadence: Cadence,
+) {
     // A simulation uses a simulated disk, so skip the checks.
     if crate::world::is_simulated() {
         return;
@@ -43,7 +48,7 @@ pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Optio
         if let Some((_, fault)) = lost.into_iter().find(|(file, _)| list().contains(file)) {
             state.fail(fault);
         }
-        sleep(CHECK_EVERY).await;
+        cadence.next(CHECK_EVERY).await;
     }
 }
 

@@ -1,11 +1,12 @@
-//! Elects a leader without waiting for an election timeout: after this member's start, and when the leader is
-//! *unreachable*, which means that a new connection to its address fails.
+//! Elects a leader before openraft's own timer would: after this member's start, when the leader is
+//! silent, and when it is *unreachable*, which means that a new connection to its address fails.
 //!
 //! ```text
 //! the leader's last connection closes ─┐
 //! a request does not reach the leader ─┼─▶ probe: a handshake ─ fails ─▶ disable the leader's Raft lease ─┐
 //! another voter asks for a pre-vote ───┘                                                                  │
 //! this member starts ─────────────────────────────────────────────────────────────────────────────────────┤
+//! the leader is silent until its Raft lease ends ─────────────────────────────────────────────────────────┤
 //!                 for one election timeout, pre-vote while no member leads ◀─ give way to voters with lower ids
 //! ```
 //!
@@ -14,8 +15,8 @@
 //!
 //! A voter refuses votes and pre-votes for some time after it has heard from the leader: this is the leader's *Raft
 //! lease*. So a pre-vote does not disturb a working leader. It succeeds early only if each voter of a majority has
-//! found the leader unreachable, or has heard from no leader since its own start. An election is safe on any network:
-//! at worst it replaces a running leader, and no data is at risk.
+//! found the leader unreachable, or has not heard from it for the time of the lease. An election is
+//! safe on any network: at worst it replaces a running leader, and no data is at risk.
 
 use super::tracker::LeadershipTerm;
 use crate::api::level::Levels;
@@ -27,12 +28,10 @@ use crate::raft::calls::{self, Trigger};
 use crate::raft::exits::processes::ProcessExits;
 use crate::raft::local_member::LocalMember;
 use crate::wire::{identify, is_own_shortage};
-use futures::future::select;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
-use std::future::pending;
-use std::pin::pin;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -53,15 +52,17 @@ struct LostLeader {
     noticed: Instant,
 }
 
-/// The background task that asks for votes after this member's start, and again whenever the leader is unreachable.
+/// The background task that asks for votes after this member's start, and again whenever the leader
+/// is silent or unreachable.
 #[boxed]
 pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
     let mut last: Option<LostLeader> = None;
     loop {
         let campaign = campaign(&local, last.map(|lost| lost.vote));
-        let (next, campaign) =
-            (pin!(next_loss(&local, &exits, last)), pin!(campaign.then(|_| pending())));
-        let (lost, _) = select(next, campaign).await.factor_first();
+        let lost = select_biased! {
+            lost = next_loss(&local, &exits, last).fuse() => lost,
+            never = campaign.then(|_| campaign_after_silences(&local)).fuse() => match never {},
+        };
         let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
         local.leader.note_unreachable(lost.vote.leader_id.term);
         let _ =
@@ -69,6 +70,30 @@ pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
         point(Point::LeaderEnded);
         if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
             tracing::info!(node, member, "the leader is unreachable: this node starts an election");
+        }
+    }
+}
+
+/// Campaigns once each time that the leader's Raft lease ends without a message from it.
+///
+/// openraft would first wait for a further election timeout. That wait rarely saves a leader: one
+/// that has had no quorum for the time of its lease stops its heartbeats, so that it is replaced.
+async fn campaign_after_silences(local: &LocalMember) -> Infallible {
+    let lease = local.timing.election_max();
+    let mut has_campaigned = false;
+    loop {
+        let left = lease.saturating_sub(local.leader.silent_for());
+        if !left.is_zero() {
+            has_campaigned = false;
+            sleep(left).await;
+        } else if has_campaigned {
+            local.cadence.next(lease).await;
+        } else {
+            has_campaigned = true;
+            let vote = local.raft.server_metrics().borrow_watched().vote;
+            if vote.committed && vote.leader_id.node_id != local.identity.node {
+                campaign(local, Some(vote)).await;
+            }
         }
     }
 }
@@ -140,7 +165,8 @@ async fn is_unreachable(local: &LocalMember, leadership: &LeadershipTerm) -> boo
 }
 
 /// For one election timeout, requests votes whenever the group has no leader. `lost` is this member's vote for the
-/// unreachable leader, if any. While that vote is still current, the group counts as having no leader.
+/// silent or unreachable leader, if any. While that vote is current, the group counts as having no
+/// leader.
 async fn campaign(local: &LocalMember, lost: Option<Vote>) -> Option<()> {
     let heartbeat = local.timing.heartbeat;
     let until = Instant::now() + local.timing.election_max();

@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// If the group had no leader for more than this many heartbeats, that counts as an outage, and sessions are not
-/// shortened. A normal election after the leader has fallen silent takes ten heartbeats and a few round trips.
+/// shortened. A normal election after the leader has fallen silent takes five to ten heartbeats.
 pub(super) const ELECTION_HEARTBEATS: u32 = 15;
 
 /// Moves the deadlines of sessions earlier, to one time to live after the last moment at which an earlier leader could

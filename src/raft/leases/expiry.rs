@@ -98,7 +98,7 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         if has_majority || bug(Bug::ExpireOutlivesTerm) {
             local.state.lessor.run_clock(term, heartbeat * 2);
         }
-        sleep(heartbeat / 2).await;
+        local.cadence.next(heartbeat / 2).await;
     }
 }
 

@@ -21,7 +21,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn raise_level(local: Arc<LocalMember>) {
     let (own, fresh) = (local.identity.node, local.timing.election_min());
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        local.cadence.next(CHECK_EVERY).await;
         let can_rise =
             local.leader.current().is_me && local.level.current() < local.level.highest();
         // Apply all committed entries first, because an entry of an earlier leader may have raised the level already.

@@ -12,7 +12,7 @@ use crate::wire::RpcClient;
 use futures::future::pending;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The time between two introductions to the same member, in heartbeats: 5 s with the default heartbeat interval.
 const REPEAT_HEARTBEATS: u32 = 25;
@@ -40,7 +40,7 @@ pub(crate) async fn introduce(local: Arc<LocalMember>, profiles: Arc<Profiles>) 
         }
         let due = recipients.iter_mut().filter(|(_, recipient)| recipient.due <= now);
         join_all(due.map(|(id, recipient)| introduce_to(&local, &profiles, *id, recipient))).await;
-        sleep(local.timing.heartbeat).await;
+        local.cadence.next(local.timing.heartbeat).await;
     }
 }
 

@@ -11,7 +11,7 @@ use crate::types::NodeId;
 use crate::wire::{ClientSlots, RpcClient};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// A member with fewer connections than this keeps its clients: they have chosen it as the nearest, and cost it
 /// little. The number is low in a simulation, which has few clients.
@@ -59,7 +59,7 @@ impl Loads {
         // The task has its own connections. Its failed attempts would otherwise delay the forwarding to a new leader.
         let mut asked: Vec<((NodeId, String), RpcClient)> = Vec::new();
         loop {
-            sleep(PERIOD).await;
+            local.cadence.next(PERIOD).await;
             let mut members = members(&local);
             let is_crowded = self.is_crowded();
             members.retain(|(id, _)| is_crowded && id.get() != local.identity.node);

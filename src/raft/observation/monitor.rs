@@ -83,7 +83,7 @@ impl Monitor {
         loop {
             self.look();
             stall_guard.check(&self.context).await;
-            let next = Instant::now() + self.context.timing.heartbeat;
+            let next = self.context.cadence.next_at(self.context.timing.heartbeat);
             while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
                 self.report_members();
                 self.report_leader();

@@ -29,10 +29,12 @@ pub(crate) async fn hand_over_when_full(space: Arc<Space>) {
         space.is_disk_short() && local.leader.current().is_me && has_alarm()
     };
     loop {
-        let was_due = is_due();
+        while !is_due() {
+            local.cadence.next(CHECK_EVERY).await;
+        }
         // A voter needs one check to measure its disk, and one heartbeat to update its status.
         sleep((CHECK_EVERY + local.timing.heartbeat) * 2).await;
-        if !was_due || !is_due() {
+        if !is_due() {
             continue;
         }
         let Some(successor) = choose_successor(local).await.filter(|_| is_due()) else { continue };

@@ -95,7 +95,7 @@ fn pieces(time: Duration) -> u32 {
 /// Compacts the history to the newest `kept` revisions.
 async fn compact_by_count(local: &LocalMember, kept: u64) {
     loop {
-        sleep(CHECK_HISTORY_EVERY).await;
+        local.cadence.next(CHECK_HISTORY_EVERY).await;
         let Ok(version) = local.state.version() else { return };
         let first = version.revision().get().saturating_sub(kept);
         let old = first.saturating_sub(version.compact_revision().get());

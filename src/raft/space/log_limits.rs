@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How often the size of the log is checked.
-const LOG_CHECK_EVERY: Duration = Duration::from_millis(500);
+const LOG_CHECK_EVERY: Duration = Duration::from_millis(400);
 /// How long to wait for a purge before the size is checked again.
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit for creating a snapshot, which only has to flush the applied state to the disk.
@@ -70,7 +70,7 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
             // write, which may never come: on a full disk client writes are refused.
             let _ = log.flush().await;
         }
-        tokio::time::sleep(LOG_CHECK_EVERY).await;
+        local.cadence.next(LOG_CHECK_EVERY).await;
     }
 }
 

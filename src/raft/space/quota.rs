@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often the free space is checked.
-pub(super) const CHECK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// The upper and lower bounds of the reserve, in bytes. The reserve leaves room for running writes, the log, and the
 /// commands that are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files
@@ -124,7 +124,7 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
 pub(crate) async fn watch_space(space: Arc<Space>) {
     let local = &space.local;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        local.cadence.next(CHECK_EVERY).await;
         let Ok(version) = local.state.version() else { return };
         let was_short = version.is_short_of_room();
         let shortage = Shortage::of(&space, was_short);
@@ -152,7 +152,7 @@ pub(crate) async fn compact_for_space(space: Arc<Space>, history: History) {
     }
     let local = &space.local;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        local.cadence.next(CHECK_EVERY).await;
         let Ok(version) = local.state.version() else { return };
         let before = local.leader.current();
         if !version.is_short_of_room() || !before.is_me || local.catch_up().await.is_err() {

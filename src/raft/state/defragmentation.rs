@@ -48,6 +48,7 @@ use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
+use crate::raft::cadence::Cadence;
 use crate::raft::replication::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
 use std::num::NonZeroU64;
@@ -279,11 +280,11 @@ fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
 
 /// The background task that defragments the file when needed, and removes old files when their last reader has ended.
 #[boxed]
-pub(crate) async fn defragment_when_needed(state: Arc<State>) {
+pub(crate) async fn defragment_when_needed(state: Arc<State>, cadence: Cadence) {
     let limits = DefragmentLimits::here();
     let mut when = Schedule::new(&limits);
     loop {
-        sleep(limits.look_every).await;
+        cadence.next(limits.look_every).await;
         state.remove_older().await;
         let Ok(store) = state.check().and_then(|()| state.store()) else { return };
         let free = store.free();

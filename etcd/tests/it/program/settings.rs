@@ -29,8 +29,8 @@ async fn a_file_for_etcd_starts_and_the_log_says_what_has_no_effect() {
     for text in [
         "compaction-batch-limit",
         "socket-reuse-port",
-        "which is 1000 ms",
-        "--heartbeat-interval=500",
+        "which is 500 ms",
+        "--heartbeat-interval=1000",
     ] {
         assert!(member.log().contains(text), "{text}");
     }

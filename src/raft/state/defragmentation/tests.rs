@@ -526,7 +526,7 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     tokio::time::timeout(LONG, is_compacted).await.expect("the history is compacted");
     let before = state.used();
     assert!(state.has_deleted_in_vain());
-    tasks.spawn(defragment_when_needed(Arc::clone(&state)));
+    tasks.spawn(defragment_when_needed(Arc::clone(&state), Cadence::new()));
     let is_smaller = async {
         while state.used() > before / 10 * 7 {
             sleep(Duration::from_millis(10)).await;

@@ -30,8 +30,8 @@
 //!   every change that is older than the memtables of the version. If it also sees changes that are newer than the
 //!   version, the reader starts again with a newer version ([`View::open`](super::view::View::open)).
 //! - The history in the memtables continues the history in the tables without a gap.
-//! - The cache of recent flushes contains the newest change of every key that was changed since its oldest entry, even
-//!   if that change is a delete. Otherwise a lookup could find an outdated state of a key.
+//! - If the cache of recent flushes contains any change of a key, it contains the newest one, even
+//!   if that change is a delete. Otherwise a lookup could find an outdated state of the key.
 //! - In the cache, every indexed memtable is older than every small memtable. All memtables use the same hash seed, so
 //!   a lookup hashes its key only once.
 
@@ -405,7 +405,14 @@ impl RecentFlushes {
             bytes += part.bytes();
             parts.push(part);
         }
-        let first = if parts.len() == 1 { Arc::clone(flushed) } else { Arc::new(merged(&parts)) };
+        let is_in_older = |key_hash, key: &[u8]| {
+            older.clone().any(|it| it.changes.newest_hashed(key_hash, key).is_some())
+                || self.indexed.newest_change(key_hash, key).is_some()
+        };
+        let first = match parts.len() {
+            1 => Arc::clone(flushed),
+            _ => Arc::new(merged(&parts, is_in_older)),
+        };
         let small = std::iter::once(first).chain(older.cloned()).collect::<Vec<_>>();
         // If the merged memtable has reached `INDEXED_BYTES`, move it to the index. It is then the only element of
         // `small`, because the loop above has merged all older small memtables into it.
@@ -538,16 +545,28 @@ impl IndexedFlushes {
 }
 
 /// Merges memtables, given from the newest to the oldest. Only the newest change of each key remains.
-fn merged(parts: &[&Arc<Memtable>]) -> Memtable {
+///
+/// A delete remains only if an older memtable of the cache has the key, which `is_in_older` tells
+/// from the hash and the key. Each session has its own lock keys, so their deletes would otherwise
+/// fill the cache.
+fn merged(parts: &[&Arc<Memtable>], is_in_older: impl Fn(u32, &[u8]) -> bool) -> Memtable {
     let seed = parts.first().map_or(0, |it| it.changes.seed());
     // Reserve capacity for the keys of the largest part, which is the oldest. The result rarely has many more keys.
     let keys = parts.iter().map(|it| it.changes.keys()).max().unwrap_or(0);
     let merged = Memtable::new(seed, keys);
+    let omitted = VersionedMap::new(seed, 0);
     for part in parts {
         let newest_first = (0..part.changes.len()).rev();
         for entry in newest_first.filter_map(|number| part.changes.entry(number)) {
             let key_hash = merged.changes.key_hash(&entry.key);
-            if merged.changes.newest_hashed(key_hash, &entry.key).is_none() {
+            let is_outdated = merged.changes.newest_hashed(key_hash, &entry.key).is_some()
+                || omitted.newest_hashed(key_hash, &entry.key).is_some();
+            if is_outdated {
+                continue;
+            }
+            if entry.value.new.is_none() && !is_in_older(key_hash, &entry.key) {
+                omitted.put(entry.key.clone(), ());
+            } else {
                 let change = copied(&entry.value);
                 merged.add_bytes(value_bytes(&change));
                 merged.put_change(Bytes::copy_from_slice(&entry.key), change);

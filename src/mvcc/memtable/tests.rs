@@ -38,7 +38,7 @@ fn shown(recent: &RecentFlushes, key: &str) -> Option<(u64, bool)> {
 }
 
 #[test]
-fn a_cache_lookup_finds_the_newest_change_of_a_key_even_if_it_is_a_delete() {
+fn a_cache_lookup_finds_the_newest_change_of_a_key() {
     let mut recent = RecentFlushes::default();
     assert_eq!(shown(&recent, "a"), None);
     let steps: [&[FlushedChange<'_>]; 3] = [
@@ -50,9 +50,33 @@ fn a_cache_lookup_finds_the_newest_change_of_a_key_even_if_it_is_a_delete() {
         recent = recent.followed_by(&flushed(changes));
     }
     assert_eq!(shown(&recent, "a"), Some((7, true)));
-    assert_eq!(shown(&recent, "b"), Some((5, false)));
+    assert_eq!(shown(&recent, "b"), None, "the merge has dropped the put and the delete");
     assert_eq!(shown(&recent, "c"), Some((6, true)));
     assert_eq!(shown(&recent, "d"), None);
+}
+
+#[test]
+fn keys_that_are_created_and_deleted_do_not_fill_the_cache() {
+    let mut recent = RecentFlushes::default();
+    for number in 1..1000u64 {
+        let key = format!("lock{number}");
+        recent = recent.followed_by(&flushed(&[(&key, 2 * number, Some(b"v"))]));
+        recent = recent.followed_by(&flushed(&[(&key, 2 * number + 1, None)]));
+    }
+    assert!(recent.indexed.parts.is_empty());
+    assert!(recent.small.iter().map(|it| it.changes.len()).sum::<u32>() <= 2);
+}
+
+#[test]
+fn a_merge_keeps_a_delete_if_an_older_small_or_indexed_memtable_has_the_key() {
+    for bytes in [INDEXED_BYTES / 2, INDEXED_BYTES] {
+        let recent = RecentFlushes::default()
+            .followed_by(&flushed(&[("a", 2, Some(&vec![0; bytes]))]))
+            .followed_by(&flushed(&[("a", 3, None)]))
+            .followed_by(&flushed(&[("b", 4, None)]));
+        assert_eq!(shown(&recent, "a"), Some((3, false)));
+        assert_eq!(shown(&recent, "b"), None);
+    }
 }
 
 #[test]
@@ -95,7 +119,7 @@ proptest! {
     })]
 
     /// The flushes have random sizes, so that memtables are merged, indexed and dropped. A lookup must return the
-    /// newest change of a key, or nothing if that change was evicted from the cache.
+    /// newest change of a key, or nothing if that change is a delete or was evicted from the cache.
     #[test]
     fn a_cache_lookup_never_returns_an_outdated_change(
         flushes in vec(vec((0u16..400, 0usize..3000, any::<bool>()), 1..60), 1..60),
@@ -121,6 +145,7 @@ proptest! {
                         prop_assert!(recent.newest_change_since(key.as_bytes(), at).is_some());
                         shown_first = shown_first.min(*flush);
                     }
+                    None if !is_put => {}
                     None => hidden_last = hidden_last.max(Some(*flush)),
                 }
             }

@@ -65,6 +65,9 @@ use writer::LogJob;
 
 /// How many bytes of durable entries stay in memory for replication and apply.
 const TAIL_BYTES_KEPT: usize = 8 << 20;
+/// How long durable entries stay in memory within that size. Followers need an entry only for a
+/// moment, and the memory of a member with few writes would otherwise grow for hours.
+const TAIL_TIME_KEPT: Duration = Duration::from_secs(10);
 /// How many bytes of entries may wait for the disk. At this limit `append` waits, so that a stalled disk does not fill
 /// the memory.
 const STAGED_BYTES_MAX: usize = 64 << 20;
@@ -147,6 +150,8 @@ struct SharedLog {
     last: Option<LogId>,
     tail: VecDeque<Entry>,
     tail_bytes: usize,
+    /// The time and the first index of an earlier append. The entries below that index are older.
+    age_mark: Option<(Instant, u64)>,
     /// The number of the last submitted job.
     submitted: u64,
     /// Appends that are not on the disk yet, in order.
@@ -541,8 +546,9 @@ impl SharedLog {
     }
 
     /// Records that all appends up to `job` are on the disk, and drops the oldest entries from memory if there are too
-    /// many.
+    /// many or they are too old.
     fn settle(&mut self, job: u64) {
+        self.drop_aged();
         let written = self.pending.partition_point(|append| append.job <= job);
         let mut indexes = self.pending.range(..written).map(|append| append.indexes.clone());
         if let Some(last) = indexes.rfind(|indexes| !indexes.is_empty()) {
@@ -558,6 +564,23 @@ impl SharedLog {
         {
             self.drop_oldest();
         }
+    }
+
+    /// If `age_mark` is [`TAIL_TIME_KEPT`] older than the first pending append, drops the entries
+    /// below the mark from memory, and moves the mark to that append.
+    fn drop_aged(&mut self) {
+        let Some(append) = self.pending.front() else { return };
+        let next_mark = (append.since, append.indexes.start);
+        let (marked_at, marked) = *self.age_mark.get_or_insert(next_mark);
+        if append.since < marked_at + TAIL_TIME_KEPT {
+            return;
+        }
+        // After a truncation, entries below the mark may not be on the disk yet.
+        let end = marked.min(append.indexes.start);
+        while self.tail.front().is_some_and(|oldest| oldest.log_id.index < end) {
+            self.drop_oldest();
+        }
+        self.age_mark = Some(next_mark);
     }
 
     /// Removes and returns the callbacks that can be called now: those for appends up to `job`, or all of them after a

@@ -290,6 +290,25 @@ async fn appends_that_queue_up_during_a_slow_write_share_one_fsync() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn aged_entries_leave_the_memory_only_if_they_are_on_the_disk() {
+    let mut log = SharedLog::default();
+    for index in 0..=10 {
+        log.stage(&[put(index, 10)], index).unwrap();
+        log.settle(index);
+        tokio::time::advance(TAIL_TIME_KEPT / 2).await;
+    }
+    assert_eq!(log.tail_start(), 8);
+
+    // Entries 8 and 9 are replaced, and only the new entry 8 reaches the disk.
+    tokio::time::advance(TAIL_TIME_KEPT).await;
+    log.truncate_tail(Some(put(7, 10).log_id));
+    log.stage(&[put(8, 10)], 11).unwrap();
+    log.stage(&[put(9, 10)], 12).unwrap();
+    log.settle(11);
+    assert_eq!(log.tail_start(), 8);
+}
+
 #[tokio::test]
 async fn old_entries_are_read_from_the_disk_in_bounded_batches() {
     let (_folder, mut log) = empty_log(4 << 20);

@@ -130,6 +130,14 @@ impl ProcessExits {
         });
     }
 
+    /// Forgets the closed connections of nodes that are no longer members. Ids are never reused,
+    /// so each replaced member would otherwise leave its entries behind.
+    pub(crate) fn forget_removed(&self, is_member: impl Fn(&u64) -> bool) {
+        let mut links = self.links();
+        links.open.retain(|id, open| *open > 0 || is_member(id));
+        links.suspects.retain(is_member);
+    }
+
     /// Forgets which ports have refused connections. A member counts as ended again only after a new probe is refused.
     pub(crate) fn forget_ended(&self) {
         self.0.ended.send_modify(BTreeMap::clear);
@@ -189,6 +197,16 @@ mod tests {
         assert!(has_ended(&exits, 2));
         exits.renewed(7, &[LeaseId::from(1), lease(of_it)]);
         assert!(!has_ended(&exits, 2));
+    }
+
+    #[test]
+    fn removed_members_are_forgotten_unless_they_are_connected() {
+        let exits = ProcessExits::default();
+        (2..=4).for_each(|member| exits.connected(member));
+        (2..=3).for_each(|member| exits.disconnected(member));
+        exits.forget_removed(|id| *id == 2);
+        assert_eq!(exits.links().open, BTreeMap::from([(2, 0), (4, 1)]));
+        assert_eq!(exits.links().suspects, BTreeSet::from([2]));
     }
 
     /// A firewall or a proxy can refuse new connections to a process that is still running.

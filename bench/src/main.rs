@@ -11,6 +11,7 @@ mod agent;
 mod allocations;
 mod calm;
 mod chart;
+mod churn;
 mod common;
 mod compare;
 mod etcd;
@@ -65,6 +66,8 @@ enum Command {
     Scale(scale::Options),
     /// Run a group for a long time, and fail if its use of resources grows.
     Soak(soak::Options),
+    /// Let sessions, locks, clients and replicas come and go, and fail if a replica's memory grows.
+    Churn(churn::Options),
     /// Measure puts during a compaction and while a follower gets a snapshot, and fail if they become much slower.
     Calm(calm::Options),
     /// Hold thousands of clients with a session and a watch each, beside etcd, and fail if quorate loses a session.
@@ -93,6 +96,9 @@ enum Command {
     /// A process with callers, which other commands start.
     #[command(hide = true)]
     Agent { role: String },
+    /// A replica, which `churn` starts.
+    #[command(hide = true)]
+    ChurnReplica(churn::ReplicaOptions),
 }
 
 /// The version of hiqlite, if it was compiled in.
@@ -149,6 +155,8 @@ fn main() -> ExitCode {
         Command::Compare(options) => in_runtime(compare(options)),
         Command::Scale(options) => in_runtime(scale::run(options)),
         Command::Soak(options) => in_runtime(soak::soak(options)),
+        Command::Churn(options) => in_runtime(churn::churn(options)),
+        Command::ChurnReplica(options) => in_runtime(churn::replica(options)),
         Command::Calm(options) => in_runtime(calm::calm(options)),
         // The clients are tasks of this process, so they get all processors.
         Command::Fleet(options) => run(Builder::new_multi_thread(), fleet::fleet(options)),

@@ -28,6 +28,7 @@ mod disk;
 #[path = "../../tooling/fuzz/log.rs"]
 pub(crate) mod fuzz;
 mod index;
+mod read_batch;
 mod record;
 mod segment;
 #[cfg(test)]
@@ -48,6 +49,7 @@ use bytes::Bytes;
 use disk::{Disk, OpenedLog, StoredValues};
 use index::{IndexChange, LogIndex};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use read_batch::ReadBatch;
 pub(crate) use record::Meta;
 use segment::Segment;
 use std::collections::VecDeque;
@@ -387,7 +389,7 @@ impl LogStore {
     /// Reads the entries in `start..end`, and stops before their total size exceeds `bytes_max`. The first entry is
     /// returned even if it is larger.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, Fault> {
-        let mut batch = ReadBatch { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut batch = ReadBatch::new(bytes_max);
         let (on_disk, in_memory) = {
             let shared = self.shared();
             let start = start.max(shared.purged.map_or(0, |id| id.index + 1));
@@ -416,37 +418,6 @@ impl LogStore {
         tests::seam::before_read(&self.inner.folder);
         disk::read(&on_disk, |entry| batch.take(entry))?;
         Ok(batch.followed_by(in_memory))
-    }
-}
-
-/// Collects the entries of one read, up to a total size of `bytes_max`.
-struct ReadBatch {
-    entries: Vec<Entry>,
-    bytes: usize,
-    bytes_max: usize,
-}
-
-impl ReadBatch {
-    /// Adds an entry if it fits into `bytes_max`. Returns false if it does not fit, and the caller should stop reading.
-    fn take(&mut self, entry: Entry) -> bool {
-        let fits = self.count(&entry);
-        self.entries.extend(fits.then_some(entry));
-        fits
-    }
-
-    /// Returns the collected entries, followed by as many of `later` as fit.
-    fn followed_by(mut self, mut later: Vec<Entry>) -> Vec<Entry> {
-        later.truncate(later.iter().take_while(|entry| self.count(entry)).count());
-        later.splice(..0, self.entries);
-        later
-    }
-
-    /// Adds the entry's size to the total, and returns whether the entry fits. The first entry always fits. Once an
-    /// entry does not fit, all later entries are rejected too, even small ones, so the result has no gap.
-    fn count(&mut self, entry: &Entry) -> bool {
-        let is_first = self.bytes == 0;
-        self.bytes = self.bytes.saturating_add(entry_bytes(entry));
-        is_first || self.bytes <= self.bytes_max
     }
 }
 

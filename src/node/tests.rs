@@ -191,6 +191,7 @@ async fn a_pending_call_to_ready_returns_an_error_when_the_disk_fails() {
     let client = nodes[leader].client();
     let mut write = pin!(client.put("k", "v").into_future());
     assert!(timeout(HEARTBEAT, write.as_mut()).await.is_err(), "no majority has it");
+    until("the followers count as silent", || nodes[leader].status().leader.is_none()).await;
     let ready = nodes[slow].ready();
     let mut ready = pin!(ready);
     assert!(timeout(HEARTBEAT * 10, ready.as_mut()).await.is_err(), "there is no quorum");

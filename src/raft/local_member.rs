@@ -183,9 +183,13 @@ impl LocalMember {
 
     /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.
     pub(crate) fn disk_stall(&self) -> Option<Duration> {
-        let log = self.disk.writing_for().filter(|time| *time > self.timing.election_max());
         let long = self.timing.heartbeat * LONG_HEARTBEATS;
-        log.max(self.state.flushing_for().filter(|time| *time > long))
+        self.log_stall().max(self.state.flushing_for().filter(|time| *time > long))
+    }
+
+    /// Like [`Self::disk_stall`], for the log alone.
+    pub(crate) fn log_stall(&self) -> Option<Duration> {
+        self.disk.writing_for().filter(|time| *time > self.timing.election_max())
     }
 
     /// The error that has stopped this member. `None` until the error has been reported to the application.

@@ -152,8 +152,13 @@ impl PeerServer {
             drop_in_background(idle);
         }
         point(Point::PeerAsked);
-        let last = request.last_log_id();
+        let (last, is_heartbeat) = (request.last_log_id(), request.entries.is_empty());
         let result = calls::append_entries(&self.context.raft, request).await;
+        // openraft answers heartbeats without the disk. But a member with a stalled log helps to
+        // commit nothing, so the leader must see it as silent, and give its vote to another member.
+        while is_heartbeat && result.is_ok() && self.context.log_stall().is_some() {
+            sleep(self.context.timing.heartbeat / 4).await;
+        }
         point(Point::PeerAnswers);
         Ok(AppendAnswer::new(&result.map_err(|_| self.context.stopped())?, last).to_bytes())
     }

@@ -6,7 +6,7 @@ use crate::erased::{boxed, join_all};
 use crate::error::{Fault, Reason};
 use crate::raft::Peer;
 use crate::raft::local_member::LocalMember;
-use crate::raft::replication::network::Refusals;
+use crate::raft::replication::refusals::Refusals;
 use crate::raft::space::log_limits::cut_log;
 use futures::{FutureExt, select_biased};
 use openraft::ChangeMembers;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`network`] | sends openraft's messages, and lists the methods that members call on each other |
 //! | [`peer_server`] | receives and answers them |
+//! | [`refusals`] | records which members refuse the calls of this one for good |
 //! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
 //! | [`spare_connections`] | reuses a candidate's connections for the vote, and once it is the leader |
 //! | [`incoming_snapshots`] | the snapshots that are being received |
@@ -14,4 +15,5 @@ mod incoming_snapshots;
 pub(crate) mod network;
 pub(crate) mod peer_server;
 pub(crate) mod rate_limit;
+pub(crate) mod refusals;
 mod spare_connections;

@@ -19,14 +19,14 @@
 
 use super::commit_delay::delaying_commits;
 use super::rate_limit::{CHUNK_BYTES, RateLimiter};
+use super::refusals::Refusals;
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
-use crate::error::{Error, ErrorKind, Fault, Reason};
+use crate::error::{Error, Fault, Reason};
 use crate::fault::{Point, point};
 use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
-use crate::poison::IgnorePoison;
 use crate::raft::addresses::table::{AddressTable, Addresses};
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
@@ -51,14 +51,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use sync_wrapper::SyncWrapper;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// The number that identifies each kind of message on the wire. A number is never reused.
@@ -125,58 +124,6 @@ fn chunk_bytes() -> usize {
         return 2 << 10;
     }
     CHUNK_BYTES
-}
-
-/// The members that permanently reject this member's calls (for a wrong group or timing, say), each with its error.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Refusals {
-    by: Arc<Mutex<BTreeMap<u64, Error>>>,
-    removed: Arc<Notify>,
-}
-
-impl Refusals {
-    pub(crate) fn note<T>(&self, member: u64, answer: &Result<T, Error>) {
-        let mut refusals = self.by.lock().ignore_poison();
-        match answer {
-            Ok(_) => drop(refusals.remove(&member)),
-            // The called member reports that it was removed itself. That is not a refusal of the caller.
-            Err(error) if is_removed(error) == Some(member) => {}
-            // Another member has the address now. The called member has moved, and will announce its new address.
-            Err(error) if matches!(error.reason(), Reason::NodeMismatch { .. }) => {}
-            Err(error) if error.kind() == ErrorKind::WrongGroup => {
-                refusals.insert(member, error.clone());
-                // Wake the task that waits in `removed`. One member's report is enough, because members report only
-                // committed removals. Any other refusal can be a single member's mistake, and wakes no task.
-                if is_removed(error).is_some() {
-                    self.removed.notify_one();
-                }
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// Completes when another member reports that the group has removed this member.
-    #[boxed]
-    pub(crate) async fn removed(&self) {
-        self.removed.notified().await;
-    }
-
-    /// If so many `voters` refuse this member that the remaining voters are not a majority, returns the error of the
-    /// first refusing voter.
-    pub(crate) fn by_too_many(&self, voters: &BTreeSet<u64>) -> Option<Error> {
-        let refusals = self.by.lock().ignore_poison();
-        let mut refusing = refusals.iter().filter(|(member, _)| voters.contains(member));
-        let others = voters.len() - refusing.clone().count();
-        refusing.next().filter(|_| 2 * others <= voters.len()).map(|(_, error)| error.clone())
-    }
-}
-
-/// The id of the removed member, if the error reports a removal.
-fn is_removed(error: &Error) -> Option<u64> {
-    match error.reason() {
-        Reason::MemberRemoved { node } => Some(node.get()),
-        _ => None,
-    }
 }
 
 /// openraft's network factory: creates this member's connections to the other members.

@@ -1,4 +1,4 @@
-//! Tests of snapshots over connections that break, and of timeouts and refusals.
+//! Tests of snapshots over connections that break, and of timeouts.
 
 use super::*;
 use crate::api::Call;
@@ -15,6 +15,8 @@ use crate::wire::{
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use openraft::storage::Snapshot;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -317,36 +319,6 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     assert!(!sending.is_any());
     let least = Duration::from_secs_f64(expected.len() as f64 / RATE as f64);
     assert!(begun.elapsed() >= least, "{:?} for {} bytes", begun.elapsed(), expected.len());
-}
-
-/// Other members refuse the calls of this member. Refusals by learners are ignored, except one that says that this
-/// member was removed: any member reports a removal only after the group has committed it.
-#[tokio::test]
-async fn refusals_by_learners_are_ignored_unless_they_report_this_members_removal() {
-    let refusals = Refusals::default();
-    let refused = |reason: Reason| Err::<(), Error>(reason.into());
-    let voters = BTreeSet::from([1, 2, 3]);
-    for learner in [1030, 1031, 1032] {
-        refusals.note(learner, &refused(Reason::TimingDiffers));
-    }
-    assert!(refusals.by_too_many(&voters).is_none());
-    refusals.note(2, &refused(Reason::TimingDiffers));
-    assert!(refusals.by_too_many(&voters).is_none(), "this member and one other are a majority");
-    refusals.note(3, &refused(Reason::GroupMismatch));
-    let cause = refusals.by_too_many(&voters).expect("too few members accept this one");
-    assert_eq!(*cause.reason(), Reason::TimingDiffers, "the reason of the first one is reported");
-    // A lost connection leaves an earlier refusal in place; a successful answer clears it.
-    refusals.note(3, &refused(Reason::ConnectionLost));
-    assert!(refusals.by_too_many(&voters).is_some());
-    refusals.note(3, &Ok(()));
-    assert!(refusals.by_too_many(&voters).is_none());
-    // Refusals of members that are no longer voters do not count.
-    refusals.note(3, &refused(Reason::GroupMismatch));
-    assert!(refusals.by_too_many(&BTreeSet::from([1, 2, 1030])).is_some());
-    assert!(refusals.by_too_many(&BTreeSet::from([1, 4, 5])).is_none());
-    assert!(refusals.removed().now_or_never().is_none());
-    refusals.note(1030, &refused(Reason::MemberRemoved { node: 1.into() }));
-    refusals.removed().now_or_never().expect("the removal was committed");
 }
 
 /// The sender's database cannot reuse pages during a transfer, so its file grows. Without the abort, a receiver that

@@ -75,7 +75,10 @@ pub(crate) async fn measure(
             let job = Job::HandOver { turns: *turns, waited_ms: *waited_ms };
             Ok(timed(group.work(column, &job).await?))
         }
-        Task::IdleProcessor => Ok(idle_processor(group, scale.idle_ms).await),
+        Task::IdleProcessor => {
+            sleep(Duration::from_millis(plan::STARTED_MS)).await;
+            Ok(idle_processor(group, scale.idle_ms).await)
+        }
         Task::IdleService => {
             let count = group.size();
             // A replica follows a configuration from its start. With etcd that is a watch.

@@ -198,7 +198,7 @@ impl Task {
             Self::KeepAlive { leases, .. } => window + at_rate(*leases as u64, 4_000, 10_000),
             Self::Expiry { ttl_ms, leases } => ttl_ms + 500 + *leases as u64 * 3,
             Self::HandOver { turns, waited_ms } => *turns as u64 * (waited_ms + 20),
-            Self::IdleProcessor => scale.idle_ms,
+            Self::IdleProcessor => STARTED_MS + scale.idle_ms,
             Self::Memory { .. } | Self::Files => 20,
             Self::RestartMember => 600 + at_rate(scale.many_keys, 150_000, 2_000_000),
             Self::RestartGroup => 1_700 + at_rate(scale.many_keys, 80_000, 2_000_000),
@@ -210,6 +210,8 @@ impl Task {
     }
 }
 
+/// The time after which a fresh group of either side has written and flushed its first entries.
+pub(crate) const STARTED_MS: u64 = 2000;
 /// How long an idle service is measured: long enough for each of its periodic messages.
 pub(crate) const IDLE_SERVICE_MS: u64 = 5000;
 /// The time that a resumed leader gets to become a follower.

@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`tracker`] | tells the other parts which member leads, and keeps a connection to the leader |
-//! | [`early_elections`] | begins an election at once after a start, and when the leader is unreachable |
+//! | [`early_elections`] | begins an election at once after a start, and when the leader is silent or unreachable |
 //! | [`hand_over`] | the leader transfers the leadership to another voter |
 
 pub(super) mod early_elections;

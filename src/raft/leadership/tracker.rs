@@ -248,7 +248,11 @@ impl LeaderTracker {
         if term >= self.published.borrow().term {
             self.signs.note(term);
         }
-        self.heard().insert(leader, Instant::now());
+        let is_new = self.heard().insert(leader, Instant::now()).is_none();
+        if is_new {
+            // Ids are never reused, so each replaced leader would stay in the map.
+            self.heard().retain(|_, at| at.elapsed() <= self.timing.patience());
+        }
         if self.published.borrow().leader.is_none() {
             self.heard_from_leader.notify_one();
         }

@@ -35,6 +35,11 @@ impl Refusals {
         }
     }
 
+    /// Forgets a member that the group has removed.
+    pub(crate) fn forget(&self, member: u64) {
+        self.by.lock().ignore_poison().remove(&member);
+    }
+
     /// Completes when another member reports that the group has removed this member.
     #[boxed]
     pub(crate) async fn removed(&self) {

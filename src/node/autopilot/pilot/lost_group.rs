@@ -54,9 +54,7 @@ impl Pilot {
             self.lost_since = None;
             return Ok(());
         };
-        // The voters could be renewing sessions at a listed address that does not answer.
-        let earlier = self.lost_since.filter(|_| round.unanswered.is_empty());
-        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
+        self.time_loss(round);
         if self.is_settled() && round.nodes().any(|node| leads_other_group(node, group, copies)) {
             return self.forget(group, "another group of its name has a leader").await;
         }
@@ -83,6 +81,20 @@ impl Pilot {
             return self.refound(group, clock).await;
         }
         Ok(())
+    }
+
+    /// Starts the wait for the lost group's sessions, or starts it anew.
+    ///
+    /// Voters could be renewing sessions at a listed address that does not answer. An address whose
+    /// latest answer came from no member is excepted. A replica there may only be restarting because
+    /// its start has timed out, and the wait for a longer session would then never end.
+    fn time_loss(&mut self, round: &Round) {
+        let may_hide_voter = round.unanswered.iter().any(|it| !self.without_member.contains(it));
+        let earlier = self.lost_since.filter(|_| !may_hide_voter);
+        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
+        self.without_member.retain(|it| earlier.is_some() && round.unanswered.contains(it));
+        let vacant = round.answers.values().filter(|(_, answer)| answer.callee.member.is_none());
+        self.without_member.extend(vacant.map(|(address, _)| address.clone()));
     }
 
     fn report_loss(&mut self, copies: u32, obstacle: Option<String>) {

@@ -40,6 +40,8 @@ const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
 /// that were opened after their last report, and a leader before level 4 names none.
 const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
+/// The time that the restart of a process is assumed to take at most.
+const RESTART: Duration = Duration::from_secs(15);
 
 impl Pilot {
     /// Reports whether `group` has lost its majority, and replaces the group if the rules allow it.
@@ -86,15 +88,17 @@ impl Pilot {
     /// Starts the wait for the lost group's sessions, or starts it anew.
     ///
     /// Voters could be renewing sessions at a listed address that does not answer. An address whose
-    /// latest answer came from no member is excepted. A replica there may only be restarting because
-    /// its start has timed out, and the wait for a longer session would then never end.
+    /// latest answer came from no member is excepted for [`RESTART`]. A replica there may restart
+    /// whenever its start times out, and the wait for a longer session would then never end.
     fn time_loss(&mut self, round: &Round) {
-        let may_hide_voter = round.unanswered.iter().any(|it| !self.without_member.contains(it));
+        self.without_member.retain(|_, at| self.lost_since.is_some() && at.elapsed() < RESTART);
+        let may_hide_voter =
+            round.unanswered.iter().any(|it| !self.without_member.contains_key(it));
         let earlier = self.lost_since.filter(|_| !may_hide_voter);
         self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
-        self.without_member.retain(|it| earlier.is_some() && round.unanswered.contains(it));
+        self.without_member.retain(|it, _| round.unanswered.contains(it));
         let vacant = round.answers.values().filter(|(_, answer)| answer.callee.member.is_none());
-        self.without_member.extend(vacant.map(|(address, _)| address.clone()));
+        self.without_member.extend(vacant.map(|(address, _)| (address.clone(), Instant::now())));
     }
 
     fn report_loss(&mut self, copies: u32, obstacle: Option<String>) {

@@ -33,7 +33,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(10);
 /// A step is retried for this long before the run fails. A busy machine must not fail a run.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// By how many MiB the own memory of a replica may grow in the second half.
+/// By how many MiB the own memory (heap and stacks) of a replica may grow in the second half.
 const GROWTH_MAX: f64 = 1.0;
 const MIB: f64 = (1 << 20) as f64;
 const CONFIG_KEY: &str = "config";

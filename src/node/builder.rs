@@ -223,9 +223,10 @@ impl NodeBuilder {
     /// The interval at which the leader sends heartbeats: 200 ms by default, from 20 ms to 10 s. It has to be the same
     /// on all members.
     ///
-    /// If a leader falls silent without its process ending, a new leader is elected five intervals
-    /// after the last heartbeat. The minimum time to live is five intervals for a session, and
-    /// fifteen for other leases. Choose an interval above the round trip between the members.
+    /// If a leader falls silent without its process ending, an election begins five intervals after
+    /// the last heartbeat. The minimum time to live is five intervals for a session, and fifteen
+    /// for other leases. Choose an interval above the round trip between the members. A member
+    /// whose disk takes more than five intervals for a sync counts as silent.
     pub fn heartbeat(mut self, every: Duration) -> Self {
         self.timing.heartbeat = every;
         self

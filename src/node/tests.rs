@@ -105,7 +105,7 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
     let follower = 1 - group.leader().await;
     // A shutdown would hand the leadership to the follower.
     group.nodes[1 - follower] = None;
-    // Until then, a request can fail with the `ConnectionLost` of the follower's call to the leader.
+    // Until then, a request can fail with the `ConnectionLost` of a call to the old leader.
     let status = || group.nodes[follower].as_ref().unwrap().status();
     until("the follower has no leader", || status().leader.is_none()).await;
     let (address, runtime) = (group.addresses[follower].clone(), Handle::current());

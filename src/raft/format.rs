@@ -187,7 +187,7 @@ impl Layout for AppendEntriesRequest<Types> {
     }
 }
 
-/// A follower's answer to an append request, without the log ids that the request has.
+/// A follower's answer to an append request, as all versions send it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AppendAnswer {
     Success,

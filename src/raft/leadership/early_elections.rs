@@ -77,7 +77,7 @@ pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
 /// Campaigns once each time that the leader's Raft lease ends without a message from it.
 ///
 /// openraft would first wait for a further election timeout. That wait rarely saves a leader: one
-/// that has had no quorum for the time of its lease stops its heartbeats, so that it is replaced.
+/// that has had no quorum for the time of its lease pauses its heartbeats, so that it is replaced.
 async fn campaign_after_silences(local: &LocalMember) -> Infallible {
     let lease = local.timing.election_max();
     let mut has_campaigned = false;

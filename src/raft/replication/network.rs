@@ -103,8 +103,8 @@ const RESUME_LIMIT: Duration = Duration::from_secs(30);
 const SLOWEST: f64 = 128.0 * 1024.0;
 /// The maximum factor by which timeouts are extended after calls that have timed out.
 const TIMEOUT_FACTOR_MAX: u32 = 64;
-/// The timeout of a heartbeat. openraft sends the next one only after an answer or an error. With
-/// this timeout, the leader replaces a connection that has broken unnoticed before its lease ends.
+/// The timeout of a heartbeat. openraft sends the next one only after an answer or an error. If a
+/// connection breaks unnoticed, this leaves the leader one interval of its lease to connect again.
 const HEARTBEAT_TIMEOUT_INTERVALS: u32 = 3;
 /// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
 const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
@@ -304,8 +304,8 @@ impl PeerConnection {
         let mut body = Vec::with_capacity(request.size_hint());
         request.write(&mut body);
         let body = Bytes::from(body);
-        // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
-        // connection, and would otherwise time out and be sent again for ever.
+        // Extend openraft's timeout, which is only one heartbeat. A large message takes longer on a
+        // slow disk or connection, and would otherwise time out and be sent again for ever.
         let least = option.hard_ttl().max(self.timeout_min);
         let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
         let timeout = (least * self.timeout_factor).min(least + transmission);

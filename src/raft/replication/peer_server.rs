@@ -154,13 +154,26 @@ impl PeerServer {
         point(Point::PeerAsked);
         let (last, is_heartbeat) = (request.last_log_id(), request.entries.is_empty());
         let result = calls::append_entries(&self.context.raft, request).await;
-        // openraft answers heartbeats without the disk. But a member with a stalled log helps to
-        // commit nothing, so the leader must see it as silent, and give its vote to another member.
-        while is_heartbeat && result.is_ok() && self.context.log_stall().is_some() {
-            sleep(self.context.timing.heartbeat / 4).await;
+        if is_heartbeat && result.is_ok() && self.context.log_stall().is_some() {
+            self.wait_for_log().boxed().await?;
         }
         point(Point::PeerAnswers);
         Ok(AppendAnswer::new(&result.map_err(|_| self.context.stopped())?, last).to_bytes())
+    }
+
+    /// Delays the answer to a heartbeat until the log's disk works again, or fails.
+    ///
+    /// openraft answers heartbeats without the disk. But a member with a stalled log helps to
+    /// commit nothing, so the leader must see it as silent, and give its vote to another member.
+    async fn wait_for_log(&self) -> Result<(), Error> {
+        let (began, timing) = (Instant::now(), self.context.timing);
+        while self.context.log_stall().is_some() {
+            if began.elapsed() > timing.patience() {
+                return Err(Reason::DeadlinePassed { waited: began.elapsed() }.into());
+            }
+            sleep(timing.heartbeat / 4).await;
+        }
+        Ok(())
     }
 
     /// Refuses an entry that raises the group's format level (the version of its log and message formats) above what
@@ -202,9 +215,11 @@ impl PeerServer {
         let raft = &self.context.raft;
         let own = raft.server_metrics().borrow_watched().vote;
         // A leader that campaigns for a later term has stopped leading. Its lease would only delay
-        // the election, for example after a restart of all members.
-        if own.committed && own.leader_id.node_id == from && request.vote.leader_id > own.leader_id
-        {
+        // the election after a restart of all members. But if that leader still sends heartbeats,
+        // the request is a late one from before its election.
+        let is_of_leader = own.committed && own.leader_id.node_id == from;
+        let is_later = request.vote.leader_id > own.leader_id;
+        if is_of_leader && is_later && self.context.leader.is_silent(from) {
             let _ = calls::disable_lease(raft, own).await;
         }
         let answer = calls::vote(raft, request.request(own), pre_vote).await;

@@ -190,6 +190,19 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     assert!(matches!(refused, Err(LoadError::Malformed(_))), "{refused:?}");
 }
 
+#[tokio::test]
+async fn a_late_pre_vote_of_the_leader_does_not_end_its_lease() {
+    let (_folder, member, leader) = follower(3).await;
+    let began = Instant::now();
+    // With a membership, the member would probe the fake leader, and find it unreachable.
+    leader.append(0, 0, None).await;
+    let vote = Vote::new(4, leader.vote().leader_id.node_id);
+    let late = VoteCall { vote, last_log_id: None, is_hand_over: false };
+    let answer = leader.call(PeerKind::Raft, method::PRE_VOTE, late.to_bytes()).await;
+    let answer: openraft::raft::VoteResponse<Types> = read(answer).unwrap();
+    assert!(!answer.vote_granted || began.elapsed() >= member.context.timing.election_min());
+}
+
 /// A leader that has lost contact with a member can send it such a snapshot.
 #[tokio::test]
 async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries() {

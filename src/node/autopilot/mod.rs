@@ -53,7 +53,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// One of the identical processes of a service. Returned by [`NodeBuilder::autopilot`].
 ///
@@ -180,6 +180,7 @@ impl Replica {
             rollout: RolloutCheck::default(),
             events: EventLog::new(),
             awaited: Awaited::default(),
+            patience_renewed: watch::Sender::new(()),
         });
         shared.awaited.set(format!("the replicas in {}", autopilot.source()));
         let clients = RuntimeHandle::of_replica(runtime.handle()).with_timer(runtime.timer());
@@ -212,15 +213,13 @@ impl Replica {
         let patience = self.0.patience;
         let started = self.unless_failed(async move {
             let mut has_started = shared.has_started.subscribe();
-            let mut left = Some(patience);
-            while let Some(time) = left {
-                if timeout(time, has_started.wait_for(|it| *it)).await.is_ok() {
-                    return Ok(());
+            let mut renewed = shared.patience_renewed.subscribe();
+            loop {
+                select_biased! {
+                    () = has_started.wait_for(|it| *it).map(drop) => return Ok(()),
+                    _ = renewed.changed().fuse() => {}
+                    () = sleep(patience).fuse() => break,
                 }
-                // The group can be founded only after the last step of a rollout. The first
-                // replicas of a large service must not give up before that.
-                let idle_for = shared.rollout.idle_for().filter(|idle| *idle < patience);
-                left = idle_for.map(|idle| patience - idle);
             }
             if shared.member.borrow().is_none() {
                 let detail =

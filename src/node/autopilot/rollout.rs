@@ -40,8 +40,6 @@ struct Inner {
     contradicted_since: Option<Instant>,
     /// The most replicas that have answered in one round.
     replicas_max: usize,
-    /// When that number has last risen in the state `Released`.
-    advanced: Option<Instant>,
 }
 
 impl RolloutCheck {
@@ -53,18 +51,13 @@ impl RolloutCheck {
         self.0.lock().ignore_poison().state = RolloutState::Joined;
     }
 
-    /// Records how many replicas have answered in the latest round.
-    pub(super) fn note_replicas(&self, count: usize) {
+    /// Records how many replicas have answered in the latest round. Returns whether a rollout that
+    /// this replica has released has added one.
+    pub(super) fn note_replicas(&self, count: usize) -> bool {
         let mut inner = self.0.lock().ignore_poison();
-        if count > inner.replicas_max && inner.state == RolloutState::Released {
-            inner.advanced = Some(Instant::now());
-        }
+        let has_advanced = count > inner.replicas_max && inner.state == RolloutState::Released;
         inner.replicas_max = inner.replicas_max.max(count);
-    }
-
-    /// The time since the rollout that this replica has released has last added a replica.
-    pub(super) fn idle_for(&self) -> Option<Duration> {
-        self.0.lock().ignore_poison().advanced.map(|at| at.elapsed())
+        has_advanced
     }
 
     /// Records the state for which the latest round speaks. Changes to that state, and returns

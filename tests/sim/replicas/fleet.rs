@@ -50,6 +50,8 @@ pub struct Fleet {
     pub leave_within: Duration,
     /// Whether the faults can keep a shutdown from giving its vote back.
     pub may_keep_votes: bool,
+    /// How many starts have failed because their `patience` was over.
+    pub timed_out_starts: u32,
     /// The number of replicas that have ended for good, or were told to.
     pub lost_folders: usize,
     dice: Dice,
@@ -99,6 +101,7 @@ impl Fleet {
             refounds: false,
             leave_within: HEARTBEAT * 40,
             may_keep_votes: false,
+            timed_out_starts: 0,
             lost_folders: 0,
             root: root.to_owned(),
             step: millis(*dice.pick(&[10, 20, 20])),
@@ -359,7 +362,10 @@ impl Fleet {
             Some(Ok(())) => self.remove(host, End::Kill),
             Some(Err(error)) => match error.reason() {
                 Reason::BadMembers { .. } if is_copy => self.remove(host, End::Kill),
-                Reason::Unreachable { .. } if !pod.is_leaving => self.restart(host, 0),
+                Reason::Unreachable { .. } if !pod.is_leaving => {
+                    self.timed_out_starts += 1;
+                    self.restart(host, 0);
+                }
                 Reason::DeadlinePassed { .. } if self.may_keep_votes => {
                     self.remove(host, End::Kill)
                 }

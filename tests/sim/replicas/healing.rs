@@ -62,11 +62,15 @@ impl Run {
         members.iter().for_each(|host| self.fleet.remove(*host, End::Kill));
         self.may_found_again = true;
         let lost = self.fleet.now;
+        self.fleet.timed_out_starts = 0;
         self.add(2);
         // No renewal has succeeded since the loss, so the holder relies on it for at most `ttl`.
         self.fleet.require(2 * READY_BEATS, "no new group works", |it| !it.groups(lost).is_empty());
         if self.fleet.now - lost < ttl {
             self.fleet.violation("two holders: a new group works within a time to live");
+        }
+        if self.fleet.timed_out_starts > 0 {
+            self.fleet.violation("liveness: a start has timed out during the wait for sessions");
         }
         self.fleet.request(holder, |_| async move { Ok(session.map(drop)) });
     }

@@ -40,6 +40,7 @@ impl Pilot {
         self.shared.awaited.set(self.awaited(round));
         let Some(group) = self.group() else {
             self.check_name(round)?;
+            self.await_survivors(round);
             if is_settled && round.is_empty() {
                 round.check_options(&self.roster.options)?;
                 if is_enough && round.first_founder() == Some(self.roster.process) {

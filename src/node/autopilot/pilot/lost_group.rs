@@ -40,8 +40,6 @@ const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
 /// that were opened after their last report, and a leader before level 4 names none.
 const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
-/// The time that the restart of a process is assumed to take at most.
-const RESTART: Duration = Duration::from_secs(15);
 
 impl Pilot {
     /// Reports whether `group` has lost its majority, and replaces the group if the rules allow it.
@@ -56,7 +54,9 @@ impl Pilot {
             self.lost_since = None;
             return Ok(());
         };
-        self.time_loss(round);
+        // The voters could be renewing sessions at a listed address that does not answer.
+        let earlier = self.lost_since.filter(|_| round.unanswered.is_empty());
+        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
         if self.is_settled() && round.nodes().any(|node| leads_other_group(node, group, copies)) {
             return self.forget(group, "another group of its name has a leader").await;
         }
@@ -85,20 +85,18 @@ impl Pilot {
         Ok(())
     }
 
-    /// Starts the wait for the lost group's sessions, or starts it anew.
-    ///
-    /// Voters could be renewing sessions at a listed address that does not answer. An address whose
-    /// latest answer came from no member is excepted for [`RESTART`]. A replica there may restart
-    /// whenever its start times out, and the wait for a longer session would then never end.
-    fn time_loss(&mut self, round: &Round) {
-        self.without_member.retain(|_, at| self.lost_since.is_some() && at.elapsed() < RESTART);
-        let may_hide_voter =
-            round.unanswered.iter().any(|it| !self.without_member.contains_key(it));
-        let earlier = self.lost_since.filter(|_| !may_hide_voter);
-        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
-        self.without_member.retain(|it, _| round.unanswered.contains(it));
-        let vacant = round.answers.values().filter(|(_, answer)| answer.callee.member.is_none());
-        self.without_member.extend(vacant.map(|(address, _)| (address.clone(), Instant::now())));
+    /// Keeps the start of a replica without a group from timing out while the survivors of a lost
+    /// group wait. A restart of the process would begin their wait anew, each time.
+    pub(super) fn await_survivors(&self, round: &Round) {
+        let Some((_, since)) = self.unchanged.as_ref().filter(|_| self.is_enough(round)) else {
+            return;
+        };
+        let Some(group) = round.nodes().find_map(|node| node.group) else { return };
+        let Some(copies) = round.lost_majority(group) else { return };
+        let needs_operator = copies > 0 && !round.refounds_by_itself();
+        if !needs_operator && since.elapsed() < session_wait(round, group, copies) {
+            self.shared.renew_patience();
+        }
     }
 
     fn report_loss(&mut self, copies: u32, obstacle: Option<String>) {
@@ -142,10 +140,8 @@ impl Pilot {
 
     /// Whether the clients of `group` have given up their sessions, because none could be renewed.
     fn have_sessions_ended(&mut self, known: &Round, group: GroupOrigin, copies: u32) -> bool {
-        let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
-        let longest = known.longest_session(group).max(unknown);
-        let left =
-            longest.saturating_sub(self.lost_since.map_or(Duration::ZERO, |at| at.elapsed()));
+        let waited = self.lost_since.map_or(Duration::ZERO, |at| at.elapsed());
+        let left = session_wait(known, group, copies).saturating_sub(waited);
         if !left.is_zero() && self.sessions_awaited.holds().is_some() {
             let sooner = if copies == 0 { "restart all replicas" } else { "run `quorate refound`" };
             tracing::warn!(
@@ -239,6 +235,12 @@ impl Pilot {
         self.shared.events.push(event);
         self.start(Entrance::Found(record)).await
     }
+}
+
+/// For how long sessions can outlast `group`, of whose data so many `copies` are left.
+fn session_wait(round: &Round, group: GroupOrigin, copies: u32) -> Duration {
+    let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
+    round.longest_session(group).max(unknown)
 }
 
 /// Whether `node` leads a group that the replicas of `lost`, which has so many `copies`, may join.

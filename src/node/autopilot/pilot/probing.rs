@@ -45,7 +45,11 @@ impl Pilot {
             _ if is_vacant => Released,
             unchanged => unchanged,
         };
-        self.shared.rollout.note_replicas(round.answers.len());
+        // The group can be founded only after the last step of a rollout. The first replicas of a
+        // large service must not give up before that.
+        if self.shared.rollout.note_replicas(round.answers.len()) {
+            self.shared.renew_patience();
+        }
         let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
         let has_changed = self.shared.rollout.note_round(shown, settled);
         if has_changed && shown == Released && !round.unanswered.is_empty() {

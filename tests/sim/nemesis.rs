@@ -367,8 +367,10 @@ impl Nemesis {
             Fault::LateRenewal => {
                 for other in (0..group.members.len()).filter(|other| *other != victim) {
                     group.net.cut(victim as HostId + 1, other as HostId + 1);
+                    // These clients renew at once over a new connection, some of them at the victim.
+                    self.end(group, End::Clients(other));
                 }
-                let reset = group.now + beats(&mut self.dice, 1, 25);
+                let reset = group.now + beats(&mut self.dice, 1, 8);
                 let mended = reset + beats(&mut self.dice, 1, 4);
                 self.ends.extend([(reset, End::Clients(victim)), (mended, End::Links)]);
             }

@@ -6,11 +6,13 @@
 use crate::common::{Common, settings};
 use crate::group::{Column, Group, Settings, Side};
 use crate::measure::{measure, prepare};
-use crate::plan::{Scale, Station, plans};
+use crate::plan::{Plan, Scale, Station, plans};
 use crate::report::Ratio;
 use crate::store::Result;
 use clap::Args;
 use std::path::PathBuf;
+
+const SCALE: Scale = Scale::QUICK;
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -26,32 +28,42 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn pair(options: Options) -> Result {
-    let scale = Scale::QUICK;
-    let plans = plans(&scale);
+    let plans = plans(&SCALE);
     let has_row = |name: &String| plans.iter().any(|plan| plan.name == *name);
     if let Some(name) = options.workloads.iter().find(|name| !has_row(name)) {
         return Err(format!("no row is called {name}: give its full name, such as put/256").into());
     }
-    // The columns of one row can be in several plans.
-    let wanted = plans.iter().filter(|plan| options.workloads.contains(&plan.name));
     if !options.other.is_file() {
         return Err(format!("{} is not a program", options.other.display()).into());
     }
-    let own = settings(&options.common, None);
-    let other = Settings { agent: Some(std::path::absolute(options.other)?), ..own.clone() };
+    println!("{:<24}{:<10}{:>12}{:>12}  this/other (quartiles)", "row", "column", "other", "this");
+    for station in Station::ALL {
+        // The columns of one row can be in several plans.
+        let wanted = plans.iter().filter(|plan| options.workloads.contains(&plan.name));
+        let wanted: Vec<_> = wanted.filter(|plan| plan.station == station).collect();
+        if !wanted.is_empty() {
+            print_rows(&options, station, &wanted).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Measures rows of one station on a fresh group of each build.
+async fn print_rows(options: &Options, station: Station, plans: &[&Plan]) -> Result {
+    let own = station.settings(&settings(&options.common, None));
+    let other = Settings { agent: Some(std::path::absolute(&options.other)?), ..own.clone() };
     let mut groups =
         [Group::start(Side::Quorate, &other).await?, Group::start(Side::Quorate, &own).await?];
     for group in &mut groups {
-        prepare(group, Station::Keys).await?;
+        prepare(group, station).await?;
     }
-    println!("{:<24}{:<10}{:>12}{:>12}  this/other (quartiles)", "row", "column", "other", "this");
-    for plan in wanted {
+    for plan in plans {
         let columns = [Column::Embedded, Column::Remote].into_iter();
         for column in columns.filter(|column| plan.columns.contains(column)) {
             let mut figures = [Vec::new(), Vec::new()];
             for round in 0..options.rounds as usize {
                 for turn in [round % 2, 1 - round % 2] {
-                    let outcome = measure(&mut groups[turn], column, plan, &scale).await?;
+                    let outcome = measure(&mut groups[turn], column, plan, &SCALE).await?;
                     figures[turn].push(outcome.figure);
                 }
             }

@@ -1,6 +1,6 @@
 //! Compares two builds of quorate: this program, and another build of it.
 //!
-//! The speed of a shared machine drifts by more than most changes gain. So one group of each build runs all the time,
+//! The speed of a shared machine drifts by more than most changes gain. So a group of each build stays up,
 //! and the two take turns in short phases. Each ratio is that of two neighbouring phases.
 
 use crate::common::{Common, settings};
@@ -48,7 +48,7 @@ pub(crate) async fn pair(options: Options) -> Result {
     Ok(())
 }
 
-/// Measures rows of one station on a fresh group of each build.
+/// Starts a group of each build with the settings of `station`, and measures `plans` on them.
 async fn print_rows(options: &Options, station: Station, plans: &[&Plan]) -> Result {
     let own = station.settings(&settings(&options.common, None));
     let other = Settings { agent: Some(std::path::absolute(&options.other)?), ..own.clone() };

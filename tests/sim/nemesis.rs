@@ -367,7 +367,7 @@ impl Nemesis {
             Fault::LateRenewal => {
                 for other in (0..group.members.len()).filter(|other| *other != victim) {
                     group.net.cut(victim as HostId + 1, other as HostId + 1);
-                    // These clients renew at once over a new connection, some of them at the victim.
+                    // After a reset, clients reconnect and renew at once, some through the victim.
                     self.end(group, End::Clients(other));
                 }
                 let reset = group.now + beats(&mut self.dice, 1, 8);

@@ -51,8 +51,8 @@ impl RolloutCheck {
         self.0.lock().ignore_poison().state = RolloutState::Joined;
     }
 
-    /// Records how many replicas have answered in the latest round. Returns whether a rollout that
-    /// this replica has released has added one.
+    /// Records how many replicas have answered in the latest round. Returns whether the rollout has
+    /// advanced: the state is `Released`, and more replicas have answered than ever before.
     pub(super) fn note_replicas(&self, count: usize) -> bool {
         let mut inner = self.0.lock().ignore_poison();
         let has_advanced = count > inner.replicas_max && inner.state == RolloutState::Released;

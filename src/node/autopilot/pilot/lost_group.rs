@@ -40,6 +40,8 @@ const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
 /// that were opened after their last report, and a leader before level 4 names none.
 const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
+/// The time that the restart of a process is assumed to take at most.
+const RESTART: Duration = Duration::from_secs(15);
 
 impl Pilot {
     /// Reports whether `group` has lost its majority, and replaces the group if the rules allow it.
@@ -54,9 +56,7 @@ impl Pilot {
             self.lost_since = None;
             return Ok(());
         };
-        // The voters could be renewing sessions at a listed address that does not answer.
-        let earlier = self.lost_since.filter(|_| round.unanswered.is_empty());
-        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
+        self.time_loss(round);
         if self.is_settled() && round.nodes().any(|node| leads_other_group(node, group, copies)) {
             return self.forget(group, "another group of its name has a leader").await;
         }
@@ -85,8 +85,8 @@ impl Pilot {
         Ok(())
     }
 
-    /// Keeps the start of a replica without a group from timing out while the survivors of a lost
-    /// group wait. A restart of the process would begin their wait anew, each time.
+    /// Keeps the start of a replica without a group from timing out while the replicas of a lost
+    /// group wait for its sessions. Each slow restart of this process would begin that wait anew.
     pub(super) fn await_survivors(&self, round: &Round) {
         let Some((_, since)) = self.unchanged.as_ref().filter(|_| self.is_enough(round)) else {
             return;
@@ -97,6 +97,22 @@ impl Pilot {
         if !needs_operator && since.elapsed() < session_wait(round, group, copies) {
             self.shared.renew_patience();
         }
+    }
+
+    /// Starts the wait for the lost group's sessions, or starts it anew.
+    ///
+    /// Voters could be renewing sessions at a listed address that does not answer. An address whose
+    /// latest answer came from no member is excepted for [`RESTART`]. Otherwise each lost answer,
+    /// and each replica that reopens its port after it has forgotten the group, would add a wait.
+    fn time_loss(&mut self, round: &Round) {
+        self.without_member.retain(|_, at| self.lost_since.is_some() && at.elapsed() < RESTART);
+        let may_hide_voter =
+            round.unanswered.iter().any(|it| !self.without_member.contains_key(it));
+        let earlier = self.lost_since.filter(|_| !may_hide_voter);
+        self.lost_since = earlier.or(self.unchanged.as_ref().map(|(_, since)| *since));
+        self.without_member.retain(|it, _| round.unanswered.contains(it));
+        let vacant = round.answers.values().filter(|(_, answer)| answer.callee.member.is_none());
+        self.without_member.extend(vacant.map(|(address, _)| (address.clone(), Instant::now())));
     }
 
     fn report_loss(&mut self, copies: u32, obstacle: Option<String>) {
@@ -237,7 +253,7 @@ impl Pilot {
     }
 }
 
-/// For how long sessions can outlast `group`, of whose data so many `copies` are left.
+/// For how long sessions can run after the loss of `group`. `copies` counts its remaining logs.
 fn session_wait(round: &Round, group: GroupOrigin, copies: u32) -> Duration {
     let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
     round.longest_session(group).max(unknown)

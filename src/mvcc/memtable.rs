@@ -385,10 +385,9 @@ impl RecentFlushes {
     }
 
     fn new(small: Arc<[Arc<Memtable>]>, indexed: Arc<IndexedFlushes>) -> Self {
-        let begin = match indexed.parts.first() {
-            Some(part) => part.first,
-            None => small.last().and_then(|memtable| first_of(memtable)),
-        };
+        // A memtable has no changes if it has only leases, or if a merge has dropped all of them.
+        let first_indexed = indexed.parts.iter().find_map(|part| part.first);
+        let begin = first_indexed.or_else(|| small.iter().rev().find_map(|it| first_of(it)));
         Self { small, indexed, begin }
     }
 

@@ -80,6 +80,22 @@ fn a_merge_keeps_a_delete_if_an_older_small_or_indexed_memtable_has_the_key() {
 }
 
 #[test]
+fn a_lookup_by_position_finds_a_change_if_the_oldest_memtable_has_no_changes() {
+    for bytes in [1, INDEXED_BYTES] {
+        let only_leases = flushed(&[]);
+        for lease in 0..10 {
+            only_leases.lease(&[lease], None);
+        }
+        let recent = RecentFlushes::default()
+            .followed_by(&only_leases)
+            .followed_by(&flushed(&[("a", 2, Some(&vec![0; bytes]))]));
+        assert_eq!(recent.small.len() + recent.indexed.parts.len(), 2);
+        let at = Position::start_of(Revision::from(2));
+        assert_eq!(recent.newest_change_since(b"a", at).map(|change| change.at), Some(at));
+    }
+}
+
+#[test]
 fn many_small_flushes_are_merged_into_few_memtables() {
     let mut recent = RecentFlushes::default();
     for number in 0..1000u64 {

@@ -40,9 +40,9 @@ verify:
 help:
 	@awk '/^## / { text = substr($$0, 4) } /^[a-z-]+:/ { sub(/:.*/, ""); printf "%-21s %s\n", $$0, text; text = "" }' Makefile
 
-## Run the library's tests, with more cases for the expensive ones
+## Run the library's tests, with more cases for the expensive ones, and a new seed for property tests
 thorough:
-	THOROUGH=1 cargo test --locked
+	THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
 
 ## Measure the start of a group of `quorate::testing`, a failover in it, and 200 of them at once
 test-groups:

@@ -59,6 +59,8 @@ pub mod fuzz;
 mod lmdb;
 mod logging;
 #[cfg(all(feature = "node", unix))]
+mod member;
+#[cfg(all(feature = "node", unix))]
 mod mvcc;
 #[cfg(all(feature = "node", unix))]
 mod node;
@@ -70,6 +72,8 @@ pub mod recipes;
 #[doc(hidden)]
 #[path = "tooling/sim.rs"]
 pub mod sim;
+#[cfg(all(feature = "node", unix))]
+mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
 mod types;
@@ -78,11 +82,11 @@ mod world;
 
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
-#[cfg(all(feature = "node", unix))]
-pub use node::{Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
-pub use raft::peek::Peek;
+pub use member::peek::Peek;
+#[cfg(all(feature = "node", unix))]
+pub use node::{Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica};
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{

@@ -113,7 +113,7 @@ pub(crate) enum AuthResponse {
     Token(Secret),
 }
 
-/// The salted hash of a password. Only `raft::auth::passwords` knows its parts.
+/// The salted hash of a password. Only `member::credentials::passwords` knows its parts.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PasswordHash(pub(crate) Bytes);
 

@@ -13,8 +13,8 @@
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
-use crate::raft::backup::running_member::{self, Piece};
-use crate::raft::backup::stopped_member::StoppedMember;
+use crate::member::backup::running_member::{self, Piece};
+use crate::member::backup::stopped_member::StoppedMember;
 use crate::raft::run_blocking;
 use crate::types::{BackupInfo, Restored};
 use futures::future::join;

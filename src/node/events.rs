@@ -1,8 +1,8 @@
 //! The health and the events of a node, for the application that runs it.
 
 use super::Node;
+use crate::member::observation::event_log::EventLog;
 use crate::poison::IgnorePoison;
-use crate::raft::observation::event_log::EventLog;
 use crate::types::{GroupEvent, Health, Problem};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};

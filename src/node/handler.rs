@@ -9,12 +9,12 @@
 
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
+use crate::member::bootstrap::BootstrapState;
+use crate::member::context::MemberContext;
+use crate::member::peer_server::PeerServer;
+use crate::member::requests::gateway::{Gateway, ResponseFuture};
 use crate::poison::IgnorePoison;
-use crate::raft::bootstrap::BootstrapState;
-use crate::raft::context::MemberContext;
-use crate::raft::exits::processes::ProcessExits;
-use crate::raft::replication::peer_server::PeerServer;
-use crate::raft::requests::gateway::{Gateway, ResponseFuture};
+use crate::raft::replication::process_exits::ProcessExits;
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service, Shown,
     SilentEnd, Traffic, Welcome,

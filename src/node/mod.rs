@@ -41,11 +41,11 @@ use crate::client::{Client, SharedWrites, outage};
 use crate::erased::{Tasks, boxed, run_as_task};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
-use crate::raft::bootstrap::identity::id_after;
-use crate::raft::context::MemberContext;
-use crate::raft::leadership::hand_over;
-use crate::raft::member::RaftMember;
-use crate::raft::requests::gateway::Gateway;
+use crate::member::context::MemberContext;
+use crate::member::elections::hand_over;
+use crate::member::requests::gateway::Gateway;
+use crate::member::running::RaftMember;
+use crate::raft::identity::id_after;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::types::{NodeId, Status};
@@ -352,7 +352,7 @@ impl Node {
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     #[must_use]
-    pub fn peek(&self) -> crate::raft::peek::Peek {
+    pub fn peek(&self) -> crate::member::peek::Peek {
         self.running().member.peek()
     }
 

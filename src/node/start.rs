@@ -14,17 +14,17 @@ use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
 use crate::logging::Awaited;
-use crate::raft;
-use crate::raft::addresses::table::Addresses;
-use crate::raft::bootstrap::identity::{Base, BootstrapRecord, Identity, Records};
-use crate::raft::bootstrap::join;
-use crate::raft::bootstrap::{BootstrapState, Founders};
+use crate::member;
+use crate::member::bootstrap::join;
+use crate::member::bootstrap::{BootstrapState, Founders};
+use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
+use crate::member::requests::gateway::Gateway;
+use crate::member::running::{MemberParts, RaftMember};
 use crate::raft::folders::MemberFolders;
-use crate::raft::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
+use crate::raft::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::log::LogStore;
-use crate::raft::member::{MemberParts, RaftMember};
-use crate::raft::replication::rate_limit::RATE_MIN;
-use crate::raft::requests::gateway::Gateway;
+use crate::raft::rate_limit::RATE_MIN;
+use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::State;
 use crate::wire::limits::{CLIENT_CONNECTIONS_MIN, ServerLimits};
 use crate::wire::{self, ClientSlots, Endpoint, Listener, RpcClient};
@@ -142,7 +142,7 @@ impl NodeBuilder {
         folders.check()?;
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
-        raft::backup::running_member::check_restored(&self.folder)?;
+        member::backup::running_member::check_restored(&self.folder)?;
         // Make the path absolute, because the application may change its working directory while the node runs.
         self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
         let listener = self.bind(&awaited).await?;
@@ -320,7 +320,7 @@ impl NodeBuilder {
         map_bytes: usize,
     ) -> Result<(), Fault> {
         match records.and_then(Records::first_revision).filter(|_| log.is_pristine()) {
-            Some(first) => raft::bootstrap::set_first_revision(&self.folder, map_bytes, first),
+            Some(first) => member::bootstrap::set_first_revision(&self.folder, map_bytes, first),
             None => Ok(()),
         }
     }

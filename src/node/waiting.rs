@@ -9,7 +9,7 @@
 
 use crate::erased::boxed;
 use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
-use crate::raft::context::MemberContext;
+use crate::member::context::MemberContext;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;

@@ -24,7 +24,7 @@ type PlainCall<'a, T> = ScopedFuture<'a, Result<T, Fatal<Types>>>;
 type RefusableCall<'a, T, E = Infallible> = ScopedFuture<'a, Result<T, RaftError<Types, E>>>;
 type WriteCall<'a> = RefusableCall<'a, ClientWriteResponse<Types>, ClientWriteError<Types>>;
 
-pub(super) fn initialize(
+pub(crate) fn initialize(
     raft: &Raft,
     members: BTreeMap<u64, Peer>,
 ) -> RefusableCall<'_, (), InitializeError<Types>> {
@@ -32,16 +32,16 @@ pub(super) fn initialize(
 }
 
 /// The shutdown fails only if openraft has panicked, in which case openraft has ended already.
-pub(super) fn shutdown(raft: &Raft) -> ScopedFuture<'_, ()> {
+pub(crate) fn shutdown(raft: &Raft) -> ScopedFuture<'_, ()> {
     quietly(Openraft, raft.shutdown().map(drop))
 }
 
 /// Returns this member's vote after openraft has finished its earlier work, such as writing a vote to the disk.
-pub(super) fn current_vote(raft: &Raft) -> PlainCall<'_, Vote> {
+pub(crate) fn current_vote(raft: &Raft) -> PlainCall<'_, Vote> {
     quietly(Openraft, raft.with_raft_state(|state| *state.vote_ref()))
 }
 
-pub(super) fn client_write(raft: &Raft, payload: Payload) -> WriteCall<'_> {
+pub(crate) fn client_write(raft: &Raft, payload: Payload) -> WriteCall<'_> {
     quietly(Openraft, raft.client_write(payload))
 }
 
@@ -52,7 +52,7 @@ pub(super) fn client_write_many(
     quietly(Openraft, raft.client_write_many(payloads, WriteOption::default()))
 }
 
-pub(super) fn change_membership_if(
+pub(crate) fn change_membership_if(
     raft: &Raft,
     change: ChangeMembers<u64, Peer>,
     retains_voters: bool,
@@ -68,14 +68,14 @@ pub(super) fn get_read_log_id(
     quietly(Openraft, raft.get_read_log_id(policy).map_ok(|(read, _applied)| *read.log_id()))
 }
 
-pub(super) fn append_entries(
+pub(crate) fn append_entries(
     raft: &Raft,
     request: AppendEntriesRequest<Types>,
 ) -> RefusableCall<'_, AppendResult<Types>> {
     quietly(Openraft, raft.append_entries(request))
 }
 
-pub(super) fn vote(
+pub(crate) fn vote(
     raft: &Raft,
     request: VoteRequest<Types>,
     is_pre_vote: bool,
@@ -86,7 +86,7 @@ pub(super) fn vote(
     }
 }
 
-pub(super) fn install_full_snapshot(
+pub(crate) fn install_full_snapshot(
     raft: &Raft,
     vote: Vote,
     snapshot: SnapshotOf,
@@ -94,7 +94,7 @@ pub(super) fn install_full_snapshot(
     quietly(Openraft, raft.install_full_snapshot(vote, snapshot))
 }
 
-pub(super) fn handle_transfer_leader(
+pub(crate) fn handle_transfer_leader(
     raft: &Raft,
     request: TransferLeaderRequest<Types>,
 ) -> PlainCall<'_, TransferLeaderResponse<Types>> {
@@ -104,7 +104,7 @@ pub(super) fn handle_transfer_leader(
 /// Lets this member grant votes although it has recently heard from the leader with this vote.
 /// openraft does that when it is told of a leadership transfer. A transfer from the leader to
 /// itself has no other effect.
-pub(super) fn disable_lease(
+pub(crate) fn disable_lease(
     raft: &Raft,
     leader: Vote,
 ) -> PlainCall<'_, TransferLeaderResponse<Types>> {
@@ -113,7 +113,7 @@ pub(super) fn disable_lease(
 
 /// An action that openraft begins at once, instead of at its own time.
 #[derive(Clone, Copy)]
-pub(super) enum Trigger {
+pub(crate) enum Trigger {
     Elect,
     Heartbeat,
     Snapshot,
@@ -121,7 +121,7 @@ pub(super) enum Trigger {
     TransferLeader { to: u64 },
 }
 
-pub(super) fn trigger(raft: &Raft, action: Trigger) -> PlainCall<'_, ()> {
+pub(crate) fn trigger(raft: &Raft, action: Trigger) -> PlainCall<'_, ()> {
     quietly(Openraft, async move {
         match action {
             Trigger::Elect => raft.trigger().elect(true).await,

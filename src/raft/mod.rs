@@ -1,44 +1,34 @@
 //! Consensus: the group agrees on a log of commands, and each member applies it to its own copy of the state.
 //!
 //! ```text
-//! client's request ─▶ requests/gateway ── write ──▶ openraft ──▶ log ⇄ replication ⇄ the other members
-//!                        │                             │ committed
-//!                        │                             ▼
-//!                        │                          state/state_machine ─▶ state/threads: applied in memory ─▶ answer
-//!                        │                                                    └─▶ written to the tables later
-//!                        └── read ──▶ requests/read_index ──▶ state
+//! proposal ─▶ openraft ─▶ log ⇄ replication ⇄ the other members
+//!                │ committed
+//!                ▼
+//!             state/state_machine ─▶ state/threads: applied in memory ─▶ answer
+//!                                       └─▶ written to the tables later
 //! ```
 //!
-//! Each subject has a folder, whose `mod.rs` explains it and lists its files.
+//! This module has what openraft needs: a log, a state machine and a network. Requests and
+//! background tasks are in [`member`](crate::member), which this module never imports.
+//! A part imports only parts that are further down in this table. `tests/tidy.rs` checks that.
 //!
-//! | folder | subject |
+//! | part | subject |
 //! |---|---|
-//! | [`requests`] | the writes and reads of clients |
-//! | [`auth`] | recognizes callers, and checks their rights |
-//! | [`log`] | the Raft log and the vote, in files |
-//! | [`replication`] | the messages between members: votes, entries, snapshots |
+//! | [`leadership`] | which member leads, and the read index |
+//! | [`replication`] | sends votes, entries and snapshots to the other members |
+//! | [`calls`] | the only calls through which openraft is awaited |
+//! | [`group_level`] | which formats of entries, rows and messages the members may use |
 //! | [`state`] | the applied state, the two threads that change it, and watches |
-//! | [`leadership`] | which member leads, early elections, and the hand-over |
-//! | [`leases`] | deadlines, renewals and expiry |
-//! | [`exits`] | ends the leases of client processes that have exited |
-//! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
-//! | [`membership`] | changes of the members |
-//! | [`addresses`] | members that come back at other addresses |
-//! | [`autopilot`] | the leader keeps the wanted voters and learners among identical replicas |
-//! | [`levels`] | the group's format level: which versions of the log and message formats its members may use |
-//! | [`space`] | the quota, and the limits of the history and of the log |
-//! | [`integrity`] | finds a state that differs from the group's or is damaged, and replaces it |
-//! | [`backup`] | makes and restores backups |
 //! | [`folders`] | the data folder and the log folder |
-//! | [`observation`] | status, health, events, metrics and traces |
+//! | [`identity`] | the ids of the member and of its group, which are stored with the log |
+//! | [`log`] | the Raft log and the vote, in files |
+//! | [`lessor`] | the deadlines of leases, which the apply thread keeps in step with the state |
+//! | [`mod@format`], [`mod@config`] | the bytes of openraft's types, and the settings |
+//! | [`cadence`], [`rate_limit`], [`shortage`] | pace periodic checks, transfers and retries |
+//! | [`entry`], [`runtime`] | the entry type and the runtime that openraft is compiled with |
 //!
-//! [`member`] builds all components from the [`mod@config`], and starts and stops their tasks. A task gets the shared
-//! [`local_member`] (Raft and the state) and the components it needs. Request handlers get all of them as [`context`].
-//!
-//! openraft is hidden inside this module, which awaits it only through [`calls`].
-//! Its types are converted to our own versioned ones ([`mod@format`]) before
-//! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
-//! change.
+//! openraft's types are converted to our own versioned ones before they reach a disk or a socket,
+//! and never appear in the public API. So a new version of openraft is not a breaking change.
 //!
 //! Invariants
 //! - A leader that restarts never resumes its term. It may have replicated entries that had not
@@ -47,49 +37,31 @@
 //! - An entry's effect on the state is never durable before the log entry itself is ([`state::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
-pub(crate) mod addresses;
-pub(crate) mod auth;
-pub(crate) mod autopilot;
-pub(crate) mod backup;
-pub(crate) mod bootstrap;
-mod cadence;
-mod calls;
+pub(crate) mod cadence;
+pub(crate) mod calls;
 pub(crate) mod config;
 #[cfg(test)]
 #[path = "../tooling/conformance.rs"]
 mod conformance;
-pub(crate) mod context;
 mod entry;
-pub(crate) mod exits;
 pub(crate) mod folders;
 pub(crate) mod format;
-#[cfg(any(test, feature = "fuzz"))]
-#[path = "../tooling/fuzz/raft.rs"]
-pub(crate) mod fuzz;
-pub(crate) mod integrity;
+pub(crate) mod group_level;
+pub(crate) mod identity;
 pub(crate) mod leadership;
-mod leases;
-pub(crate) mod levels;
-pub(crate) mod local_member;
+pub(crate) mod lessor;
 pub(crate) mod log;
-pub(crate) mod member;
-mod membership;
-pub(crate) mod observation;
-#[cfg(feature = "sim")]
-#[path = "../tooling/peek.rs"]
-pub(crate) mod peek;
+pub(crate) mod rate_limit;
 pub(crate) mod replication;
-pub(crate) mod requests;
-mod runtime;
+pub(crate) mod runtime;
 mod shortage;
-mod space;
 pub(crate) mod state;
 
 use crate::api::{Applied, EncodedProposal, Proposal};
 use crate::erased::spawn_blocking;
 use crate::error::{Error, Fault, Reason};
+use crate::telemetry::trace::{PortableSpan, WriteTrace};
 use entry::SharedEntry;
-use observation::trace::{PortableSpan, WriteTrace};
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
 use openraft::vote::RaftLeaderId;

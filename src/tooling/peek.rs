@@ -3,12 +3,12 @@
 //! This module needs the feature `sim`, and is no part of the API. Its functions never wait, and never change the
 //! member.
 
-use super::LogId;
 use super::context::MemberContext;
-use super::log::LogStore;
 use crate::api::{Cursor, Position};
 use crate::error::{Error, Result};
 use crate::mvcc::StateVersion;
+use crate::raft::LogId;
+use crate::raft::log::LogStore;
 use crate::types::{Changes, KeyRange, Policy, Revision};
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;

@@ -11,7 +11,7 @@ use crate::api::{Command, Proposal, RequestOrigin};
 use crate::client::Client;
 use crate::error::Result;
 pub use crate::fault::{Bug, Point};
-pub use crate::raft::peek::{PolicyCopy, VersionPeek, WeakVersion};
+pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::types::TxnOp;
 use crate::world::network::INSTALLED;
 pub use crate::world::network::{Io, Port, World};

@@ -86,9 +86,11 @@ fn a_lookup_by_position_finds_a_change_if_the_oldest_memtable_has_no_changes() {
         for lease in 0..10 {
             only_leases.lease(&[lease], None);
         }
-        let recent = RecentFlushes::default()
-            .followed_by(&only_leases)
-            .followed_by(&flushed(&[("a", 2, Some(&vec![0; bytes]))]));
+        let recent = RecentFlushes::default().followed_by(&only_leases).followed_by(&flushed(&[(
+            "a",
+            2,
+            Some(&vec![0; bytes]),
+        )]));
         assert_eq!(recent.small.len() + recent.indexed.parts.len(), 2);
         let at = Position::start_of(Revision::from(2));
         assert_eq!(recent.newest_change_since(b"a", at).map(|change| change.at), Some(at));

@@ -1,5 +1,5 @@
 //! A *replica*: one of the identical processes of a service, which run a group among themselves. A replica is a voter,
-//! a learner or a client, as the leader decides ([`crate::raft::autopilot`]). The application has one client throughout.
+//! a learner or a client, as the leader decides ([`crate::member::autopilot`]). The application has one client throughout.
 //!
 //! ```text
 //! no group ── founds ──────────────────────────────▶ member ── is removed ─▶ deletes its files ─┐
@@ -39,8 +39,8 @@ use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb;
 use crate::logging::Awaited;
-use crate::raft::autopilot::roster::Roster;
-use crate::raft::observation::event_log::EventLog;
+use crate::member::observation::event_log::EventLog;
+use crate::member::roster::Roster;
 use crate::types::{GroupEvent, Health, NodeId, Problem};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};

@@ -5,8 +5,8 @@ use crate::api::locate::{
 };
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::raft::addresses::locator::Asked;
-use crate::raft::autopilot::place::Place;
+use crate::member::addresses::locator::Asked;
+use crate::member::roster::place::Place;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

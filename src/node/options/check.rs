@@ -7,7 +7,7 @@ use crate::api::address;
 use crate::error::{Error, Result};
 use crate::node::map_size;
 use crate::raft::config::{History, Quota, Timing};
-use crate::raft::replication::rate_limit::RATE_MIN;
+use crate::raft::rate_limit::RATE_MIN;
 use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
 
 /// Sets of options of which at most one may be set.

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::api::{CLIENT_TICKS, Command, Proposal};
-use crate::raft::integrity::diverged;
-use crate::raft::integrity::hash_checkpoints::Verdict;
+use crate::member::integrity::diverged;
+use crate::raft::state::hash_checkpoints::Verdict;
 use crate::types::Consistency;
 use futures::future::try_join_all;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,7 +3,7 @@
 
 use super::reports::is_alone;
 use super::*;
-use crate::raft::observation::meters::names::{RequestKind, RequestOutcome};
+use crate::telemetry::meters::names::{RequestKind, RequestOutcome};
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };

@@ -22,8 +22,8 @@
 //! to the data folder                        raft.copy/, with a copy ─▶ rename raft.copy to raft ─┴▶ remove the old log
 //! ```
 //!
-//! [`log_files`] copies and compares the files of a log. While the member runs, [`lost_files`] checks that its files
-//! are still in their places. [`retire`] empties the folders for a new member.
+//! [`log_files`] copies and compares the files of a log.
+//! [`retire`] empties the folders for a new member.
 //!
 //! Invariants
 //! - A log is opened only after `raft` refers to it and `raft.move` is gone. So a start that is interrupted during
@@ -35,14 +35,13 @@
 //! - [`MemberFolders::check`] changes nothing, and runs before every change to the folders.
 
 mod log_files;
-pub(super) mod log_link;
-pub(super) mod lost_files;
+pub(crate) mod log_link;
 pub(crate) mod retire;
 
+use super::identity::random_u128;
 use crate::error::{Fault, Reason};
 use crate::lmdb::{self, FolderLock, KnownFile};
 use crate::mvcc::{Generations, Store};
-use crate::raft::bootstrap::identity::random_u128;
 use log_link::{LogLink, is_absent};
 use std::fs;
 use std::path::{self, Path, PathBuf};
@@ -360,7 +359,7 @@ impl MemberFolders {
 
     /// Finds the folder that holds the log's files, so that they can be read without starting the member. Returns
     /// `None` if there is no log.
-    pub(super) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
+    pub(crate) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
         match self.places()? {
             (None, Some(_)) => Err(refusal(format!(
                 "the log of {} is about to be moved: rename {MOVE} back to {RAFT}, and name the log folder that it had",
@@ -379,7 +378,7 @@ impl MemberFolders {
 }
 
 /// The extra files that must keep existing if a member uses a log folder: both link files, and that folder's lock file.
-fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
+pub(crate) fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
     let (link, owner) = (data.join(RAFT), log_dir.join(OWNER));
     [KnownFile::any_at(&link), KnownFile::any_at(&owner), KnownFile::lock_of(log_dir)]
 }
@@ -394,6 +393,6 @@ fn resolve(folder: &Path) -> Result<PathBuf, Fault> {
     Ok(real.unwrap_or(absolute))
 }
 
-pub(super) fn refusal(detail: String) -> Fault {
+pub(crate) fn refusal(detail: String) -> Fault {
     Fault::from_reason(Reason::BadOption { detail })
 }

@@ -15,7 +15,7 @@ use super::log_files::{remove, rename};
 use crate::error::Fault;
 use crate::lmdb;
 use crate::mvcc::Generations;
-use crate::raft::bootstrap::identity::wall_clock;
+use crate::raft::identity::wall_clock;
 use std::path::{Path, PathBuf};
 
 const RETIRING: &str = "retiring";

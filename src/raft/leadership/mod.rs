@@ -1,13 +1,13 @@
-//! Leadership: which member leads, and how the leader changes sooner than by openraft's election timeout.
+//! Leadership: which member leads, and whether a quorum confirms that.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`tracker`] | tells the other parts which member leads, and keeps a connection to the leader |
-//! | [`early_elections`] | begins an election at once after a start, and when the leader is silent or unreachable |
-//! | [`hand_over`] | the leader transfers the leadership to another voter |
+//! | [`read_index`] | finds the log index that a linearizable read must wait for |
+//! | [`last_signs`] | each member records when it last heard from each term's leader, and reports it to a new leader |
 
-pub(super) mod early_elections;
-pub(crate) mod hand_over;
+mod last_signs;
+pub(crate) mod read_index;
 #[cfg(test)]
 mod tests;
-pub(super) mod tracker;
+pub(crate) mod tracker;

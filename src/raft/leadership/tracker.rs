@@ -15,15 +15,15 @@
 //! the whole process is paused, the pause cannot use up both timeouts. This member then has time to read the messages
 //! that arrived during the pause before it reports that there is no leader.
 
+use super::last_signs::LastSigns;
 use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::poison::IgnorePoison;
 use crate::raft::Types;
-use crate::raft::addresses::table::Addresses;
-use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
-use crate::raft::leases::last_signs::LastSigns;
+use crate::raft::identity::Identity;
+use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::state_machine::Raft;
 use crate::wire::{Endpoint, RpcClient, Security};
 use futures::{FutureExt, select_biased};

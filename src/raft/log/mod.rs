@@ -36,8 +36,6 @@ pub(crate) mod tests;
 mod writer;
 
 use super::format::{entry_bytes, memory_bytes};
-use super::observation::meters::Meters;
-use super::observation::trace::Timeline;
 use super::{Entry, LogId, Types, Vote, trace_entry};
 use crate::api::level::Level;
 use crate::erased::boxed;
@@ -45,6 +43,8 @@ use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::Worker;
 use crate::poison::IgnorePoison;
+use crate::telemetry::meters::Meters;
+use crate::telemetry::trace::Timeline;
 use bytes::Bytes;
 use disk::{Disk, OpenedLog, StoredValues};
 use index::{IndexChange, LogIndex};
@@ -236,18 +236,18 @@ impl LogStore {
     }
 
     /// From now on, records the time of each sync in `meters`.
-    pub(super) fn measure_with(&self, meters: Meters) {
+    pub(crate) fn measure_with(&self, meters: Meters) {
         self.shared().meters = meters;
     }
 
     /// The folder of the log's files.
-    pub(super) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         &self.inner.folder
     }
 
     /// The longest time that an append has waited for the disk since this function was last called. An append that
     /// still waits counts too.
-    pub(super) fn slowest_flush(&self) -> Duration {
+    pub(crate) fn slowest_flush(&self) -> Duration {
         let mut shared = self.shared();
         let waits = shared.pending.front().map_or(Duration::ZERO, |append| append.since.elapsed());
         mem::take(&mut shared.slowest).max(waits)
@@ -260,23 +260,23 @@ impl LogStore {
     }
 
     /// The last saved vote.
-    pub(super) fn vote(&self) -> Option<Vote> {
+    pub(crate) fn vote(&self) -> Option<Vote> {
         self.shared().vote
     }
 
     /// The last log id that is known to be committed.
-    pub(super) fn committed(&self) -> Option<LogId> {
+    pub(crate) fn committed(&self) -> Option<LogId> {
         self.shared().committed
     }
 
     /// The last purged log id, and the last log id.
-    pub(super) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
+    pub(crate) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
         let shared = self.shared();
         (shared.purged, shared.last)
     }
 
     /// The log id at `index`, if the log has that entry or if it is the last purged one.
-    pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, Fault> {
+    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, Fault> {
         let (purged, _) = self.ends();
         if let Some(purged) = purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));

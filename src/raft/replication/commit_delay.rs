@@ -15,8 +15,8 @@
 //! Invariant: a commit message waits for [`COMMIT_DELAY`] at most, which the timer may round up by a millisecond. It is
 //! dropped only when replaced by the next message, which begins at the same entry and carries the commit index too.
 
+use super::group_commit::GroupCommit;
 use crate::raft::Types;
-use crate::raft::requests::group_commit::GroupCommit;
 use futures::stream::{Stream, StreamExt, unfold};
 use openraft::raft::AppendEntriesRequest;
 use std::time::Duration;

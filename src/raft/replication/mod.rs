@@ -3,17 +3,21 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`network`] | sends openraft's messages, and lists the methods that members call on each other |
-//! | [`peer_server`] | receives and answers them |
 //! | [`refusals`] | records which members refuse the calls of this one for good |
 //! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
 //! | [`spare_connections`] | reuses a candidate's connections for the vote, and once it is the leader |
-//! | [`incoming_snapshots`] | the snapshots that are being received |
-//! | [`rate_limit`] | limits the rate of snapshots and of other bulk transfers |
+//! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
+//! | [`connection_log`] | logs outages of the connections to other members |
+//! | [`addresses`] | the address at which this member dials each other member |
+//! | [`process_exits`] | notices that the connections of another member have closed |
+//!
+//! [`member::peer_server`](crate::member::peer_server) answers the messages.
 
-pub(super) mod commit_delay;
-mod incoming_snapshots;
+pub(crate) mod addresses;
+mod commit_delay;
+pub(crate) mod connection_log;
+pub(crate) mod group_commit;
 pub(crate) mod network;
-pub(crate) mod peer_server;
-pub(crate) mod rate_limit;
+pub(crate) mod process_exits;
 pub(crate) mod refusals;
 mod spare_connections;

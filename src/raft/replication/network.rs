@@ -1,7 +1,7 @@
 //! Sends openraft's messages to the other members.
 //!
 //! There are three connections to each member: for votes and entries, for heartbeats, and for snapshots. So heartbeats
-//! never wait behind entries, and neither waits behind a snapshot. ([`crate::raft::integrity::compare`] opens a fourth
+//! never wait behind entries, and neither waits behind a snapshot. ([`crate::member::integrity::compare`] opens a fourth
 //! connection.) The handshake of each connection names the group, the caller and the target, so that a wrong address
 //! leads to a refusal and not to a vote.
 //!
@@ -14,11 +14,14 @@
 //!
 //! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
 //! sent ([`StateMachine`](crate::raft::state::state_machine::StateMachine)), unless it gets too large. A very slow
-//! transfer is therefore aborted ([`TransferLimit`](super::rate_limit::TransferLimit)), and openraft begins another one
+//! transfer is therefore aborted ([`TransferLimit`](crate::raft::rate_limit::TransferLimit)), and openraft begins another one
 //! with a new view.
 
+use super::addresses::{AddressTable, Addresses};
 use super::commit_delay::delaying_commits;
-use super::rate_limit::{CHUNK_BYTES, RateLimiter};
+use super::connection_log::ConnectionLog;
+use super::group_commit::GroupCommit;
+use super::process_exits::ProcessExits;
 use super::refusals::Refusals;
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
@@ -27,19 +30,16 @@ use crate::error::{Error, Fault, Reason};
 use crate::fault::{Point, point};
 use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
-use crate::raft::addresses::table::{AddressTable, Addresses};
-use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
-use crate::raft::exits::processes::ProcessExits;
 use crate::raft::format::{AppendAnswer, VoteCall, position};
-use crate::raft::levels::group_level::GroupLevel;
-use crate::raft::observation::connection_log::ConnectionLog;
-use crate::raft::observation::meters::names::{Count, Timed};
-use crate::raft::requests::group_commit::GroupCommit;
+use crate::raft::group_level::GroupLevel;
+use crate::raft::identity::Identity;
+use crate::raft::rate_limit::{CHUNK_BYTES, RateLimiter};
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
 use crate::raft::{LogId, Peer, Types, Vote};
+use crate::telemetry::meters::names::{Count, Timed};
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
 use bytes::Bytes;
 use futures::future::{BoxFuture, select};

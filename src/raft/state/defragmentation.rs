@@ -49,7 +49,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
 use crate::raft::cadence::Cadence;
-use crate::raft::replication::rate_limit::RateLimiter;
+use crate::raft::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
 use std::num::NonZeroU64;
 use std::sync::Arc;

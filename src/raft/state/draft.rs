@@ -11,7 +11,7 @@
 use crate::error::Fault;
 use crate::lmdb;
 use crate::mvcc::{Generations, LoadError, SnapshotLoader, Store, View};
-use crate::raft::replication::rate_limit::CountGuard;
+use crate::raft::rate_limit::CountGuard;
 use bytes::Bytes;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,10 +36,7 @@ impl Draft {
     }
 
     /// Creates a draft while the current state is not open. A repair calls this before the node starts.
-    pub(in crate::raft) fn beside(
-        generations: &Generations,
-        map_bytes: usize,
-    ) -> Result<Self, Fault> {
+    pub(crate) fn beside(generations: &Generations, map_bytes: usize) -> Result<Self, Fault> {
         let folder = DraftFolder { path: generations.draft(), _receiving: None };
         Self::new(folder, map_bytes)
     }
@@ -86,7 +83,7 @@ impl Drop for DraftFolder {
 
 impl Loaded {
     /// Closes the state and makes it the current one for the next start.
-    pub(in crate::raft) fn become_current(self, generations: &Generations) -> Result<(), Fault> {
+    pub(crate) fn become_current(self, generations: &Generations) -> Result<(), Fault> {
         let Self { store, folder } = self;
         if !store.close(CLOSING) {
             return Err(Fault::already_open(&folder.path));

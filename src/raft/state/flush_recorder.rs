@@ -6,7 +6,7 @@ use crate::error::{Error, Fault};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{Flush, LoadError, Store};
 use crate::poison::IgnorePoison;
-use crate::raft::replication::rate_limit::{CountGuard, TransferCounter};
+use crate::raft::rate_limit::{CountGuard, TransferCounter};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Mutex;

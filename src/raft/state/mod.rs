@@ -13,6 +13,14 @@
 //! - when the memtable has [`FLUSH_BYTES`](threads::FLUSH_BYTES), or a timer of the member asks for a flush;
 //! - when a snapshot, a backup or the shutdown needs all applied entries in the tables.
 //!
+//! | file | how it protects the state |
+//! |---|---|
+//! | [`hash_checkpoints`] | the hashes of the state at certain log indexes, and the rule that finds a diverged member |
+//! | [`full_scan`] | reads all rows of this member once a day |
+//! | [`damage`] | decides whether damaged rows stop the member |
+//! | [`repair_sources`] | sends this member's state to a member that repairs its own |
+//! | [`running_backups`] | cancels backups that make the state's file grow too much |
+//!
 //! Invariants
 //! - Entries are applied in the order in which they were submitted, and other jobs of the apply thread keep their place
 //!   in this order.
@@ -26,11 +34,15 @@
 //! - The queue holds at most [`QUEUE_UNITS`] kilobytes of entries, or one batch that is larger than that.
 
 pub(crate) mod compaction;
+mod damage;
 pub(crate) mod defragmentation;
 pub(crate) mod draft;
 mod files;
 mod flush_recorder;
-pub(super) mod flushes;
+pub(crate) mod full_scan;
+pub(crate) mod hash_checkpoints;
+mod repair_sources;
+pub(crate) mod running_backups;
 pub(crate) mod state_machine;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -38,16 +50,11 @@ mod threads;
 pub(crate) mod watches;
 
 use super::LogId;
-use super::backup::in_progress::Backups;
-use super::bootstrap::identity::Base;
 use super::format::log_id;
-use super::integrity::hash_checkpoints::{HashCheckpoints, HashReport};
-use super::integrity::repair_sources::RepairSources;
-use super::leases::lessor::Lessor;
+use super::identity::Base;
+use super::lessor::Lessor;
 use super::log::LogStore;
-use super::observation::meters::Meters;
-use super::observation::trace::Timeline;
-use super::replication::rate_limit::{CountGuard, TransferCounter, TransferLimit};
+use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
@@ -55,11 +62,16 @@ use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
 };
 use crate::poison::IgnorePoison;
+use crate::telemetry::meters::Meters;
+use crate::telemetry::trace::Timeline;
 use crate::types::Revision;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use draft::{Draft, DraftFolder, Loaded};
 use flush_recorder::FlushRecorder;
+use hash_checkpoints::{HashCheckpoints, HashReport};
+use repair_sources::RepairSources;
+use running_backups::Backups;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -153,8 +165,8 @@ pub(crate) struct State {
     pub(crate) watches: Arc<WatchRegistry>,
     pub(crate) lessor: Lessor,
     /// The copies of this state that other members are fetching for a repair.
-    pub(super) repair_sources: RepairSources,
-    pub(super) backups: Backups,
+    pub(crate) repair_sources: RepairSources,
+    pub(crate) backups: Backups,
     /// The hashes of the state at earlier log indexes, which members compare to detect a diverged state.
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: TransferCounter,
@@ -288,13 +300,13 @@ impl State {
     }
 
     /// Returns the first fault of this member as an error, if it has failed.
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(crate) fn check(&self) -> Result<(), Fault> {
         self.first.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Waits until the entries up to `last`, the end of the log at startup, are applied and flushed. Then removes the
     /// marker file (see the field `starting`): a restart will not apply these entries again, so they cannot crash it.
-    pub(super) async fn started(self: &Arc<Self>, last: Option<u64>) {
+    pub(crate) async fn started(self: &Arc<Self>, last: Option<u64>) {
         if self.starting.lock().ignore_poison().is_none() {
             // There is no marker to remove, so no flush is needed.
             return;
@@ -319,7 +331,7 @@ impl State {
     }
 
     /// The hashes of the state at earlier log indexes and at the current index, for the comparison with other members.
-    pub(super) fn report(&self) -> HashReport {
+    pub(crate) fn report(&self) -> HashReport {
         let (progress, hash) = self.summary();
         let now = progress.applied.map(|index| HashCheckpoint { index, hash });
         self.hash_checkpoints().report(now)
@@ -334,7 +346,7 @@ impl State {
     ///
     /// `content` is stored in the file, and includes the reason. An existing mark is overwritten only if `replaces` is
     /// true.
-    pub(super) async fn distrust(
+    pub(crate) async fn distrust(
         self: &Arc<Self>,
         content: Bytes,
         replaces: bool,
@@ -485,7 +497,7 @@ impl State {
     }
 
     /// The size limit for the file of `store` during a long read that begins now. Beyond it, the read is cancelled.
-    pub(super) fn file_max(&self, store: &Store) -> Result<u64, Fault> {
+    pub(crate) fn file_max(&self, store: &Store) -> Result<u64, Fault> {
         let bytes = store.bytes()?;
         Ok(bytes.saturating_add(self.growth_max(store, bytes)))
     }
@@ -528,7 +540,7 @@ impl State {
 
     /// Begins to send this state to member `to`, which repairs its own state with it. Returns the log id of the last
     /// applied entry, or `None` if nothing was applied yet.
-    pub(super) async fn begin_repair_source(
+    pub(crate) async fn begin_repair_source(
         self: &Arc<Self>,
         to: u64,
         transfer: u64,

@@ -28,10 +28,10 @@ use crate::mvcc::{self, EntryBody, SnapshotReader, View};
 use crate::poison::IgnorePoison;
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
-use crate::raft::observation::trace::PortableSpan;
 use crate::raft::state::draft::Loaded;
 use crate::raft::state::{Responder, State};
 use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
+use crate::telemetry::trace::PortableSpan;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryStreamExt};
 use openraft::storage::{

@@ -11,7 +11,6 @@ use super::*;
 use crate::api::Command;
 use crate::mvcc;
 use crate::mvcc::{EntryBody, Generations};
-use crate::raft::integrity::repair::DistrustReason;
 use crate::types::TxnOutcome;
 use crate::types::{Op, OpResult, TxnOp};
 use futures::FutureExt;
@@ -553,26 +552,4 @@ async fn a_state_that_differs_from_the_group_is_not_readable() {
         assert!(matches!(fault.reason(), Reason::StateDiffers { .. }), "{fault}");
     }
     assert!(state.close(Duration::from_secs(10)));
-}
-
-/// A member marks its state as untrusted with a file that holds the reason. A state marked as damaged may be used again
-/// if it passes a new check, but a state that differs from the group's may never be. So `IsDamaged` must not overwrite
-/// `Differs`. The test also checks that a failed member can still write the mark.
-#[tokio::test]
-async fn marking_a_state_as_damaged_does_not_overwrite_its_mark_as_diverged() {
-    let [differs, damaged] =
-        [DistrustReason::Differs, DistrustReason::IsDamaged].map(|why| (why, why.encode(None)));
-    for (first, second, stays) in [
-        (&differs, &damaged, &differs),
-        (&damaged, &differs, &differs),
-        (&damaged, &damaged, &damaged),
-    ] {
-        let (folder, state) = empty_state();
-        state.distrust(first.1.clone(), first.0 == DistrustReason::Differs).await.unwrap();
-        state.fail(Fault::from_reason(Reason::StateDiffers { index: 4, own: 1, others: 2 }));
-        state.distrust(second.1.clone(), second.0 == DistrustReason::Differs).await.unwrap();
-        let mark = Generations::untrusted(folder.path()).unwrap();
-        assert_eq!(mark.as_deref(), Some(&stays.1[..]), "{:?}, then {:?}", first.0, second.0);
-        assert!(state.close(Duration::from_secs(10)));
-    }
 }

@@ -29,10 +29,10 @@ use crate::lmdb::{self, FolderLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
 use crate::poison::IgnorePoison;
-use crate::raft::observation::meters::Meters;
-use crate::raft::observation::meters::names::{Count, Timed};
-use crate::raft::observation::trace::PortableSpan;
 use crate::raft::{ApplyResult, Types};
+use crate::telemetry::meters::Meters;
+use crate::telemetry::meters::names::{Count, Timed};
+use crate::telemetry::trace::PortableSpan;
 use openraft::storage::ApplyResponder;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -402,7 +402,7 @@ impl Applier {
         point(Point::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);
         if !batch.policy_changes.is_empty() {
-            batch.policy_changes.iter().for_each(crate::raft::auth::audit::policy_changed);
+            batch.policy_changes.iter().for_each(crate::telemetry::audit::policy_changed);
             // A change of the policy touches no key, but can end any watch.
             state.watches.wake_all(batch.revision);
         }

@@ -9,12 +9,12 @@ use crate::api::{
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::mvcc;
-use crate::raft;
 use crate::types::{
     Changes, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Member, NodeId,
     Op, OpResult, Page, Revision, Status, TxnOp, TxnOutcome,
 };
 use crate::wire;
+use crate::{member, raft};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -165,9 +165,9 @@ fn seeds() -> Vec<(&'static Target, Seeds)> {
         ("command", commands),
         ("value", values),
         ("value_bincode", values_with_bincode),
-        ("entry", raft::fuzz::seeds::entry),
-        ("peer_call", raft::fuzz::seeds::peer_call),
-        ("founding", raft::fuzz::seeds::founding),
+        ("entry", member::fuzz::seeds::entry),
+        ("peer_call", member::fuzz::seeds::peer_call),
+        ("founding", member::fuzz::seeds::founding),
         ("log_record", raft::log::fuzz::seeds::record),
         ("log", raft::log::fuzz::seeds::log),
         ("tables", mvcc::fuzz::seeds::tables),

@@ -19,8 +19,8 @@ use crate::codec;
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::mvcc::LogPosition;
 use crate::raft::EntryPayload;
-use crate::raft::bootstrap::identity::{BootstrapRecord, Joined};
 use crate::raft::format::log_id;
+use crate::raft::identity::{BootstrapRecord, Joined};
 use crate::raft::{Entry, LogId, Vote};
 use bytes::Bytes;
 use std::fs;
@@ -151,7 +151,7 @@ pub(crate) mod seeds {
 
     fn entries(first: usize, count: usize) -> Vec<u8> {
         let mut content = Vec::new();
-        for entry in super::super::super::fuzz::seeds::entries().iter().skip(first).take(count) {
+        for entry in crate::member::fuzz::seeds::entries().iter().skip(first).take(count) {
             record::write_entry(entry, &mut content);
         }
         content

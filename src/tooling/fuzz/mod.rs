@@ -14,9 +14,9 @@ use crate::client::Codec;
 use crate::codec::layout::Layout;
 use crate::error::Error;
 use crate::mvcc;
-use crate::raft;
 use crate::types::TxnOutcome;
 use crate::wire;
+use crate::{member, raft};
 use bytes::Bytes;
 use folder::in_folder;
 use std::collections::BTreeMap;
@@ -68,9 +68,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "command", run: command, heap: RECORDS },
     Target { name: "value", run: value, heap: RECORDS },
     Target { name: "value_bincode", run: value_bincode, heap: COLD },
-    Target { name: "entry", run: raft::fuzz::entry, heap: RECORDS },
-    Target { name: "peer_call", run: raft::fuzz::peer_call, heap: RECORDS },
-    Target { name: "founding", run: raft::fuzz::founding, heap: COLD },
+    Target { name: "entry", run: member::fuzz::entry, heap: RECORDS },
+    Target { name: "peer_call", run: member::fuzz::peer_call, heap: RECORDS },
+    Target { name: "founding", run: member::fuzz::founding, heap: COLD },
     Target { name: "log_record", run: raft::log::fuzz::record, heap: COLD },
     Target { name: "log", run: |input| in_folder(raft::log::fuzz::log, input), heap: STATE },
     Target { name: "tables", run: mvcc::fuzz::tables, heap: RECORDS },

@@ -21,8 +21,8 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::builder::Entrance;
-use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation, random_u128};
 use crate::raft::folders::retire::Disposal;
+use crate::raft::identity::{Base, BootstrapRecord, random_incarnation, random_u128};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@ use crate::api::locate::Instruction;
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::raft::autopilot::manager::{has_vote, is_last};
-use crate::raft::context::MemberContext;
+use crate::member::autopilot::manager::{has_vote, is_last};
+use crate::member::context::MemberContext;
 use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep, timeout};
 

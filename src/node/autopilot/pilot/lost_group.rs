@@ -18,16 +18,14 @@ use crate::api::locate::{GroupOrigin, Presence};
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
+use crate::member::backup::in_place;
+use crate::member::roster::REMEMBERED_HEARTBEATS;
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::builder::Entrance;
 use crate::node::map_size;
-use crate::raft::autopilot::roster::REMEMBERED_HEARTBEATS;
-use crate::raft::backup::in_place;
-use crate::raft::bootstrap::identity::{
-    Base, BootstrapRecord, random_incarnation, random_u64, wall_clock,
-};
 use crate::raft::folders::retire::Disposal;
+use crate::raft::identity::{Base, BootstrapRecord, random_incarnation, random_u64, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::{GroupEvent, Problem};
 use std::time::Duration;

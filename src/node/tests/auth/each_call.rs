@@ -8,7 +8,7 @@ use crate::api::{
     SessionRenewal, WatchRequest, WatchResponse,
 };
 use crate::codec::layout::Layout;
-use crate::raft::auth::checks::{Rule, rule};
+use crate::member::requests::auth::checks::{Rule, rule};
 use crate::types::{LeaseId, MemberProfile, Secret};
 use std::collections::BTreeSet;
 

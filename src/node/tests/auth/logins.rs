@@ -195,7 +195,7 @@ async fn a_token_works_at_every_member_and_after_a_restart_until_it_is_idle() {
 }
 
 fn login_digest(token: &str) -> crate::api::auth::TokenDigest {
-    crate::raft::auth::tokens::digest(&crate::types::Secret(token.to_owned())).unwrap()
+    crate::member::credentials::tokens::digest(&crate::types::Secret(token.to_owned())).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use super::*;
 use crate::api::Call;
 use crate::lmdb;
 use crate::mvcc::{self, EntryBody};
-use crate::raft::levels::group_level::LevelOption;
+use crate::raft::group_level::LevelOption;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::meta;
 use crate::raft::state::tests::{damage, empty_state, entry_with, op_entry};

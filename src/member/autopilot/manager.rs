@@ -1,0 +1,255 @@
+//! The leader's task that applies the rules of the [plan](super::plan), and the answers to replicas and operators.
+
+use super::plan::{SILENT_HEARTBEATS, Seat, Situation, Step};
+use crate::api::Response;
+use crate::api::locate::{Instruction, Locate, Presence};
+use crate::erased::boxed;
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, Point, bug, point};
+use crate::logging::LoggedCondition;
+use crate::member::context::MemberContext;
+use crate::member::elections::hand_over;
+use crate::member::local_member::LocalMember;
+use crate::member::membership::changes::{self, follows, lag, metrics, settled};
+use crate::member::roster::Roster;
+use crate::member::roster::place::Place;
+use crate::raft::Types;
+use crate::telemetry::meters::names::Count;
+use crate::types::{AutopilotStatus, GroupEvent};
+use futures::{FutureExt, select_biased};
+use openraft::{ChangeMembers, RaftMetrics};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often per heartbeat the leader plans while a member is catching up or leaving. Otherwise it plans once.
+const BUSY_PLANS: u32 = 10;
+
+/// Changes the members while this member leads.
+#[boxed]
+pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Roster>) {
+    let (timing, mut leadership) = (context.timing, context.leader.changes());
+    let mut failing = LoggedCondition::new(timing.patience());
+    while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
+        note_longest_session(&context, &roster);
+        let metrics = metrics(&context.raft);
+        let situation = situation(&context, &roster, &metrics);
+        let is_busy = situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
+        let pause = if is_busy { timing.heartbeat / BUSY_PLANS } else { timing.heartbeat };
+        let Some((step, why)) = situation.next_step() else {
+            failing.ends();
+            select_biased! {
+                () = roster.reported.notified().fuse() => {}
+                () = context.cadence.next(pause).fuse() => {}
+            }
+            continue;
+        };
+        point(Point::AutopilotSteps);
+        let (node, limit) = (context.identity.node, timing.patience() * 2);
+        let taken = timeout(limit, take(&context, &metrics, step)).await;
+        match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {
+            Ok(()) => {
+                let decision = format!("the leader {why}");
+                tracing::info!(node, "{decision}");
+                context.state.meters.count(Count::Decisions, 1);
+                context.observation.events.push(GroupEvent::Decided { decision });
+                failing.ends();
+            }
+            Err(error) => {
+                if failing.holds().is_some() {
+                    tracing::warn!(node, %error, "a change fails, and is tried again: the leader {why}");
+                }
+                sleep(timing.heartbeat / BUSY_PLANS).await;
+            }
+        }
+    }
+}
+
+/// On the leader, updates the longest time to live that its reports name.
+fn note_longest_session(context: &MemberContext, roster: &Roster) {
+    if let Some(longest) = context.state.lessor.longest_session(context.sessions()) {
+        roster.own().longest_session = longest;
+    }
+}
+
+/// Makes a change, unless the membership has changed since `metrics`.
+async fn take(local: &LocalMember, metrics: &RaftMetrics<Types>, step: Step) -> Result<(), Error> {
+    let members = settled(metrics)?;
+    match step {
+        Step::SetVoters(voters) => changes::set_voters(local, voters, &members).await,
+        Step::Remove(id) => {
+            changes::propose(local, ChangeMembers::RemoveNodes([id].into()), &members).await
+        }
+        Step::HandOver(id) => hand_over::move_leader(local, id.into()).await.map(drop),
+    }
+}
+
+fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Types>) -> Situation {
+    let (own, members) = (context.identity.node, metrics.membership_config.membership());
+    let voters: BTreeSet<u64> = members.voter_ids().collect();
+    let own_report = roster.report();
+    let mut reports = roster.reports();
+    let ages = reports.follow(metrics.current_term, members.nodes().map(|(id, _)| *id));
+    let limit = roster.heartbeats(SILENT_HEARTBEATS);
+    // If a member has never answered this leader, its silence under earlier leaders counts too.
+    // Otherwise a dead learner would stay for as long as the leader changes once a minute.
+    let silence = |id: u64, known_for: Duration| {
+        let earlier = reports.silences().find(|it| it.0 == id && !bug(Bug::SilenceBeginsAnew));
+        lag(own, metrics, id).1.unwrap_or(earlier.map_or(known_for, |it| it.1.max(known_for)))
+    };
+    let silences = ages.iter().map(|(id, known_for)| (*id, silence(*id, *known_for)));
+    let silences: Vec<_> = silences.filter(|(_, time)| *time >= limit).collect();
+    let seat = |(id, known_for): (u64, Duration)| Seat {
+        id,
+        is_voter: voters.contains(&id),
+        silent_for: match known_for < limit {
+            // Give the member time to answer, because it may have returned with this leader.
+            true => lag(own, metrics, id).1.unwrap_or(known_for),
+            false => silence(id, known_for),
+        },
+        known_for,
+        has_caught_up: follows(own, metrics, id),
+        report: if id == own {
+            Some(own_report.clone())
+        } else {
+            reports.members.get(&id).cloned()
+        },
+    };
+    let seats: Vec<Seat> = ages.into_iter().map(seat).collect();
+    reports.set_silences(&silences);
+    // A replica counts as invited until it has reported as a member, so that it has a place all the time.
+    for (id, peer) in members.nodes() {
+        if reports.members.contains_key(id) {
+            reports.invited.remove(&peer.incarnation);
+        }
+    }
+    Situation {
+        leader: own,
+        heartbeat: context.timing.heartbeat,
+        seats,
+        is_changing: settled(metrics).is_err(),
+        clients: reports.clients.len(),
+        invited: reports.invited.values().map(|(place, _)| place.clone()).collect(),
+    }
+}
+
+/// What the member of a replica says about itself. It names no leader that has lost its majority: such a leader still
+/// sends heartbeats now and then, which would keep the replicas from reporting the loss.
+pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
+    let mut presence = context.presence();
+    if let Some(member) = presence.member.as_mut().filter(|_| context.known_leader().is_none()) {
+        member.leader = None;
+    }
+    presence
+}
+
+/// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
+#[boxed]
+pub(crate) async fn answer_locate(
+    context: &MemberContext,
+    locate: &Locate,
+) -> Result<Response, Error> {
+    let mut located = context.locate(&locate.caller).await?;
+    if let Some(roster) = &context.roster {
+        note_longest_session(context, roster);
+        located.callee = replica_presence(context);
+        roster.look_for_two_groups(&locate.caller);
+        if located.callee.leads() && located.founding.is_none() {
+            located.instruction = instruct(context, roster, &locate.caller);
+            if let Some(report) = &mut located.callee.replica {
+                report.details.silent = roster.reports().silences().collect();
+            }
+        }
+    }
+    Ok(Response::Located(Arc::new(located)))
+}
+
+/// Records the report of a replica, and returns what the leader wants it to do.
+fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Option<Instruction> {
+    let is_ours =
+        caller.name == roster.name && caller.group.is_none_or(|it| it.id == context.identity.group);
+    let report = caller.replica.as_ref().filter(|_| is_ours && caller.process != roster.process)?;
+    let situation = || situation(context, roster, &metrics(&context.raft));
+    if let Some(id) = caller.member_id() {
+        if context.is_removed(id) {
+            return Some(Instruction::Stop);
+        }
+        roster.reports().clients.remove(&caller.process);
+        roster.note_member(id, report);
+        return situation().instruct_member(id);
+    }
+    // A replica that cannot join must not take the place of one that can.
+    if caller.address.is_empty() || report.options.heartbeat != context.timing.heartbeat {
+        return Some(Instruction::Wait);
+    }
+    let known_for = roster.reports().note_client(caller.process);
+    if roster.reports().invited.contains_key(&caller.incarnation) {
+        return Some(Instruction::Join);
+    }
+    let place = Place::of(Some(report));
+    let instruction = situation().instruct_client(&place, known_for);
+    if instruction == Some(Instruction::Join) {
+        roster.reports().invited.insert(caller.incarnation, (place, Instant::now()));
+    }
+    instruction
+}
+
+/// How the group manages itself. `None` unless this member is a replica and leads.
+pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
+    let roster = context.roster.as_ref().filter(|_| context.leader.current().is_me)?;
+    let situation = situation(context, roster, &metrics(&context.raft));
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let (seats, (voters, learners)) = (situation.seats.iter(), situation.wanted());
+    let zoned = seats.clone().filter(|seat| !seat.zone().is_empty());
+    Some(AutopilotStatus {
+        voters_wanted: count(voters),
+        learners_wanted: count(learners),
+        clients: count(situation.clients),
+        zones: zoned.map(|seat| (seat.id.into(), seat.zone().to_owned())).collect(),
+        leaving: seats.filter(|seat| seat.is_leaving()).map(|seat| seat.id.into()).collect(),
+        summary: situation.summary(),
+    })
+}
+
+/// Accepts an operator's request to found the group again, if this replica reaches no majority.
+pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
+    let refuse = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() }.into());
+    let Some(roster) = &local.roster else {
+        return refuse(
+            "this member was not started with autopilot, so it cannot found its group again: use `quorate recover`",
+        );
+    };
+    let mut own = roster.own();
+    if own.majority_lost.is_none() {
+        return refuse(
+            "the group is not founded again, because this member does not report a lost majority: it has a leader, \
+             reaches a majority of the voters, or has lacked them for only a few seconds",
+        );
+    }
+    if let Some(obstacle) = &own.refounding_obstacle {
+        return refuse(&format!("the group is not founded again, because {obstacle}"));
+    }
+    own.told_to_refound = Some(Instant::now());
+    roster.prompted.notify_one();
+    Ok(Response::Refound)
+}
+
+/// Whether the member is a voter in its newest or in its committed membership.
+pub(crate) fn has_vote(context: &MemberContext) -> bool {
+    let own = context.identity.node;
+    context.membership().voter_ids().any(|id| id == own)
+        || context.committed().membership().voter_ids().any(|id| id == own)
+}
+
+/// Whether the member is the only voter, and no learner answers it. Its shutdown is then the normal
+/// end of the whole service.
+pub(crate) fn is_last(context: &MemberContext) -> bool {
+    let own = context.identity.node;
+    let members = context.membership();
+    let metrics = metrics(&context.raft);
+    members.voter_ids().all(|id| id == own)
+        && !members
+            .non_write_voter_ids()
+            .any(|id| changes::is_alive(context, lag(own, &metrics, id).1))
+}

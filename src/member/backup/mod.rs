@@ -1,0 +1,13 @@
+//! Backups: a copy of the state in one file, from which a new group can be founded. `mvcc/backup` defines the format.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`running_member`] | makes a backup of a running member, and restores a backup into the folder of a new member |
+//! | [`stopped_member`] | makes a backup from the folder of a stopped member |
+//! | [`in_place`] | turns the folder of a stopped member into the first state of a new group |
+//! | [`client_backups`] | keeps a backup between the requests of a client that fetches its chunks |
+
+pub(super) mod client_backups;
+pub(crate) mod in_place;
+pub(crate) mod running_member;
+pub(crate) mod stopped_member;

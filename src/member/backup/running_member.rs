@@ -1,0 +1,200 @@
+//! Backup files: writes one from a running member, and restores one into the folder of a new member.
+//!
+//! ```text
+//! member: flush ─▶ view ─▶ BackupReader ─▶ chunks ····▶ the client              on a thread for blocking work
+//!
+//! file ─▶ BackupVerifier ─▶ its metadata                                        on the caller's thread
+//!      └▶ Restorer ────────▶ folder/state-000002, CURRENT                       under the lock of the folder
+//! ```
+//!
+//! A restore runs offline, in the folder of each founding member of the new group: see `DESIGN.md`. `inspect` and
+//! `restore` need no async runtime. They do blocking disk I/O, and the caller passes a callback that can cancel them.
+//!
+//! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
+//! incomplete folder, but the restore can be repeated in it.
+
+use crate::erased::boxed;
+use crate::error::{Error, Fault, Reason};
+use crate::lmdb::FolderLock;
+use crate::member::local_member::LocalMember;
+use crate::mvcc::{
+    BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, Restorer,
+};
+use crate::raft::state::running_backups::Reading;
+use crate::types::{BackupInfo, Restored};
+use bytes::Bytes;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Take};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How many bytes of a backup file are read at once. A restore writes them in one transaction.
+const READ_BYTES: usize = 4 << 20;
+/// The time limit for closing the restored state. Closing waits only for open readers, and there should be none.
+const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+const PADDING_MARK: [u8; 8] = *b"QRTEPADS";
+
+impl LocalMember {
+    /// Begins a backup of the state, which includes every log entry that has been applied so far.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, no backup was begun.
+    #[boxed]
+    pub(crate) async fn backup(&self) -> Result<Arc<Reading>, Error> {
+        let origin = BackupOrigin { group: self.identity.group, name: self.bootstrap.name() };
+        let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
+        let reader = BackupReader::new(view, &origin)?;
+        let file_max = self.state.file_max(&reader.store())?;
+        Ok(self.state.backups.begin(reader, file_max))
+    }
+
+    /// Reads the next chunk of a backup, or its summary after the last chunk. Blocks.
+    pub(crate) fn read_backup(&self, reading: &Reading, bytes_max: usize) -> Result<Piece, Error> {
+        let piece = self.read_next(reading, bytes_max);
+        if reading.is_over.load(Ordering::SeqCst) {
+            drop(reading.reader().take());
+        }
+        piece
+    }
+
+    fn read_next(&self, reading: &Reading, bytes_max: usize) -> Result<Piece, Error> {
+        let mut slot = reading.reader();
+        drop(slot.take_if(|reader| reading.is_too_large(reader)));
+        let Some(reader) = slot.as_mut() else { return Err(self.abandoned()) };
+        let report = |fault| self.state.report_damage(fault, &[self.identity.node]);
+        if let Some(chunk) = reader.next_chunk(bytes_max).map_err(report)? {
+            return Ok(Piece::Chunk(chunk));
+        }
+        let info = slot.take().map(BackupReader::finish).transpose().map_err(report)?;
+        info.map(Piece::End).ok_or_else(|| self.abandoned())
+    }
+
+    fn abandoned(&self) -> Error {
+        if self.state.check().is_err() || self.state.view().is_err() {
+            return self.stopped();
+        }
+        let detail = "it took so long that the file of the state has grown too much: write the backup to a faster disk";
+        Fault::disk("cannot write the backup", io::Error::new(io::ErrorKind::TimedOut, detail))
+            .into()
+    }
+}
+
+/// The result of one read from a backup.
+#[derive(Debug)]
+pub(crate) enum Piece {
+    Chunk(Bytes),
+    /// The backup is complete, and all checksums were correct.
+    End(BackupInfo),
+}
+
+/// Fails if a restore into `folder` was begun but not completed.
+pub(crate) fn check_restored(folder: &Path) -> Result<(), Error> {
+    Ok(Generations::check_restored(folder)?)
+}
+
+/// Verifies a backup and returns its metadata. Blocks, and ends early when `go_on` returns false.
+pub(crate) fn inspect(path: &Path, go_on: &dyn Fn() -> bool) -> Result<BackupInfo, Error> {
+    let mut verifier = BackupVerifier::new();
+    read(open(path)?, path, go_on, |chunk| verifier.inspect(chunk))?;
+    Ok(verifier.info()?)
+}
+
+/// Restores a backup into a folder. The new group starts `bump` revisions above the revision of the backup. Blocks, and
+/// ends early when `go_on` returns false.
+pub(crate) fn restore(
+    path: &Path,
+    folder: &Path,
+    (bump, disables_auth): (u64, bool),
+    map_bytes: usize,
+    go_on: &dyn Fn() -> bool,
+) -> Result<Restored, Error> {
+    let file = open(path)?;
+    let _lock = FolderLock::take(folder)?;
+    let restoring = RestoreFolder::begin(folder)?;
+    let state = restoring.state();
+    let restorer =
+        Restorer::new(&state, map_bytes, bump).map(|it| it.disabling_auth(disables_auth));
+    let loaded = restorer.and_then(|mut restorer| {
+        read(file, path, go_on, |chunk| restorer.push(chunk))?;
+        finish(restorer, &state)
+    });
+    match loaded {
+        Ok(restored) => {
+            restoring.publish()?;
+            Ok(restored)
+        }
+        Err(fault) => {
+            restoring.abandon();
+            Err(fault.into())
+        }
+    }
+}
+
+/// Completes the restored state, and closes it.
+fn finish(restorer: Restorer, state: &Path) -> Result<Restored, Fault> {
+    let (store, backup) = restorer.finish()?;
+    let view = store.view()?;
+    let restored = Restored { backup, revision: view.revision(), state_hash: view.hash() };
+    drop(view);
+    if store.close(CLOSE_LIMIT) { Ok(restored) } else { Err(Fault::already_open(state)) }
+}
+
+fn unreadable(path: &Path, error: io::Error) -> Fault {
+    Fault::disk(format!("cannot read {}", path.display()), error)
+}
+
+/// Opens a backup file. The returned reader stops before any padding (see `bytes_before_padding`).
+fn open(path: &Path) -> Result<Take<File>, Fault> {
+    let opened = File::open(path).and_then(|mut file| {
+        let bytes = bytes_before_padding(&mut file)?;
+        Ok(file.take(bytes.unwrap_or(u64::MAX)))
+    });
+    opened.map_err(|error| unreadable(path, error))
+}
+
+/// The length of the backup if the file ends with *padding*, otherwise `None`. `etcdctl snapshot save` accepts only
+/// whole blocks of 512 bytes followed by their SHA-256, so `quorate-etcd` pads the backup like this:
+///
+/// ```text
+/// backup │ less than a block of zeros │ PADDING_MARK │ length of the backup, 8 bytes │ SHA-256, 32 bytes
+/// ```
+///
+/// The SHA-256 is not checked here, because the backup has checksums of its own.
+fn bytes_before_padding(file: &mut File) -> io::Result<Option<u64>> {
+    let metadata = file.metadata()?;
+    let length = metadata.len();
+    if !metadata.is_file() || length < 512 || length % 512 != 32 {
+        return Ok(None);
+    }
+    let (mut mark, mut bytes) = ([0; 8], [0; 8]);
+    let mark_at = file.seek(SeekFrom::Start(length - 48))?;
+    file.read_exact(&mut mark)?;
+    file.read_exact(&mut bytes)?;
+    file.rewind()?;
+    let bytes = u64::from_be_bytes(bytes);
+    let fits = mark_at.checked_sub(bytes).is_some_and(|zeros| zeros < 512);
+    Ok((mark == PADDING_MARK && fits).then_some(bytes))
+}
+
+/// Reads `file` in chunks, and passes each chunk to the callback `take`. Fails as soon as `go_on` returns false.
+fn read(
+    mut file: Take<File>,
+    path: &Path,
+    go_on: &dyn Fn() -> bool,
+    mut take: impl FnMut(&[u8]) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        if !go_on() {
+            return Err(Fault::from_reason(Reason::Closed));
+        }
+        match file.read(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(length) => take(&buffer[..length])?,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(unreadable(path, error)),
+        }
+    }
+}

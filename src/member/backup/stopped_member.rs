@@ -1,0 +1,251 @@
+//! Makes a backup from the folder of a stopped member. This is for a group that has lost its majority.
+//!
+//! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
+//! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
+//! clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
+//!
+//! ```text
+//! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
+//! log ── all later entries ─▶ Core ─▶ ┘ flushes
+//! ```
+//!
+//! Invariants
+//! - No entry is applied to the member's own tables. If the old group recovers, its leader may replace uncommitted
+//!   entries, and a state that had applied them would diverge from the group's state.
+//! - The draft never becomes the member's state. It is deleted after the backup, or, after a crash, when the member
+//!   next starts.
+//! - Nothing is created in a folder that lacks the log or the state.
+//! - All functions block, and need no runtime.
+
+use crate::error::{Error, Fault, Reason};
+use crate::lmdb::{FolderLock, MAP_STEP};
+use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
+use crate::raft::Entry;
+use crate::raft::config::Retention;
+use crate::raft::folders::{MemberFolders, refusal};
+use crate::raft::format::{entry_bytes, log_id};
+use crate::raft::identity::{Base, Records, random_u64};
+use crate::raft::log::LogStore;
+use crate::raft::state::state_machine::plain;
+use crate::types::{BackupInfo, Revision};
+use bytes::Bytes;
+use futures::FutureExt;
+use openraft::storage::RaftLogReader;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The applied changes are flushed to the temporary copy of the tables when they take this many bytes of memory.
+const FLUSH_BYTES: usize = 16 << 20;
+/// The timeout for closing the log or the tables. Closing waits until nothing else uses them, and nothing should.
+const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+/// The number of attempts to lock a folder, and the pause between attempts. Retries are needed because the threads of a
+/// node that has just stopped may still hold the lock.
+const LOCK_TRIES: u32 = 200;
+const LOCK_PAUSE: Duration = Duration::from_millis(5);
+
+/// The log and the state's LMDB tables of a stopped member, opened for a backup.
+#[derive(Debug)]
+pub(crate) struct StoppedMember {
+    folder: PathBuf,
+    generations: Generations,
+    store: Store,
+    /// The log holds the locks of the data folder and the log folder until it is closed.
+    log: LogStore,
+    map_bytes: usize,
+}
+
+impl StoppedMember {
+    /// Locks and opens the folders. `map_bytes` is the least address space to reserve for the tables.
+    pub(crate) fn open(
+        folder: &Path,
+        log_dir: Option<&Path>,
+        map_bytes: usize,
+    ) -> Result<Self, Fault> {
+        let folders = MemberFolders::new(folder, log_dir)?;
+        // Check that the folder holds a member before locking it, because locking would create a missing folder and a
+        // lock file. Check again under the locks, when nothing can change.
+        find_files(folder, &folders)?;
+        let locks = (lock(folder)?, folders.log_dir().map(lock).transpose()?);
+        let files = find_files(folder, &folders)?;
+        if Generations::untrusted(folder)?.is_some() {
+            return Err(Fault::corrupt(format!(
+                "{} has the mark UNTRUSTED, because its state is damaged or differs from the group's: use the folder of \
+                 another member, or a backup",
+                folder.display()
+            )));
+        }
+        let generations = Generations::open(folder)?;
+        let store = Store::open(&generations.current(), map_bytes)?;
+        // Reserve at least twice the size of the member's file for the draft, which starts as a copy of it and grows.
+        // The given `map_bytes` may be less than the member was configured with.
+        let needed = store.bytes()?.saturating_mul(2).next_multiple_of(MAP_STEP as u64);
+        let map_bytes = usize::try_from(needed).map_or(map_bytes, |needed| needed.max(map_bytes));
+        let log = LogStore::open(&files, Retention::default().segment_bytes())?;
+        log.hold(Arc::new(locks))?;
+        Ok(Self { folder: folder.to_owned(), generations, store, log, map_bytes })
+    }
+
+    /// Passes the backup to `send` in pieces of about `chunk_bytes`, and releases the folders. Ends early when `go_on`
+    /// or `send` returns false.
+    pub(crate) fn back_up(
+        self,
+        chunk_bytes: usize,
+        go_on: &dyn Fn() -> bool,
+        send: &dyn Fn(Bytes) -> bool,
+    ) -> Result<BackupInfo, Error> {
+        let draft = self.generations.draft();
+        let info = self.origin().and_then(|origin| {
+            let store = self.with_whole_log(&draft, go_on)?;
+            let mut reader = BackupReader::new(store.view()?, &origin)?;
+            while let Some(chunk) = reader.next_chunk(chunk_bytes)? {
+                send(chunk).then_some(()).ok_or_else(cancelled)?;
+            }
+            reader.finish()
+        });
+        // If the draft cannot be deleted now, the next start deletes it.
+        let _ = fs::remove_dir_all(&draft);
+        self.store.close(CLOSE_LIMIT);
+        self.log.close(CLOSE_LIMIT);
+        Ok(info?)
+    }
+
+    /// The id and name of the member's group, for the backup's metadata. Fails if the member has never received the
+    /// group's data.
+    fn origin(&self) -> Result<BackupOrigin, Fault> {
+        let folder = self.folder.display();
+        let (view, records) = (self.store.view()?, Records::find(&self.log)?);
+        if view.applied().is_some() && self.log.is_pristine() {
+            return Err(Fault::corrupt(format!(
+                "{folder} has a state, and has lost the log that led to it: use the folder of another member, or a backup"
+            )));
+        }
+        let empty = || {
+            refusal(format!(
+                "{folder} has not received the data of a group yet: use the folder of another member"
+            ))
+        };
+        let records = records.ok_or_else(empty)?;
+        let founding = records.founding.as_ref().ok_or_else(empty)?;
+        if view.applied().is_none() {
+            let base = base_of(&view);
+            records.check_base(base)?;
+            // No entry has been applied. If the group was founded from a backup, the tables must hold that backup
+            // (`base`), because the log does not contain its keys. A member that joined later lacks those keys until it
+            // gets a snapshot. If the group was not founded from a backup, the log must have entries.
+            if base != founding.base || base.is_none() && self.log.ends().1.is_none() {
+                return Err(empty());
+            }
+        }
+        Ok(BackupOrigin { group: founding.group, name: founding.name.clone() })
+    }
+
+    /// The indexes of the log entries that are not applied to the tables yet.
+    fn missing_entries(&self) -> Result<Range<u64>, Fault> {
+        let applied = self.store.view()?.applied().map(log_id);
+        let (purged, last) = self.log.ends();
+        let [first, start, end] =
+            [purged, applied, last].map(|id| id.map_or(0, |id| id.index.saturating_add(1)));
+        // If the log contains the last applied index, its log id must match the state's. The log may lack that index if
+        // the member stopped right after installing a snapshot.
+        let in_log = applied.map(|applied| self.log.id_at(applied.index)).transpose()?.flatten();
+        if start < first || in_log.is_some_and(|id| Some(id) != applied) {
+            return Err(Fault::corrupt(format!(
+                "the log of {} does not continue its state at entry {start}: use the folder of another member, or a backup",
+                self.folder.display()
+            )));
+        }
+        Ok(start..end)
+    }
+
+    /// Returns tables in which the whole log is applied: the member's own tables if they lack no entry, and otherwise
+    /// an updated copy in the folder `draft`.
+    fn with_whole_log(&self, draft: &Path, go_on: &dyn Fn() -> bool) -> Result<Store, Fault> {
+        let mut missing = self.missing_entries()?;
+        if missing.is_empty() {
+            return Ok(self.store.clone());
+        }
+        let mut core = Core::new(self.store.copy_to(draft, self.map_bytes)?, random_u64())?;
+        while !missing.is_empty() {
+            go_on().then_some(()).ok_or_else(cancelled)?;
+            for entry in self.read_entries(&missing)? {
+                // Check the memory use after each entry, because even a small entry can delete a range of many keys.
+                core.charge(entry_bytes(&entry));
+                core.apply(&[plain(&entry)])?;
+                if core.bytes() >= FLUSH_BYTES {
+                    flush(&mut core)?;
+                }
+                missing.start += 1;
+            }
+        }
+        flush(&mut core)?;
+        Ok(core.store().clone())
+    }
+
+    /// Reads log entries from the start of `range`: about a mebibyte of them, but at least one entry.
+    fn read_entries(&self, range: &Range<u64>) -> Result<Vec<Entry>, Fault> {
+        // The log reads without waiting, so the future is ready at once.
+        let read = self.log.clone().limited_get_log_entries(range.start, range.end).now_or_never();
+        match read {
+            Some(Ok(entries)) if !entries.is_empty() => Ok(entries),
+            Some(Err(error)) => Err(error
+                .downcast()
+                .unwrap_or_else(|error| Fault::disk("cannot read the log", error))),
+            _ => Err(Fault::corrupt(format!("the log lacks entry {}", range.start))),
+        }
+    }
+}
+
+/// The folder of the log's files. Fails unless the data folder has a log and a state.
+fn find_files(folder: &Path, folders: &MemberFolders) -> Result<PathBuf, Fault> {
+    let files = folders.existing_files()?;
+    let state = match folder.is_dir() {
+        true => {
+            Generations::check_restored(folder).and_then(|()| Generations::find_current(folder))?
+        }
+        false => None,
+    };
+    let why = match (files, state) {
+        (Some(files), Some(_)) => return Ok(files),
+        (Some(_), None) => "it has a log and no state. Use the folder of another member",
+        (None, Some(_)) => {
+            "it has a state and no log, as after a restore. Use the backup, or the folder of another member"
+        }
+        (None, None) => "name the data folder of a member, which has `raft` and `CURRENT` in it",
+    };
+    Err(refusal(format!("{} holds no member: {why}", folder.display())))
+}
+
+fn lock(folder: &Path) -> Result<FolderLock, Fault> {
+    for _ in 1..LOCK_TRIES {
+        match FolderLock::take(folder) {
+            Err(fault) if matches!(fault.reason(), Reason::AlreadyOpen { .. }) => {
+                std::thread::park_timeout(LOCK_PAUSE);
+            }
+            taken => return taken,
+        }
+    }
+    FolderLock::take(folder)
+}
+
+/// The revision and hash of the backup that `view` was restored from, or `None` if it was not restored. Call this only
+/// for a state to which no log entry has been applied.
+fn base_of(view: &View) -> Option<Base> {
+    let revision = view.revision();
+    (revision > Revision::FIRST).then(|| Base { revision: revision.get(), hash: view.hash() })
+}
+
+/// Writes the applied changes to the tables, and frees their memory.
+fn flush(core: &mut Core) -> Result<(), Fault> {
+    if let Some(flush) = core.freeze() {
+        flush.write()?;
+        drop(core.flushed(RecentFlushes::default()));
+    }
+    Ok(())
+}
+
+fn cancelled() -> Fault {
+    Fault::from_reason(Reason::Closed)
+}

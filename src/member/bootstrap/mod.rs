@@ -1,0 +1,574 @@
+//! Bootstrap: the first members of a group, its *founders*, agree on the *founding record*. This happens once in the
+//! life of a group. The record has the group's id and name, and each founder's address and *incarnation*: the random
+//! number that identifies its data folder. `base` identifies the restored backup that a founder begins with, if any.
+//!
+//! Each founder repeats the same request to all others until the group is founded. There is only one kind of request,
+//! so repeated, late or lost messages do no harm.
+//!
+//! ```text
+//! request { address, founders, base } ─▶ Empty { incarnation, base } │ Founded { record } │ refused: lists differ
+//!
+//! founder with the lowest address: all others are empty      ─▶ creates the record, writes it, answers with it
+//! every other founder:             an answer has the record  ─▶ writes the same record, answers with it
+//! first founder again:             all answer with the record ─▶ the group is founded: initialize Raft
+//! ```
+//!
+//! Invariants
+//! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
+//! - A founder that holds a record never founds another group.
+//! - If two founders have different lists of founders, both fail, no matter which of them sends its request first.
+//! - Both also fail if they begin with different states, for example if only one has restored a backup. The log of the
+//!   new group does not contain the restored state, so the members' states would differ for ever.
+//! - A founder is refused if its incarnation differs from the one in the record, which means that its data folder was
+//!   replaced. It can neither found a second group nor vote under its old id. While all other founders are down it
+//!   waits, because only their record can tell it that the group already exists.
+//! - If a founder does not answer within the time limit, the error names it.
+
+pub(crate) mod join;
+
+pub(crate) use crate::mvcc::set_first_revision;
+
+use crate::api::{Call, Request, Response, address};
+use crate::codec;
+use crate::erased::{Gather, boxed, join_all};
+use crate::error::{Error, ErrorKind, Fault, Reason};
+use crate::logging::Awaited;
+use crate::poison::IgnorePoison;
+use crate::raft::Peer;
+use crate::raft::identity::{
+    Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock,
+};
+use crate::raft::log::LogStore;
+use crate::wire::RpcClient;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The pause between two rounds of requests.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// The time limit for one answer.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A founder's request to another founder.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct BootstrapRequest {
+    pub(super) own: String,
+    pub(super) name: String,
+    pub(super) addresses: Vec<String>,
+    pub(super) base: Option<Base>,
+}
+
+/// A founder's answer to a `BootstrapRequest`: `Founded` if it holds the founding record, otherwise `Empty`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum BootstrapAnswer {
+    Empty { name: String, addresses: Vec<String>, incarnation: u64, base: Option<Base> },
+    Founded(BootstrapRecord),
+}
+
+/// The list of founders that the application has passed, after all checks.
+#[derive(Clone, Debug)]
+pub(crate) struct Founders {
+    pub(crate) name: String,
+    /// Sorted by the canonical form of each address, so that different spellings give the same order.
+    pub(crate) addresses: Vec<String>,
+    pub(crate) own: String,
+    /// Identifies the restored backup that this founder begins with. `None` if it begins with an empty state.
+    pub(crate) base: Option<Base>,
+    /// Whether the revisions of a new, empty group begin at the wall clock.
+    pub(crate) starts_at_clock: bool,
+}
+
+impl Founders {
+    /// Checks that each address is listed once, that it has neither port 0 nor a wildcard host, and that `own` is in
+    /// the list.
+    pub(crate) fn new(name: &str, mut addresses: Vec<String>, own: &str) -> Result<Self, Error> {
+        let bad = |detail: String| Err(Reason::BadMembers { detail }.into());
+        address::sort(&mut addresses, |address| address);
+        let meanings = address::canonical_list(&addresses);
+        if let Some(place) = meanings.windows(2).position(|pair| pair[0] == pair[1]) {
+            let (one, other) = (&addresses[place], &addresses[place + 1]);
+            return bad(match one == other {
+                true => format!("{one} is listed twice"),
+                false => format!("{one} is listed twice, also as {other}"),
+            });
+        }
+        if addresses.len() > FOUNDERS_MAX {
+            return bad(format!("{} founders are more than {FOUNDERS_MAX}", addresses.len()));
+        }
+        let Some(place) = address::position_in(&addresses, own) else {
+            let list = addresses.join(", ");
+            return bad(format!(
+                "this node's own address {own} is not among the members {list}: add it, or say with advertise() which of them is this node"
+            ));
+        };
+        for address in &addresses {
+            address::check_reachable(address)?;
+        }
+        // From here on, spell this node's address as the list does.
+        let own = addresses[place].clone();
+        Ok(Self { name: name.to_owned(), addresses, own, base: None, starts_at_clock: false })
+    }
+
+    /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
+    pub(crate) fn alone(name: &str) -> Self {
+        let addresses = vec![String::new()];
+        Self {
+            name: name.to_owned(),
+            addresses,
+            own: String::new(),
+            base: None,
+            starts_at_clock: false,
+        }
+    }
+
+    /// The founders of an existing group, from its founding record.
+    pub(crate) fn of(founding: &BootstrapRecord, own: String) -> Self {
+        let addresses: Vec<String> = founding.addresses().map(str::to_owned).collect();
+        let own =
+            address::position_in(&addresses, &own).map_or(own, |place| addresses[place].clone());
+        Self { name: founding.name.clone(), addresses, own, base: None, starts_at_clock: false }
+    }
+
+    /// Sets the restored state that this founder begins with, and whether an empty one begins at the wall clock.
+    pub(crate) fn on(self, base: Option<Base>, starts_at_clock: bool) -> Self {
+        Self { base, starts_at_clock, ..self }
+    }
+
+    fn others(&self) -> impl Iterator<Item = &String> {
+        self.addresses.iter().filter(|address| **address != self.own)
+    }
+
+    fn is_first(&self) -> bool {
+        self.addresses.first() == Some(&self.own)
+    }
+
+    /// Whether `address` is the address of another founder, in any spelling.
+    fn is_other(&self, address: &str) -> bool {
+        let place = address::position_in(&self.addresses, address);
+        place.is_some_and(|place| self.addresses[place] != self.own)
+    }
+
+    /// Warns about a list that mixes loopback and other addresses. Such a list works only if all founders run on one
+    /// machine.
+    fn warn_of_loopback(&self) {
+        let (local, other): (Vec<&String>, Vec<&String>) =
+            self.addresses.iter().partition(|address| address::is_loopback(address));
+        if let (Some(local), Some(other)) = (local.first(), other.first()) {
+            tracing::warn!(
+                "{local} is reached only from its own machine: founders elsewhere, as at {other} perhaps, cannot connect to it"
+            );
+        }
+    }
+
+    /// Warns about an even number of founders. Such a group tolerates no more failures than a group with one fewer.
+    fn warn_of_even_number(&self) {
+        let count = self.addresses.len();
+        if count.is_multiple_of(2) {
+            let (majority, fewer, more) = (count / 2 + 1, count - 1, count + 1);
+            tracing::warn!(
+                "a group of {count} founders needs {majority} of them, so it survives no more losses than a group of {fewer}: run an odd number of voters, such as {more}"
+            );
+        }
+    }
+
+    /// Fails if the founder `sender` has a different group name or founder list, which could create two groups.
+    fn check(&self, sender: &str, name: &str, addresses: &[String]) -> Result<(), Error> {
+        if name == self.name && address::is_same_list(addresses, &self.addresses) {
+            return Ok(());
+        }
+        // Name both founders by address. Each of them reports this error, so "this node" would be ambiguous.
+        let detail = format!(
+            "{sender} would found {name:?} with {}, and {} {:?} with {}",
+            addresses.join(", "),
+            self.own,
+            self.name,
+            self.addresses.join(", ")
+        );
+        Err(Reason::FoundersDiffer { detail }.into())
+    }
+
+    /// Fails if `sender` has restored a different backup than this founder, or if only one of the two has restored one.
+    fn check_base(&self, sender: &str, base: Option<Base>) -> Result<(), Error> {
+        if base == self.base {
+            return Ok(());
+        }
+        let empty = || "an empty state".to_owned();
+        let show = |base: Option<Base>| base.map_or_else(empty, |it| it.to_string());
+        let detail = format!(
+            "{sender} begins with {}, and {} with {}: restore one backup, with one bump, into the \
+             folders of all founders, or none into any",
+            show(base),
+            self.own,
+            show(self.base)
+        );
+        Err(Reason::FoundersDiffer { detail }.into())
+    }
+
+    /// Fails unless this founder can begin with the state that the founding record names. The first founder decides
+    /// whether revisions begin at the clock, and any founder can make that empty state.
+    fn check_record_base(&self, base: Option<Base>) -> Result<(), Error> {
+        match (self.base, base) {
+            (None, Some(base)) if base.is_empty() => Ok(()),
+            (None, None) if self.starts_at_clock => {
+                let (own, first) = (&self.own, &self.addresses[0]);
+                let detail = format!(
+                    "{own} has the option revisions_from_clock, and {first} has founded the group without it: set it on \
+                     all founders and empty their folders, or set it on none"
+                );
+                Err(Reason::FoundersDiffer { detail }.into())
+            }
+            _ => self.check_base("the group", base),
+        }
+    }
+}
+
+/// The bootstrap state of this member. It is shared between the task that asks the other founders and the handler that
+/// answers them.
+#[derive(Clone, Debug)]
+pub(crate) struct BootstrapState {
+    founders: Founders,
+    records: Arc<Mutex<Records>>,
+    /// Set if another founder has sent a request with a different group name, founder list or `base`. The request
+    /// handler stores the error here so that this member's own bootstrap fails too. The bootstrap might not see the
+    /// conflict in any answer, because the other founder stops as soon as its request is refused.
+    conflict: Arc<OnceLock<Error>>,
+    /// Whether this member has received a request from another founder. Used only to explain a stuck bootstrap.
+    is_reached: Arc<AtomicBool>,
+}
+
+impl BootstrapState {
+    pub(crate) fn new(founders: Founders, records: Records) -> Self {
+        let records = Arc::new(Mutex::new(records));
+        Self { founders, records, conflict: Arc::default(), is_reached: Arc::default() }
+    }
+
+    pub(crate) fn records(&self) -> Records {
+        self.records.lock().ignore_poison().clone()
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
+        self.founders.others()
+    }
+
+    /// The group's name from the founding record, or the configured name if this member has no record yet.
+    pub(crate) fn name(&self) -> String {
+        self.founding().map_or_else(|| self.founders.name.clone(), |founding| founding.name)
+    }
+
+    /// The members that founded the group.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (u64, Peer)> {
+        let founding = self.records().founding;
+        founding.map(|founding| founding.members().collect::<Vec<_>>()).into_iter().flatten()
+    }
+
+    /// Whether this member is the first founder, and so must initialize Raft. Call this only after this member's
+    /// bootstrap is complete, because Raft must not be initialized before all founders hold the record.
+    pub(crate) fn initializes(&self) -> bool {
+        let records = self.records();
+        self.is_first(&records) && records.joined.is_none()
+    }
+
+    /// Whether this member is the first founder, which creates the record and initializes Raft. If a record exists, its
+    /// order of founders decides, because an older version of quorate may have sorted the addresses differently.
+    fn is_first(&self, records: &Records) -> bool {
+        match &records.founding {
+            Some(founding) => founding.id_by_incarnation(records.incarnation) == Some(1),
+            None => self.founders.is_first(),
+        }
+    }
+
+    /// The founding record. `None` only until this member has founded or joined a group.
+    pub(crate) fn founding(&self) -> Option<BootstrapRecord> {
+        self.records().founding
+    }
+
+    /// Whether the group began with a restored backup or at a later revision than 1, so that its log does not contain its whole state.
+    pub(crate) fn began_restored(&self) -> bool {
+        self.founding().is_some_and(|founding| founding.base.is_some())
+    }
+
+    /// Whether this member joined after the group was founded.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.records().joined.is_some()
+    }
+
+    /// The identity of this member, if its bootstrap is complete. A member's bootstrap is complete when it holds the
+    /// founding record. The first founder must also have initialized Raft, which it does only after all others hold the
+    /// record. From then on the addresses may differ from those in the record.
+    pub(crate) fn known(&self, log: &LogStore) -> Result<Option<Identity>, Error> {
+        let (records, Founders { name, addresses, own, .. }) = (self.records(), &self.founders);
+        let Some(founding) = &records.founding else { return Ok(None) };
+        if records.joined.is_none() || !name.is_empty() {
+            founding.check_name(name)?;
+        }
+        let is_founding = self.initializes() && log.is_pristine();
+        // A node that was started with `solo()` has an empty address. Only the founder of such a group may do that.
+        if own.is_empty() && records.joined.is_some() {
+            let detail =
+                "this member has joined a group: start it with join(), and not alone, with solo()";
+            return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());
+        }
+        if own.is_empty() || is_founding {
+            founding.check(name, addresses)?;
+            return Ok(Some(founding.identity(own, records.incarnation)?).filter(|_| !is_founding));
+        }
+        self.identity().map_or_else(|| founding.identity(own, records.incarnation), Ok).map(Some)
+    }
+
+    /// For the only member of a group: fails if it has founded the group alone, and is now given other founders. They
+    /// would never become members, and the application would believe that it has several copies.
+    pub(crate) fn check_alone(&self) -> Result<(), Error> {
+        let Founders { name, addresses, .. } = &self.founders;
+        let founding = self.founding().filter(|it| it.founders.len() == 1 && !self.has_joined());
+        founding.filter(|_| addresses.len() > 1).map_or(Ok(()), |it| it.check(name, addresses))
+    }
+
+    /// The identity that the records give this member, whatever its address is.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        let Records { incarnation, founding, joined } = self.records();
+        let founding = founding?;
+        let node =
+            joined.map(|(node, _)| node).or_else(|| founding.id_by_incarnation(incarnation))?;
+        Some(Identity { group: founding.group, node, incarnation })
+    }
+
+    /// Founds a group of one.
+    #[boxed]
+    pub(crate) async fn found_alone(&self, log: &LogStore) -> Result<Identity, Error> {
+        self.consider(log, &[]).await?;
+        let identity = self.consider(log, &[]).await?;
+        identity.ok_or_else(|| {
+            Fault::assertion("the only founder must complete the bootstrap at once").into()
+        })
+    }
+
+    /// The incarnation of a founder, if this member holds the founding record.
+    pub(crate) fn incarnation(&self, node: u64) -> Option<u64> {
+        let founding = self.records().founding?;
+        let mut members = founding.members();
+        members.find(|(id, _)| *id == node).map(|(_, peer)| peer.incarnation)
+    }
+
+    /// Answers the request of another founder.
+    pub(crate) fn answer(&self, question: &Bytes) -> Result<Bytes, Error> {
+        let malformed = |_| Reason::Malformed { what: "founding message".to_owned() };
+        let ask: BootstrapRequest = codec::decode(question).map_err(malformed)?;
+        let records = self.records();
+        let is_founder = self.founders.is_other(&ask.own);
+        self.is_reached.fetch_or(is_founder, Ordering::Relaxed);
+        let answer = match records.founding {
+            Some(founding) => BootstrapAnswer::Founded(founding),
+            None => {
+                let same = self.founders.check(&ask.own, &ask.name, &ask.addresses);
+                let same = same.and_then(|()| self.founders.check_base(&ask.own, ask.base));
+                if let Err(error) = same {
+                    // Fail this member's own bootstrap too, but only if the sender is in this member's list of
+                    // founders.
+                    if is_founder {
+                        let _ = self.conflict.set(error.clone());
+                    }
+                    return Err(error);
+                }
+                BootstrapAnswer::Empty {
+                    name: self.founders.name.clone(),
+                    addresses: self.founders.addresses.clone(),
+                    incarnation: records.incarnation,
+                    base: self.founders.base,
+                }
+            }
+        };
+        Ok(codec::encode(&answer).into())
+    }
+
+    /// Runs the bootstrap: repeats the request to all other founders until this member has its identity. The first
+    /// founder continues until all other founders hold the founding record.
+    #[boxed]
+    pub(crate) async fn found(
+        &self,
+        log: &LogStore,
+        clients: BTreeMap<String, RpcClient>,
+        limit: Duration,
+        awaited: &Awaited,
+    ) -> Result<Identity, Error> {
+        let started = Instant::now();
+        self.founders.warn_of_loopback();
+        self.founders.warn_of_even_number();
+        let others = self.others().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let describe = |why: &str| {
+            awaited.set(format!(
+                "the other founders at {others}: {why}. Start each of them, with the same list of founders"
+            ));
+        };
+        describe("they have not answered yet");
+        loop {
+            let answers = self.ask_all(&clients).await;
+            if let Some(identity) = self.consider(log, &answers).await? {
+                return Ok(identity);
+            }
+            if let Some(conflict) = self.conflict.get() {
+                return Err(conflict.clone());
+            }
+            let detail = self.why_not_founded(&answers);
+            if started.elapsed() > limit {
+                return Err(Reason::Unreachable { detail }.into());
+            }
+            describe(&detail);
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
+    async fn ask_all<'a>(
+        &'a self,
+        clients: &'a BTreeMap<String, RpcClient>,
+    ) -> Vec<(&'a str, Result<BootstrapAnswer, Error>)> {
+        let Founders { own, name, addresses, base, .. } = self.founders.clone();
+        let ask = BootstrapRequest { own, name, addresses, base };
+        let question = Bytes::from(codec::encode(&ask));
+        let others = self.founders.others().filter_map(|address| clients.get_key_value(address));
+        let (addresses, calls): (Vec<_>, Vec<_>) = others
+            .map(|(address, client)| {
+                let call =
+                    Call { request: Request::Bootstrap(question.clone()), timeout: ASK_TIMEOUT };
+                (address.as_str(), async move { read_answer(client.call(call).await) })
+            })
+            .unzip();
+        addresses.into_iter().zip(join_all(calls).await).collect()
+    }
+
+    /// Takes the next step of the bootstrap if the answers allow it. Returns the identity when the bootstrap is
+    /// complete.
+    async fn consider(
+        &self,
+        log: &LogStore,
+        answers: &[(&str, Result<BootstrapAnswer, Error>)],
+    ) -> Result<Option<Identity>, Error> {
+        let mut records = self.records();
+        let mut seen: BTreeMap<_, _> = [(records.incarnation, self.founders.own.as_str())].gather();
+        for (address, answer) in answers {
+            match answer {
+                Ok(BootstrapAnswer::Empty { name, addresses, incarnation, base }) => {
+                    self.founders.check(address, name, addresses)?;
+                    self.founders.check_base(address, *base)?;
+                    if let Some(same) = seen.insert(*incarnation, address) {
+                        let detail = format!("{same} and {address} are one and the same node");
+                        return Err(Reason::BadMembers { detail }.into());
+                    }
+                }
+                // Give up if another founder refuses the request. But keep asking if the cause is an untrusted
+                // certificate, because a trusted one may still be installed before the time limit.
+                Err(error)
+                    if !error.is_retryable() && error.kind() != ErrorKind::Unauthenticated =>
+                {
+                    return Err(error.clone());
+                }
+                Ok(BootstrapAnswer::Founded(_)) | Err(_) => {}
+            }
+        }
+        let received = answers.iter().find_map(|(_, answer)| match answer {
+            Ok(BootstrapAnswer::Founded(founding)) => Some(founding),
+            _ => None,
+        });
+        match (&records.founding, received) {
+            (None, Some(founding)) => {
+                founding.check(&self.founders.name, &self.founders.addresses)?;
+                let identity = founding.identity(&self.founders.own, records.incarnation)?;
+                self.founders.check_record_base(founding.base)?;
+                records.found(log, founding.clone()).await?;
+                *self.records.lock().ignore_poison() = records;
+                Ok(Some(identity))
+            }
+            (None, None) if self.founders.is_first() => {
+                if let Some(founding) = self.create_record(&records, answers) {
+                    records.found(log, founding).await?;
+                    *self.records.lock().ignore_poison() = records;
+                }
+                Ok(None)
+            }
+            (None, None) => Ok(None),
+            (Some(own), _) => {
+                let is_complete = answers.iter().all(|(_, answer)| match answer {
+                    Ok(BootstrapAnswer::Founded(founding)) => founding == own,
+                    Ok(BootstrapAnswer::Empty { .. }) | Err(_) => false,
+                });
+                self.check_empty(own, answers)?;
+                let identity = own.identity(&self.founders.own, records.incarnation)?;
+                Ok(is_complete.then_some(identity))
+            }
+        }
+    }
+
+    /// Creates the founding record if all other founders have answered `Empty`, which means that they hold no record.
+    fn create_record(
+        &self,
+        records: &Records,
+        answers: &[(&str, Result<BootstrapAnswer, Error>)],
+    ) -> Option<BootstrapRecord> {
+        let own = Founder { address: self.founders.own.clone(), incarnation: records.incarnation };
+        let mut founders = vec![own];
+        for (address, answer) in answers {
+            let Ok(BootstrapAnswer::Empty { incarnation, .. }) = answer else { return None };
+            founders.push(Founder { address: (*address).to_owned(), incarnation: *incarnation });
+        }
+        let at_clock = self.founders.starts_at_clock.then(|| Base::empty_at(wall_clock()));
+        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.base.or(at_clock)))
+    }
+
+    /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data folder was replaced
+    /// during the bootstrap. Also fails if a founder holds a different record.
+    fn check_empty(
+        &self,
+        own: &BootstrapRecord,
+        answers: &[(&str, Result<BootstrapAnswer, Error>)],
+    ) -> Result<(), Error> {
+        answers.iter().try_for_each(|(address, answer)| match answer {
+            Ok(BootstrapAnswer::Empty { incarnation, .. }) => {
+                own.identity(address, *incarnation).map(drop)
+            }
+            Ok(BootstrapAnswer::Founded(other)) if other != own => {
+                Err(Reason::GroupMismatch.into())
+            }
+            Ok(BootstrapAnswer::Founded(_)) | Err(_) => Ok(()),
+        })
+    }
+
+    /// Explains why the group is not founded yet: some founders do not answer this member, or cannot reach each other.
+    fn why_not_founded(&self, answers: &[(&str, Result<BootstrapAnswer, Error>)]) -> String {
+        let why = |address: &str, error: &Error| match error.reason() {
+            Reason::Unreachable { detail } => detail.clone(),
+            _ => format!("{address}: {error}"),
+        };
+        let unanswered = answers.iter();
+        let unanswered =
+            unanswered.filter_map(|(address, it)| it.as_ref().err().map(|it| why(address, it)));
+        let unanswered: Vec<String> = unanswered.collect();
+        if !unanswered.is_empty() {
+            format!(
+                "the group is not founded, because some founders do not answer: {}",
+                unanswered.join("; ")
+            )
+        } else if self.is_reached.load(Ordering::Relaxed) {
+            "the group is not founded: all founders answer this one, but not each other".to_owned()
+        } else {
+            format!(
+                "the group is not founded: all founders answer this one, and none of them has reached it at {}: \
+                 can they connect to that address?",
+                self.founders.own
+            )
+        }
+    }
+}
+
+fn read_answer(answer: Result<Response, Error>) -> Result<BootstrapAnswer, Error> {
+    let malformed = || Error::from(Reason::Malformed { what: "founding message".to_owned() });
+    match answer? {
+        Response::Bootstrap(bytes) => codec::decode(&bytes).map_err(|_| malformed()),
+        _ => Err(malformed()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

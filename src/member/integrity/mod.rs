@@ -1,0 +1,17 @@
+//! Integrity: finds a state that differs from the group's, or that is damaged, and replaces it. A member whose state is
+//! wrong marks its data folder as untrusted and stops. At its next start it fetches the state of another member.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`compare`] | compares the hashes of all members every few seconds |
+//! | [`repair`] | fetches and verifies the state of another member |
+//! | [`lost_files`] | checks that the files of the running member are still in their places |
+//!
+//! The [state](crate::raft::state) records its hashes, and finds its damaged rows.
+
+pub(crate) mod compare;
+#[cfg(test)]
+#[path = "../../tooling/diverged.rs"]
+pub(crate) mod diverged;
+pub(super) mod lost_files;
+pub(crate) mod repair;

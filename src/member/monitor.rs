@@ -1,0 +1,368 @@
+//! The monitor task: once per heartbeat it inspects this member and reports what has changed. A change of the leader is
+//! reported at once.
+//!
+//! ```text
+//! leader, members ───────────────────┬─▶ events ─▶ Node::events, Client::recent_events
+//! quota, disk, hashes, connections ──┴─▶ alarms ─▶ Status::alarms
+//! health ──────────────────────────────▶ watches: whether their clients may be stale
+//! status ──────────────────────────────▶ gauges
+//! ```
+//!
+//! The task never waits for a disk write or for another member, so it keeps reporting if either hangs. It compares each
+//! inspection with the previous one, and so misses a change that is undone in between.
+
+use super::autopilot::manager;
+use super::context::MemberContext;
+use super::elections::hand_over::StallGuard;
+use super::local_member::LocalMember;
+use super::space::log_limits::DiskSpeed;
+use crate::erased::{Gather, Tasks, boxed};
+use crate::logging::LoggedCondition;
+use crate::raft::log::LogStore;
+use crate::raft::state::hash_checkpoints::Verdict;
+use crate::telemetry::meters::Meters;
+use crate::telemetry::meters::names::{Count, Gauged, Labelled};
+use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
+use crate::wire::Traffic;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// An alarm is raised when the state's size reaches one of these percentages of the quota. The alarm is cleared only
+/// when the size falls `QUOTA_MARGIN` percentage points below that threshold, so that it does not flap.
+const QUOTA_MARKS: [u8; 2] = [80, 90];
+const QUOTA_MARGIN: u8 = 2;
+/// How often a member with many clients counts their watches. Counting visits the stream of each client.
+const COUNT_WATCHES_EVERY: Duration = Duration::from_secs(5);
+
+/// The state of the monitor task: what it has reported so far.
+pub(crate) struct Monitor {
+    context: Arc<MemberContext>,
+    log: LogStore,
+    traffic: Traffic,
+    /// The member id and the term of the last reported leader.
+    leader: Option<(u64, u64)>,
+    /// The last term for which the metric `LeaderChanges` was incremented.
+    counted_term: u64,
+    /// For each member, whether it is a voter, and its address. Empty until this member has learned a membership.
+    members: BTreeMap<u64, (bool, String)>,
+    has_failed: bool,
+    was_ready: bool,
+    watches_counted: Instant,
+    /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
+    confirmation: Tasks,
+    disk_speed: DiskSpeed,
+    nearly_full: LoggedCondition,
+}
+
+impl Monitor {
+    pub(crate) fn new(context: Arc<MemberContext>, log: LogStore, traffic: Traffic) -> Self {
+        Self {
+            context,
+            log,
+            traffic,
+            leader: None,
+            counted_term: 0,
+            members: BTreeMap::new(),
+            has_failed: false,
+            was_ready: false,
+            watches_counted: Instant::now(),
+            confirmation: Tasks::default(),
+            disk_speed: DiskSpeed::new(),
+            nearly_full: LoggedCondition::new(Duration::ZERO),
+        }
+    }
+
+    #[boxed]
+    pub(crate) async fn run(mut self) {
+        let mut leadership = self.context.leader.changes();
+        let mut stall_guard = StallGuard::default();
+        loop {
+            self.look();
+            stall_guard.check(&self.context).await;
+            let next = self.context.cadence.next_at(self.context.timing.heartbeat);
+            while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
+                self.report_members();
+                self.report_leader();
+            }
+        }
+    }
+
+    fn report(&self, event: GroupEvent) {
+        self.context.observation.events.push(event);
+    }
+
+    fn look(&mut self) {
+        self.context.observation.vitals.note_monitored();
+        self.check_leader();
+        self.report_members();
+        self.report_leader();
+        self.report_alarms();
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.has_failed = true;
+            self.report(GroupEvent::Failed { cause: error.to_string() });
+        }
+        // While this member is not ready, its watches are *stale*: they may lack committed changes. Mark them as stale
+        // only if the member was not ready at the previous inspection either. Otherwise each short election would wake
+        // all watching clients twice: to set the mark, and to clear it.
+        let is_ready = self.context.health().is_ready;
+        let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
+        if is_ready == was_ready || is_ready {
+            self.context.state.watches.set_stale(!is_ready);
+        }
+        self.context.client_backups.drop_idle();
+        self.context.observation.slow_requests.log_queued();
+        if Meters::ARE_ON {
+            self.set_gauges();
+            self.count_watches();
+        }
+    }
+
+    /// If the leader falls silent, marks it as unconfirmed, and requests read indexes until a quorum confirms it.
+    /// Otherwise this member would count as ready when it hears again from a leader that has lost its majority.
+    fn check_leader(&mut self) {
+        let leadership = self.context.leader.current();
+        let Some(leader) = leadership.leader.filter(|_| !leadership.is_me) else { return };
+        if self.context.leader.is_silent(leader) {
+            self.context.observation.vitals.doubt(leadership.term);
+        }
+        while self.confirmation.try_join_next().is_some() {}
+        if self.confirmation.is_empty()
+            && self.context.observation.vitals.doubted_since(leadership.term).is_some()
+        {
+            let context = Arc::clone(&self.context);
+            self.confirmation.spawn(async move {
+                if context.read_index.confirm().await.is_ok() {
+                    context.observation.vitals.end_doubt(leadership.term);
+                }
+            });
+        }
+    }
+
+    fn report_leader(&mut self) {
+        let (context, now) = (&self.context, self.context.known_leader());
+        let before = std::mem::replace(&mut self.leader, now);
+        if before == now {
+            return;
+        }
+        // Report no `LeaderLost` if this member has failed: the leader may still be leading the others.
+        if let Some((leader, term)) = before.filter(|_| context.failure().is_none()) {
+            let cause = cause_of_loss(context, leader, term);
+            self.report(GroupEvent::LeaderLost { leader: leader.into(), cause });
+        }
+        if let Some((leader, term)) = now {
+            self.report(GroupEvent::LeaderFound { leader: leader.into(), term });
+            if std::mem::replace(&mut self.counted_term, term) != term {
+                context.state.meters.count(Count::LeaderChanges, 1);
+            }
+        }
+    }
+
+    /// Reports committed changes of the membership. Uncommitted changes are ignored: a later leader could undo them.
+    fn report_members(&mut self) {
+        let (committed, newest) = (self.context.committed(), self.context.membership());
+        // A new group has no committed membership yet, so use the newest membership, which lists the founding members.
+        // Otherwise a node that joins within the first heartbeat would be mistaken for a founder, and not be reported.
+        let membership =
+            if committed.log_id().is_some() { committed.membership() } else { &newest };
+        // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.
+        let is_voter = |id: &u64| match &membership.get_joint_config()[..] {
+            [old, ..] => old.contains(id),
+            [] => false,
+        };
+        let now = membership.nodes().map(|(id, peer)| (*id, (is_voter(id), peer.address.clone())));
+        let before = std::mem::replace(&mut self.members, now.gather());
+        // Report nothing while this member catches up after its start: the changes that it replays are old.
+        if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
+            return;
+        }
+        for (id, peer) in membership.nodes() {
+            let (member, address) = ((*id).into(), || peer.address.clone());
+            match before.get(id) {
+                None => self.report(GroupEvent::MemberJoined { member, address: address() }),
+                Some((_, old)) if *old != peer.address => {
+                    self.report(GroupEvent::MemberMoved { member, address: address() });
+                }
+                Some(_) => {}
+            }
+            match (before.get(id).is_some_and(|(was_voter, _)| *was_voter), is_voter(id)) {
+                (false, true) => self.report(GroupEvent::MemberPromoted { member }),
+                (true, false) => self.report(GroupEvent::MemberDemoted { member }),
+                _ => {}
+            }
+        }
+        for id in before.keys().filter(|id| !self.members.contains_key(id)) {
+            self.context.observation.connection_log.forget(*id);
+            self.context.local.level.note(*id, None);
+            self.context.refusals.forget(*id);
+            self.context.exits.forget_removed(|id| self.members.contains_key(id));
+            self.report(GroupEvent::MemberRemoved { member: (*id).into() });
+        }
+    }
+
+    fn report_alarms(&mut self) {
+        let before = self.context.observation.events.alarms();
+        let now = self.alarms(&before);
+        let (context, meters) = (&self.context, &self.context.state.meters);
+        for alarm in before.symmetric_difference(&now).copied() {
+            self.report(match now.contains(&alarm) {
+                true => GroupEvent::AlarmRaised { alarm },
+                false => GroupEvent::AlarmCleared { alarm },
+            });
+            let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised });
+        }
+        // Log only the quota alarm here. The other alarms are logged by the code that detects their conditions.
+        if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
+            self.nearly_full.ends();
+        } else if self.nearly_full.holds().is_some() {
+            let (node, used, quota) =
+                (context.identity.node, context.state.used(), context.space.quota.0);
+            tracing::warn!(node, used, quota, "most of the quota is used");
+        }
+    }
+
+    /// The alarms whose conditions hold now. `before` is the result of the previous call.
+    fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
+        let context = &self.context;
+        let (roster, leads) = (context.roster.as_ref(), context.leader.current().is_me);
+        let has_auth = context.state.version().is_ok_and(|it| it.policy().is_enabled());
+        let flags = [
+            (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
+            (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
+            (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
+            (Alarm::NoSpace, context.space.is_short_of_room()),
+            (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
+            (Alarm::DiskNearlyFull, context.space.is_disk_short()),
+            (Alarm::SlowDisk, self.disk_speed.check(context, &self.log)),
+        ];
+        let mut alarms: BTreeSet<Alarm> =
+            flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
+        for percent in QUOTA_MARKS {
+            let alarm = Alarm::QuotaNearlyUsed { percent };
+            let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };
+            if context.state.used() >= context.space.quota.0 / 100 * u64::from(mark) {
+                alarms.insert(alarm);
+            }
+        }
+        let is_member = |id: &u64| self.members.contains_key(id);
+        let verdict = context.comparison.verdict.borrow().clone();
+        match verdict {
+            Verdict::Undecided { .. } => drop(alarms.insert(Alarm::StatesDiffer)),
+            Verdict::Others { nodes, .. } => {
+                let diverged = nodes.into_iter().filter(is_member);
+                alarms.extend(diverged.map(|id| Alarm::Diverged { member: id.into() }));
+            }
+            Verdict::Unknown | Verdict::Equal | Verdict::OwnFault { .. } => {}
+        }
+        let unreachable =
+            context.observation.connection_log.unreachable().into_iter().filter(is_member);
+        alarms.extend(unreachable.map(|id| Alarm::Unreachable { member: id.into() }));
+        alarms
+    }
+
+    fn count_watches(&mut self) {
+        if self.context.observation.loads.is_crowded()
+            && self.watches_counted.elapsed() < COUNT_WATCHES_EVERY
+        {
+            return;
+        }
+        self.watches_counted = Instant::now();
+        let (watches, meters) = (self.context.state.watches.load(), &self.context.state.meters);
+        meters.set(Gauged::Watches, watches.all);
+        meters.set(Gauged::WatchesBehind, watches.behind);
+        meters.set(Gauged::WatchLag, watches.lag);
+    }
+
+    fn set_gauges(&self) {
+        let (status, meters) = (self.context.status(), &self.context.state.meters);
+        let health = status.health.as_ref();
+        let autopilot = manager::status(&self.context);
+        let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
+        for (gauge, value) in [
+            (Gauged::HasLeader, status.leader.is_some().into()),
+            (Gauged::IsLeader, (status.role == Some(Role::Leader)).into()),
+            (Gauged::IsLearner, (status.role == Some(Role::Learner)).into()),
+            (Gauged::IsReady, health.is_some_and(|health| health.is_ready).into()),
+            (Gauged::Term, status.term),
+            (Gauged::Voters, status.voters.len() as u64),
+            (Gauged::Quorum, status.quorum.into()),
+            (Gauged::Behind, health.and_then(|health| health.behind).unwrap_or(0)),
+            (Gauged::Revision, status.revision.get()),
+            (Gauged::CompactRevision, status.compact_revision.get()),
+            (Gauged::StateSize, status.bytes_on_disk),
+            (Gauged::StateInUse, status.bytes_in_use),
+            (Gauged::Quota, status.quota),
+            (Gauged::LogSize, self.log.bytes()),
+            (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
+            (Gauged::VotersWanted, autopilot.as_ref().map_or(0, |it| it.voters_wanted.into())),
+            (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
+            (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
+        ] {
+            meters.set(gauge, value);
+        }
+        meters.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
+        meters.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
+        let (received, sent) = self.traffic.take();
+        meters.count(Count::ClientReceived, received);
+        meters.count(Count::ClientSent, sent);
+    }
+}
+
+/// Resets the gauges and ends the event streams when the member ends. The process may keep running, and would otherwise
+/// go on exporting the ended member as ready, or as the leader.
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        // Report membership changes since the last inspection, which would otherwise be lost.
+        self.report_members();
+        let meters = &self.context.state.meters;
+        for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady, Gauged::MajorityLost] {
+            meters.set(gauge, 0);
+        }
+        // A replica lives on, as a client or as another member. Its old figures would distort those of the group.
+        if self.context.roster.is_some() {
+            for gauge in [
+                Gauged::Voters,
+                Gauged::Quorum,
+                Gauged::IsLearner,
+                Gauged::VotersWanted,
+                Gauged::ClientReplicas,
+            ] {
+                meters.set(gauge, 0);
+            }
+        }
+        // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
+        // of these alarms, and would never clear them.
+        for alarm in self.context.observation.events.alarms() {
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
+        }
+        // Report a failure that `look` has not seen yet, because the application may shut a failed node down at once.
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.report(GroupEvent::Failed { cause: error.to_string() });
+        }
+        self.context.observation.events.close();
+        self.context.observation.slow_requests.log_queued();
+    }
+}
+
+/// Why `leader`, which has led in `term`, does not lead any more.
+fn cause_of_loss(local: &LocalMember, leader: u64, term: u64) -> LeaderLoss {
+    let is_own = leader == local.identity.node;
+    let own_term = local.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    if local.leader.was_handed_over(term) {
+        LeaderLoss::HandedOver
+    } else if local.membership().get_node(&leader).is_none() {
+        LeaderLoss::Removed
+    } else if local.leader.was_unreachable(term) {
+        LeaderLoss::ProcessEnded
+    } else if !is_own && local.leader.is_silent(leader) {
+        LeaderLoss::Silent
+    } else if own_term == term {
+        LeaderLoss::NoMajority
+    } else {
+        LeaderLoss::LaterTerm
+    }
+}

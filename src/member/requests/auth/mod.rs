@@ -1,0 +1,27 @@
+//! Recognizes callers, and checks their rights before a member answers them. `mvcc::auth` has the policy and the rules.
+//!
+//! ```text
+//! certificate, or Login ─▶ the caller of the connection ─┬─ write ─▶ named in the log entry; apply decides
+//!                                                        ├─ read, watch ─▶ the policy of the version that is read
+//!                                                        └─ other calls ─▶ the first member decides, and forwards
+//! ```
+//!
+//! | file | |
+//! |---|---|
+//! | [`checks`] | the rule for each request, and the checks in the gateway |
+//! | [`writes`] | names the caller in each proposal, and refuses forbidden writes before the log |
+//! | [`users`] | answers the requests about users and roles |
+//! | [`login`] | verifies [credentials](crate::member::credentials) |
+//! | [`token_ticks`] | the task that ends idle tokens |
+//!
+//! Invariants
+//! - No check depends on the mark `forwarded`, which any caller can set.
+//! - A member that lags catches up before it denies, if the group has a majority. Without one, it uses its last policy.
+//! - A change of the members or of the leader is checked by a policy that a quorum has confirmed since the call began.
+//! - While authentication is off, a write is not changed, and its log entry is that of level 1.
+
+pub(crate) mod checks;
+pub(crate) mod login;
+pub(crate) mod token_ticks;
+mod users;
+mod writes;

@@ -1,0 +1,155 @@
+//! Names the caller in each proposal, and refuses a forbidden write before it reaches the log.
+//!
+//! Apply decides about every write. The check here only keeps a caller without rights from filling the log. It never
+//! refuses the retry of a single write, whose first attempt may have been applied before the right was revoked.
+
+use crate::api::auth::Caller;
+use crate::api::{Applied, CommandKind, EncodedProposal};
+use crate::erased::boxed;
+use crate::error::{Error, LoginRefusal, Reason};
+use crate::fault::{Bug, bug};
+use crate::member::raise_level::wait_for_auth;
+use crate::member::requests::gateway::Gateway;
+use crate::member::requests::record::RequestTimes;
+use crate::mvcc::PolicyState;
+use crate::telemetry::audit;
+use std::collections::BTreeMap;
+
+impl Gateway {
+    /// Names the callers, and returns whether the proposals can go to the log at once. If not, they must go through
+    /// [`Self::propose_checked`].
+    pub(crate) fn admit_writes(&self, proposals: &mut [EncodedProposal], forwarded: bool) -> bool {
+        let Ok(version) = self.context.state.version() else { return false };
+        let policy = version.policy();
+        if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
+            return false;
+        }
+        let is_admitted =
+            self.check_writes(policy, proposals, forwarded).is_ok_and(|it| it.is_empty());
+        if is_admitted {
+            self.record_writes(policy, proposals, forwarded);
+        }
+        if bug(Bug::CallerLostInBatch) {
+            let first = proposals.first().and_then(|it| it.caller);
+            proposals.iter_mut().for_each(|proposal| proposal.caller = first);
+        }
+        is_admitted
+    }
+
+    /// Catches up, refuses the forbidden proposals, and proposes the others.
+    #[boxed]
+    pub(crate) async fn propose_checked(
+        &self,
+        mut proposals: Vec<EncodedProposal>,
+        forwarded: bool,
+        times: RequestTimes,
+    ) -> Result<Vec<Result<Applied, Error>>, Error> {
+        let deadline = self.before_answer(times.deadline);
+        if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
+            wait_for_auth(&self.context, deadline).await?;
+        }
+        let mut is_current = false;
+        let mut refusals = loop {
+            let checked =
+                self.check_writes(self.context.version()?.policy(), &mut proposals, forwarded);
+            match checked {
+                Ok(refusals) if is_current || refusals.is_empty() => break refusals,
+                Err(reason) if is_current || reason == LoginRefusal::Ended.into() => {
+                    return Err(reason.into());
+                }
+                _ if self.context.catch_up_if_possible(deadline).await? => is_current = true,
+                // This member may lack the entry that gives the right. Leave the decision to apply.
+                Ok(_) => break BTreeMap::new(),
+                Err(_) => return Err(Reason::NoLeader.into()),
+            }
+        };
+        let count = proposals.len();
+        let all = proposals.into_iter().enumerate();
+        let allowed: Vec<_> =
+            all.filter(|(at, _)| !refusals.contains_key(at)).map(|it| it.1).collect();
+        if let Ok(version) = self.context.state.version() {
+            self.record_writes(version.policy(), &allowed, forwarded);
+        }
+        let mut outcomes = match allowed.is_empty() {
+            true => Vec::new().into_iter(),
+            false => self.propose(allowed, forwarded, times).await?.into_iter(),
+        };
+        let outcome = |at| match refusals.remove(&at) {
+            Some(reason) => Some(Err(reason.into())),
+            None => outcomes.next(),
+        };
+        Ok((0..count).filter_map(outcome).collect())
+    }
+
+    /// Names the callers. Returns the refusals of single proposals by their positions, or the refusal of the whole call.
+    /// An empty map needs no allocation.
+    fn check_writes(
+        &self,
+        policy: &PolicyState,
+        proposals: &mut [EncodedProposal],
+        forwarded: bool,
+    ) -> Result<BTreeMap<usize, Reason>, Reason> {
+        let mut refusals = BTreeMap::new();
+        if !policy.is_enabled() {
+            // If authentication is on when these entries are applied, they have no effect, and the client repeats them.
+            proposals.iter_mut().for_each(|proposal| proposal.caller = None);
+        } else if !self.is_forwarded_by_member(policy, forwarded) {
+            self.name_callers(policy, proposals)?;
+            let all = proposals.iter().enumerate();
+            refusals.extend(all.filter_map(|(at, it)| Some((at, refusal(policy, it)?))));
+        }
+        Ok(refusals)
+    }
+
+    /// Whether another member has received the writes from their clients. They then keep the callers that it has named,
+    /// or none.
+    fn is_forwarded_by_member(&self, policy: &PolicyState, forwarded: bool) -> bool {
+        forwarded && self.caller(policy) == Ok(Caller::Member)
+    }
+
+    fn name_callers(
+        &self,
+        policy: &PolicyState,
+        proposals: &mut [EncodedProposal],
+    ) -> Result<(), Reason> {
+        let own = self.caller(policy)?;
+        if self.connection.is_some() {
+            policy.rights(own)?;
+            proposals.iter_mut().for_each(|proposal| proposal.caller = Some(own));
+            return Ok(());
+        }
+        for proposal in proposals {
+            proposal.caller = Some(match proposal.summary.kind {
+                // All clients of a node share its client id.
+                CommandKind::Register => Caller::Member,
+                _ => proposal.caller.unwrap_or(own.local()),
+            });
+        }
+        Ok(())
+    }
+
+    fn record_writes(&self, policy: &PolicyState, proposals: &[EncodedProposal], forwarded: bool) {
+        if !policy.is_enabled()
+            || !audit::records_writes()
+            || self.is_forwarded_by_member(policy, forwarded)
+        {
+            return;
+        }
+        for proposal in proposals.iter().filter(|it| it.caller.is_some()) {
+            let user = proposal.caller.and_then(|caller| policy.user_of(caller));
+            audit::write_proposed(
+                self.context.identity.node,
+                user.map(|it| &it.user.name[..]),
+                proposal,
+            );
+        }
+    }
+}
+
+/// Why a write is refused before the log, if it is.
+fn refusal(policy: &PolicyState, proposal: &EncodedProposal) -> Option<Reason> {
+    if proposal.origin().is_some_and(|origin| origin.again) {
+        return None;
+    }
+    policy.rights(proposal.caller?).and_then(|rights| rights.require_write(proposal)).err()
+}

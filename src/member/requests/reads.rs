@@ -1,0 +1,265 @@
+//! Answers reads: queries of this member's state, and of the leases that the leader keeps in memory.
+//!
+//! A linearizable read first asks for the index up to which this member must have applied the log
+//! ([`read_index`](crate::raft::leadership::read_index)). A serializable read skips this step. A *long read* covers a
+//! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
+
+use super::gateway::{Gateway, late, out_of_time};
+use super::record::RequestRecord;
+use crate::api::{Query, Response};
+use crate::erased::boxed;
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, Point, bug, point};
+use crate::mvcc::{self, LISTED_KEY_BYTES, View};
+use crate::raft::lessor::Remaining;
+use crate::raft::run_blocking;
+use crate::types::{
+    Consistency, LeaseId, LeaseStatus, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome, limits,
+};
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+/// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. The last result
+/// can overshoot this number by one value, and the response still stays below the size limit for responses.
+const QUERIES_BYTES: usize = 4 << 20;
+/// The approximate size of a lease in a response.
+const LEASE_BYTES: usize = 48;
+/// A read of more keys than this counts as a long read, like the read of a range.
+const SHORT_READ_KEYS: usize = 8;
+/// A batch of queries yields to other tasks each time it has answered this many queries.
+const QUERIES_PER_POLL: usize = 32;
+
+impl Gateway {
+    pub(super) async fn query(
+        &self,
+        query: Query,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<TxnOutcome, Error> {
+        let deadline = record.times.deadline;
+        self.wait_until_applied(query.consistency, query.revision_min, record).await?;
+        if query.consistency == Consistency::Serializable {
+            self.catch_up_if_denied(std::slice::from_ref(&query), deadline).await?;
+        }
+        if self.is_long_read(&query) {
+            let gateway = self.clone();
+            return self.run_long_read(move || gateway.read(&query), deadline).await?;
+        }
+        point(Point::ReadAnswer);
+        self.read(&query)
+    }
+
+    /// Answers a batch of queries. Once the results exceed [`QUERIES_BYTES`], the remaining queries get an error.
+    pub(super) async fn queries(
+        &self,
+        queries: Vec<Query>,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<Vec<Result<TxnOutcome, Error>>, Error> {
+        let is_local = |query: &Query| query.consistency == Consistency::Serializable;
+        let consistency = match queries.iter().all(is_local) {
+            true => Consistency::Serializable,
+            false => Consistency::Linearizable,
+        };
+        let revision_min = queries.iter().filter_map(|query| query.revision_min).max();
+        self.wait_until_applied(consistency, revision_min, record).await?;
+        if consistency == Consistency::Serializable {
+            self.catch_up_if_denied(&queries, record.times.deadline).await?;
+        }
+        let mut outcomes = Vec::with_capacity(queries.len());
+        let mut bytes = 0;
+        for (number, query) in queries.iter().enumerate() {
+            if number % QUERIES_PER_POLL == QUERIES_PER_POLL - 1 {
+                // Yield, so that a large batch does not delay the heartbeats, which run on the same thread.
+                tokio::task::yield_now().await;
+            }
+            if bytes > QUERIES_BYTES {
+                let limit = QUERIES_BYTES as u64;
+                outcomes.push(Err(Reason::ResultTooLarge { limit }.into()));
+                continue;
+            }
+            point(Point::ReadAnswer);
+            let outcome = self.read(query);
+            if let Ok(TxnOutcome { results, .. }) = &outcome
+                && let Some(OpResult::Get(Some(kv))) = results.first()
+            {
+                bytes += kv.key.len() + kv.value.len();
+            }
+            outcomes.push(outcome);
+        }
+        if outcomes.iter().any(Result::is_err) {
+            self.check_login()?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Waits until this member has applied the log up to the read index (if linearizable), and reached `revision_min`.
+    async fn wait_until_applied(
+        &self,
+        consistency: Consistency,
+        revision_min: Option<Revision>,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<(), Error> {
+        let (started, deadline) = (record.times.arrived, record.times.deadline);
+        if consistency == Consistency::Linearizable && !bug(Bug::ReadWithoutIndex) {
+            point(Point::ReadRound);
+            let position = self.confirm_leader(deadline).await?;
+            point(Point::ReadConfirmed);
+            record.confirmed = Some(Instant::now());
+            self.applied(position.index, deadline).await?;
+            point(Point::ReadApplied);
+        }
+        record.confirmed.get_or_insert(started);
+        if let Some(revision) = revision_min {
+            let reached = self.context.reached(|progress| progress.revision >= revision);
+            timeout_at(deadline, reached).await.map_err(|_| late(started))??;
+        }
+        record.applied = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Whether a read needs a thread of its own. Long reads of remote clients would block the node's runtime, and with
+    /// it the heartbeats of the group.
+    pub(super) fn is_long_read(&self, query: &Query) -> bool {
+        self.connection.is_some() && is_scan(&query.txn)
+    }
+
+    fn view(&self) -> Result<View, Error> {
+        self.context.state.view().map_err(|fault| self.context.state.fail(fault))
+    }
+
+    pub(super) fn read(&self, query: &Query) -> Result<TxnOutcome, Error> {
+        let fail = |fault| self.context.state.fail(fault);
+        let newest = || self.context.state.version();
+        let outcome = mvcc::read_if(newest, &query.txn, |it| self.check_read(it, &query.txn));
+        outcome.map_err(fail)?.map_err(Error::from)
+    }
+
+    /// Before a serializable read: catches up if this member's policy denies it. The right may be newer.
+    async fn catch_up_if_denied(&self, queries: &[Query], deadline: Instant) -> Result<(), Error> {
+        let is_denied = |version: Arc<mvcc::StateVersion>| {
+            queries.iter().any(|it| self.check_read(version.policy(), &it.txn).is_err())
+        };
+        if self.context.state.version().is_ok_and(is_denied) {
+            self.context.catch_up_if_possible(self.before_answer(deadline)).await?;
+        }
+        Ok(())
+    }
+
+    /// Confirms the leader with a quorum, and retries until the deadline.
+    pub(crate) async fn confirm_leader(
+        &self,
+        deadline: Instant,
+    ) -> Result<crate::mvcc::LogPosition, Error> {
+        let started = Instant::now();
+        loop {
+            let leadership = self.context.leader.current();
+            match timeout_at(deadline, self.context.read_index.confirm()).await {
+                Ok(Ok(position)) => return Ok(position),
+                Ok(Err(error)) if !error.is_retryable() => return Err(error),
+                Ok(Err(error)) => {
+                    if !self.wait_for_change(&leadership, deadline).await {
+                        return Err(out_of_time(&error, started));
+                    }
+                }
+                Err(_) => return Err(late(started)),
+            }
+        }
+    }
+
+    pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
+        let started = Instant::now();
+        timeout_at(deadline, self.context.applied(index)).await.map_err(|_| late(started))?
+    }
+
+    pub(super) async fn read_index(&self, deadline: Instant) -> Result<Response, Error> {
+        let leadership = self.context.leader.current();
+        if !leadership.is_me {
+            return Err(Reason::NotLeader { leader: leadership.leader.map(Into::into) }.into());
+        }
+        let started = Instant::now();
+        let round = timeout_at(deadline, self.context.read_index.confirm()).await;
+        Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
+    }
+
+    #[boxed]
+    pub(super) async fn leases(
+        &self,
+        only: Option<&[LeaseId]>,
+        keys: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let confirmed = self.confirm_leader(deadline).await?;
+        self.applied(confirmed.index, deadline).await?;
+        let lessor = &self.context.state.lessor;
+        let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
+        let gateway = self.clone();
+        let read = move || gateway.lease_status(remaining, keys);
+        if self.connection.is_some() { self.run_long_read(read, deadline).await? } else { read() }
+    }
+
+    /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.
+    fn lease_status(
+        &self,
+        remaining: Vec<(LeaseId, Option<Remaining>)>,
+        keys: bool,
+    ) -> Result<Response, Error> {
+        let fail = |fault| self.context.state.fail(fault);
+        let view = self.view()?;
+        let limit = limits::ANSWER_BYTES_MAX;
+        let too_large = || Error::from(Reason::ResultTooLarge { limit: limit as u64 });
+        let (mut leases, mut bytes_left) = (Vec::with_capacity(remaining.len()), limit);
+        for (id, remaining) in remaining {
+            bytes_left = bytes_left.checked_sub(LEASE_BYTES).ok_or_else(too_large)?;
+            let exists = view.has_lease(id).map_err(fail)?;
+            let Some(Remaining { ttl, left }) = remaining.filter(|_| exists) else {
+                leases.push(None);
+                continue;
+            };
+            let keys = match keys {
+                true => {
+                    view.lease_keys_within(id, bytes_left).map_err(fail)?.ok_or_else(too_large)?
+                }
+                false => Vec::new(),
+            };
+            bytes_left -= keys.iter().map(|key| LISTED_KEY_BYTES + key.len()).sum::<usize>();
+            leases.push(Some(LeaseStatus { id, ttl, remaining: left, keys }));
+        }
+        Ok(Response::Leases { leases, revision: view.revision() })
+    }
+
+    /// Runs a long read on a thread for blocking work. Semaphores limit the number of such reads, in total and for each
+    /// caller, because each read can hold a full response in memory. A read keeps its permits until it has ended, even
+    /// if this future is dropped.
+    async fn run_long_read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+        deadline: Instant,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        let permits = async {
+            let own = Arc::clone(&self.own_reads).acquire_owned().await;
+            (own, Arc::clone(&self.context.long_reads).acquire_owned().await)
+        };
+        let permits = Arc::new(timeout_at(deadline, permits).await.map_err(|_| late(started))?);
+        let held_by_read = Arc::clone(&permits);
+        let work = move || {
+            let done = read();
+            drop(held_by_read);
+            done
+        };
+        let done = run_blocking(work).await;
+        drop(permits);
+        done
+    }
+}
+
+/// Whether a transaction reads a range, or more than a few keys.
+fn is_scan(txn: &TxnOp) -> bool {
+    let scans = |op: &Op| match &op.0 {
+        OpKind::Range(_) => true,
+        OpKind::Txn(nested) => is_scan(nested),
+        OpKind::Get(_) | OpKind::Put(_) | OpKind::Delete(_) => false,
+    };
+    txn.when.len() + txn.operations().count() > SHORT_READ_KEYS
+        || txn.when.iter().any(|compare| compare.range.as_key().is_none())
+        || txn.operations().any(scans)
+}

@@ -1,0 +1,234 @@
+//! How the gateway, which handles client requests, checks and renews leases.
+//!
+//! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
+//! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
+//!
+//! A *session* is a lease that a client keeps renewing. With `detect_exits(true)` the leader *binds* a remote client's
+//! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
+//! without waiting for its time to live.
+
+use super::gateway::Gateway;
+use crate::api::level::Level;
+use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
+use crate::erased::{Unordered, boxed};
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, Point, bug, point};
+use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
+use crate::raft::lessor::{Binding, Renewed};
+use crate::telemetry::meters::names::Count;
+use crate::types::LeaseId;
+use futures::future::ready;
+use futures::stream::StreamExt;
+use futures::{FutureExt, select_biased};
+use std::sync::Arc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
+const RELAY_HEARTBEATS: u32 = 3;
+/// A member stops relaying renewals after this many heartbeats without a direct answer from the leader. Its clients can
+/// neither write nor learn that they hold a lock, so more renewals would keep other clients locked out for ever.
+const RELAY_HEARTBEATS_MAX: u32 = 150;
+
+impl Gateway {
+    /// Refuses a request that grants a lease whose time to live is too short for the timing of the group.
+    pub(crate) fn check_grants(&self, request: &Request) -> Result<(), Reason> {
+        let Request::Propose { proposals, .. } = request else { return Ok(()) };
+        for grant in proposals.iter().filter(|it| it.summary.kind == CommandKind::Grant) {
+            let Ok(Command::Grant { id, ttl }) = grant.command() else { continue };
+            let floor = match id.is_some_and(self.context.sessions()) {
+                true => self.context.timing.session_ttl_floor(),
+                false => self.context.timing.ttl_floor(),
+            };
+            if ttl < floor {
+                return Err(Reason::TtlTooSmall { floor });
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews leases without binding them to a connection, so they do not end early if the caller disconnects.
+    pub(crate) async fn keep_alive(
+        &self,
+        leases: Vec<LeaseId>,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        if bug(Bug::BoundWithoutPromise) && !forwarded && self.connection.is_some() {
+            let term = self.term_for_bindings();
+            return self
+                .bind(SessionRenewal { leases, term, ..Default::default() }, deadline)
+                .await;
+        }
+        if !forwarded && self.may_gather(&leases, deadline) {
+            let batcher =
+                self.context.renewals.get_or_init(|| self.renewal_sender().into_batcher());
+            if let Some(answer) = batcher.submit(leases.clone(), deadline).await {
+                return answer;
+            }
+        }
+        self.renew_now(leases, forwarded, deadline).await
+    }
+
+    /// Whether a renewal may wait for those of other clients. An application waits for the renewal of a plain lease,
+    /// whereas sessions are renewed in the background.
+    fn may_gather(&self, leases: &[LeaseId], deadline: Instant) -> bool {
+        self.connection.is_some()
+            && !self.is_of_member
+            && self.context.observation.loads.is_crowded()
+            && Instant::now() + TIME_LEFT_MIN <= deadline
+            && leases.iter().copied().all(self.context.sessions())
+    }
+
+    fn renewal_sender(&self) -> RenewalSender {
+        // The context owns the sender, so a strong reference would keep both alive for ever.
+        let context = Arc::downgrade(&self.context);
+        RenewalSender(Box::new(move |leases, deadline| {
+            let gateway = context.upgrade().map(Self::new).ok_or(Reason::Closed);
+            Box::pin(async move { gateway?.renew_now(leases, false, deadline).await })
+        }))
+    }
+
+    #[boxed]
+    async fn renew_now(
+        &self,
+        leases: Vec<LeaseId>,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
+        let own = || self.renew_as_leader(&leases, None, deadline).boxed();
+        let direct = self.on_leader(&own, to_leader, forwarded, deadline);
+        // Do not relay another member's renewal, or it could loop among members that cannot reach the leader.
+        if forwarded || self.is_of_member {
+            return direct.await;
+        }
+        let (answer, is_relayed) = select_biased! {
+            answer = direct.fuse() => (answer?, false),
+            answer = self.relay(&leases, deadline).fuse() => (answer, true),
+        };
+        self.context.leader.note_renewal(is_relayed);
+        Ok(answer)
+    }
+
+    /// Gives the leader a short time to answer directly, and then asks the other voters to forward the renewal to the
+    /// leader. Retries until one of these voters returns the leader's answer.
+    #[boxed]
+    async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
+        let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        sleep((left() / 3).min(heartbeat * RELAY_HEARTBEATS)).await;
+        loop {
+            tracker.request_probe();
+            let (leadership, members) = (tracker.current(), self.context.membership());
+            let may_relay =
+                !leadership.is_me && tracker.relayed_for() < heartbeat * RELAY_HEARTBEATS_MAX;
+            let is_other =
+                |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
+            let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
+            let calls: Unordered<'_, _> = others
+                .filter_map(|id| Some(tracker.client_of(&self.context.address_of(id)?)))
+                .map(|client| {
+                    let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
+                    async move { client.call(Call { request, timeout: left() }).await }
+                })
+                .collect();
+            if let Some(response) = calls.filter_map(|answer| ready(answer.ok())).next().await {
+                return response;
+            }
+            sleep(heartbeat).await;
+        }
+    }
+
+    /// Renews the sessions of a remote client. The response includes the Raft term that the client must send with its
+    /// next renewal, so that the leader binds the sessions to the client's connection.
+    pub(crate) async fn renew_sessions(
+        &self,
+        renewal: SessionRenewal,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let answer = match renewal {
+            SessionRenewal { connection: Some(_), .. } => {
+                return self.bind(renewal, deadline).await;
+            }
+            SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
+            // The client sent no term, so renew its sessions like a plain `KeepAlive`, without binding them. Clients
+            // never have a term while the group's format level (the version of its messages) is `Level::FIRST`, because
+            // the leader may then run a version that does not support `RenewSessions`.
+            SessionRenewal { leases, term: 0, .. } => {
+                self.keep_alive(leases, false, deadline).await?
+            }
+            renewal => self.bind(renewal, deadline).await?,
+        };
+        let Response::KeepAlive(renewed) = answer else {
+            return Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into());
+        };
+        Ok(Response::RenewSessions { renewed, term: self.term_for_bindings() })
+    }
+
+    /// Asks the leader to renew sessions, and to bind them to the client's connection.
+    #[boxed]
+    async fn bind(
+        &self,
+        mut renewal: SessionRenewal,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let forwarded = renewal.connection.is_some();
+        if !forwarded {
+            renewal.connection = self.connection.as_ref().map(|connection| connection.renews());
+        }
+        let SessionRenewal { number, term, connection, .. } = renewal;
+        let binding = connection.map(|connection| Binding { connection, number, term });
+        let own = || self.renew_as_leader(&renewal.leases, binding, deadline).boxed();
+        self.on_leader(&own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
+    }
+
+    /// The term that a client must send to get its sessions bound to its connection, or 0 if binding is not possible.
+    ///
+    /// The result is also 0 while the current term has no known leader. Until a leader is elected, the leader of an
+    /// earlier term can still acknowledge renewals. The new leader would not know of them, and could bind a session to
+    /// the connection of an older renewal.
+    fn term_for_bindings(&self) -> u64 {
+        let leadership = self.context.leader.current();
+        let binds =
+            self.context.level.current() > Level::FIRST && self.context.client_exits.is_on();
+        if binds && leadership.leader.is_some() { leadership.term } else { 0 }
+    }
+
+    /// Renews leases, after a quorum has confirmed that this member leads. Without that check, a leader that was just
+    /// replaced could acknowledge a renewal, and its successor, unaware of the renewal, would end the lease too early.
+    async fn renew_as_leader(
+        &self,
+        leases: &[LeaseId],
+        binding: Option<Binding>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        point(Point::LeaseRenew);
+        self.context.exits.renewed(self.context.identity.group, leases);
+        let confirmed = self.confirm_leader(deadline).await?;
+        self.applied(confirmed.index, deadline).await?;
+        // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
+        // must not renew leases.
+        if confirmed.node != self.context.identity.node {
+            return Err(Reason::NoLeader.into());
+        }
+        point(Point::LeaseConfirmed);
+        // A new leader may still be loading the leases. Wait for that: failing would cost the sender two round trips.
+        let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
+        let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
+        let mut renewed = renew();
+        while renewed.is_none() && self.context.leader.current().is_me && Instant::now() < until {
+            sleep(self.context.timing.heartbeat / 50).await;
+            renewed = renew();
+        }
+        point(Point::LeaseRenewed);
+        let Renewed { results, logged } = renewed.ok_or(Reason::NoLeader)?;
+        if let Some(logged) = logged {
+            let waiting = Instant::now();
+            let late = |_| Reason::DeadlinePassed { waited: waiting.elapsed() };
+            timeout_at(deadline, logged).await.map_err(late)?.map_err(|_| Reason::NoLeader)?;
+        }
+        let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
+        self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
+        Ok(Response::KeepAlive(results))
+    }
+}

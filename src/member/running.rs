@@ -1,0 +1,370 @@
+//! The running member: starts openraft and the tasks of the member, and ends them.
+//!
+//! ```text
+//! openraft's metrics ─▶ leadership: leader and term ─┬─▶ gateway: where writes are sent
+//!                                                    ├─▶ leases: a leadership term begins or ends
+//!                                                    └─▶ the application: Node::status
+//! ```
+//!
+//! The [`RaftMember`] owns all tasks. They run in the node's private runtime, so that the group does not lose its
+//! leader if the application blocks its own executor.
+
+use super::addresses::tasks::{Announcer, record_addresses};
+use super::admission::Admission;
+use super::autopilot::manager::manage_members;
+use super::backup::client_backups::ClientBackups;
+use super::bootstrap::BootstrapState;
+use super::context::MemberContext;
+use super::credentials::AuthContext;
+use super::elections::early_elections;
+use super::exits::connections::ClientExits;
+use super::exits::member_sessions;
+use super::integrity::compare::{Comparison, compare, mark_damaged};
+use super::integrity::lost_files;
+use super::integrity::repair;
+use super::leases::expiry;
+use super::local_member::LocalMember;
+use super::membership::tasks::{leave, reconcile};
+use super::monitor::Monitor;
+use super::observation::event_log::EventLog;
+use super::observation::load::Loads;
+use super::observation::profiles::Profiles;
+use super::observation::slow_requests::SlowRequests;
+use super::observation::vitals::Vitals;
+use super::observation::{Observation, introductions};
+use super::raise_level;
+use super::requests::auth::token_ticks::manage_tokens;
+use super::roster::Roster;
+use super::space::flushes;
+use super::space::full_leader::hand_over_when_full;
+use super::space::history::{compact_history, forget_clients};
+use super::space::log_limits::bound_log;
+use super::space::quota::{Space, compact_for_space, watch_space};
+use crate::erased::{Gather, Tasks, boxed};
+use crate::error::{Error, Fault, Reason};
+use crate::logging::{Library, quietly};
+use crate::raft::cadence::Cadence;
+use crate::raft::calls;
+use crate::raft::config::{History, Quota, Retention, Timing, config};
+use crate::raft::group_level::{GroupLevel, LevelOption};
+use crate::raft::identity::{Identity, random_u64};
+use crate::raft::leadership::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
+use crate::raft::leadership::tracker::{LeaderTracker, follow_leadership};
+use crate::raft::log::LogStore;
+use crate::raft::rate_limit::RateLimiter;
+use crate::raft::replication::addresses::Addresses;
+use crate::raft::replication::connection_log::ConnectionLog;
+use crate::raft::replication::network::{Network, SnapshotSource};
+use crate::raft::replication::process_exits::ProcessExits;
+use crate::raft::replication::refusals::Refusals;
+use crate::raft::runtime::Panic;
+use crate::raft::state::State;
+use crate::raft::state::compaction::compact_in_steps;
+use crate::raft::state::defragmentation::defragment_when_needed;
+use crate::raft::state::full_scan::scan_periodically;
+use crate::raft::state::state_machine::{Raft, StateMachine};
+use crate::types::MemberProfile;
+use crate::wire::{ClientSlots, Security, Traffic};
+use futures::{FutureExt, select_biased};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, InitializeError, RaftError};
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+/// The maximum number of concurrent long reads (reads of ranges or of many keys). Each of them occupies a thread.
+const LONG_READS_MAX: usize = 8;
+
+/// A running member. Dropping it ends its tasks.
+#[derive(Debug)]
+pub(crate) struct RaftMember {
+    pub(crate) context: Arc<MemberContext>,
+    log: LogStore,
+    tasks: Tasks,
+}
+
+/// The storage and the settings from which `RaftMember::start` builds a running member.
+#[derive(Debug)]
+pub(crate) struct MemberParts {
+    pub(crate) identity: Identity,
+    pub(crate) timing: Timing,
+    pub(crate) quota: Quota,
+    pub(crate) history: History,
+    pub(crate) retention: Retention,
+    /// The maximum bytes per second for sending snapshots.
+    pub(crate) snapshot_rate: NonZeroU64,
+    pub(crate) log: LogStore,
+    pub(crate) state: Arc<State>,
+    pub(crate) bootstrap: BootstrapState,
+    pub(crate) addresses: Addresses,
+    /// The addresses of other members that the application has passed, or that a replica has looked up.
+    pub(crate) seeds: Vec<String>,
+    /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
+    pub(crate) roster: Option<Arc<Roster>>,
+    pub(crate) security: Security,
+    /// Whether the node has opened a port.
+    pub(crate) listens: bool,
+    pub(crate) level: LevelOption,
+    /// Whether to end a client's session (a lease that it keeps renewing) early if its process seems to have exited.
+    pub(crate) detects_exits: bool,
+    pub(crate) exits: ProcessExits,
+    pub(crate) traffic: Traffic,
+    pub(crate) client_slots: ClientSlots,
+    /// The folder of the log, if it is not in the data folder.
+    pub(crate) log_dir: Option<PathBuf>,
+    /// A request that takes at least this long is logged as slow.
+    pub(crate) slow_request: Duration,
+    /// The display name and the client addresses of this member. `profile.id` is ignored.
+    pub(crate) profile: MemberProfile,
+}
+
+impl RaftMember {
+    #[cfg(feature = "sim")]
+    pub(crate) fn peek(&self) -> super::peek::Peek {
+        self.context.peek(&self.log)
+    }
+
+    /// Starts the member on the current runtime.
+    #[boxed]
+    pub(crate) async fn start(parts: MemberParts) -> Result<Self, Error> {
+        let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
+        let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
+            parts;
+        let MemberParts {
+            traffic, slow_request, log_dir, profile, addresses, seeds, roster, ..
+        } = parts;
+        let name = Some(roster.as_ref().map_or_else(|| bootstrap.name(), |it| it.name.clone()))
+            .filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
+        state.meters.register(&name, identity.node);
+        log.measure_with(state.meters.clone());
+        let level = GroupLevel::new(Arc::clone(&state), level);
+        let last = log.ends().1.map(|last| last.index);
+        let refusals = Refusals::default();
+        let rate_limiter = RateLimiter::new(snapshot_rate);
+        let source =
+            SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
+        let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
+        let panic = Panic::default();
+        let observers = (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
+        let network = Network::new(
+            identity,
+            timing,
+            (security.clone(), addresses.clone()),
+            observers,
+            source,
+        );
+        let group_commit = network.group_commit();
+        let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
+        let config = Arc::new(config(timing, retention));
+        let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
+        let raft = quietly(Library::Openraft, panic.noted(raft)).await;
+        let raft = raft.map_err(|error| {
+            let refused = match error {
+                RaftError::APIError(config) => Some(Fault::assertion(config.to_string())),
+                RaftError::Fatal(fatal) => crate::raft::refused_to_start(&fatal, &panic),
+            };
+            refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
+        })?;
+        // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
+        // answer of openraft, after which its metrics have the membership.
+        raft.runtime_config().elect(false);
+        let _ = calls::current_vote(&raft).await;
+        let (read_index, waiting) = ReadIndexQueue::new();
+        let leader =
+            Arc::new(LeaderTracker::new(identity, timing, security.clone(), addresses.clone()));
+        let (failed, failures) = watch::channel(None);
+        let profiles =
+            Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
+        let local = Arc::new(LocalMember {
+            identity,
+            process: roster.as_ref().map_or_else(random_u64, |roster| roster.process),
+            bootstrap,
+            addresses,
+            roster,
+            timing,
+            cadence: Cadence::new(),
+            level,
+            security,
+            raft,
+            disk: log.health(),
+            state,
+            leader,
+            read_index,
+            failed: failures,
+            waits_ended: watch::Sender::new(false),
+            panic,
+        });
+        let mut announcer = Announcer::new(Arc::clone(&local), seeds);
+        if let Err(error) = announcer.check_start().await {
+            calls::shutdown(&local.raft).await;
+            return Err(error);
+        }
+        local.raft.runtime_config().elect(true);
+        let context = Arc::new(MemberContext {
+            local: Arc::clone(&local),
+            renewals: Default::default(),
+            admission: Admission::new(),
+            group_commit,
+            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            refusals: refusals.clone(),
+            rate_limiter,
+            exits: exits.clone(),
+            client_exits: ClientExits::new(random_u64()),
+            space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
+            comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
+            client_backups: ClientBackups::default(),
+            auth: AuthContext::new(parts.listens && local.security.allows_plain()),
+            observation: Observation {
+                vitals: Vitals::new(),
+                loads: Arc::new(Loads::new(parts.client_slots)),
+                events: EventLog::new(),
+                slow_requests: SlowRequests::new(slow_request),
+                connection_log: connection_log.clone(),
+                profiles: Arc::clone(&profiles),
+            },
+        });
+        let mut tasks = Tasks::default();
+        let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
+        let stopped = Box::new(move || local.stopped());
+        let read_index_context =
+            ReadIndexContext { timing, leader: Arc::clone(&leader), raft: raft.clone(), stopped };
+        let local = || Arc::clone(&context.local);
+        let (state, space) = (|| Arc::clone(&context.state), || Arc::clone(&context.space));
+        tasks.spawn(answer_read_index(read_index_context, waiting));
+        tasks.spawn(context.group_commit.clone().run(raft.clone()));
+        tasks.spawn(follow_leadership(leader, raft));
+        if detects_exits {
+            tasks.spawn(member_sessions::watch_exits(local(), exits.clone()));
+            tasks.spawn(member_sessions::end_sessions(local(), exits.clone()));
+        } else {
+            context.client_exits.turn_off();
+        }
+        if !profiles.own.is_empty() {
+            tasks.spawn(introductions::introduce(local(), profiles));
+        }
+        tasks.spawn(Arc::clone(&context.observation.loads).ask_others(local()));
+        tasks.spawn(early_elections::elect_early(local(), exits));
+        tasks.spawn(expiry::manage_leases(local()));
+        tasks.spawn(expiry::expire(local()));
+        tasks.spawn(flushes::flush_in_time(space()));
+        let starting = state();
+        tasks.spawn(async move { starting.started(last).await });
+        tasks.spawn(compact_in_steps(state()));
+        tasks.spawn(defragment_when_needed(state(), context.cadence));
+        tasks.spawn(compact_history(local(), history));
+        tasks.spawn(forget_clients(local()));
+        tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
+        tasks.spawn(watch_space(space()));
+        tasks.spawn(hand_over_when_full(space()));
+        tasks.spawn(compact_for_space(space(), history));
+        tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
+        tasks.spawn(scan_periodically(state(), identity.node));
+        tasks.spawn(raise_level::raise_level(local()));
+        tasks.spawn(reconcile(local(), refusals.clone()));
+        tasks.spawn(announcer.run());
+        tasks.spawn(record_addresses(local()));
+        if let Some(roster) = &context.roster {
+            tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
+        }
+        tasks.spawn(leave(local(), refusals));
+        tasks.spawn(watch_health(local(), failed));
+        tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));
+        tasks.spawn(bound_log(space(), log.clone(), retention));
+        tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
+        Ok(Self { context, log, tasks })
+    }
+
+    /// Initializes Raft with the founders of the group as its first members. Repeated calls have no effect, and all
+    /// members may call this at the same time.
+    pub(crate) async fn initialize(
+        &self,
+        members: impl Iterator<Item = (u64, crate::raft::Peer)>,
+    ) -> Result<(), Error> {
+        let members: BTreeMap<_, _> = members.gather();
+        match calls::initialize(&self.context.raft, members).await {
+            // `NotAllowed` means that Raft was initialized before.
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(RaftError::APIError(error)) => Err(Fault::assertion(error.to_string()).into()),
+            Err(RaftError::Fatal(_)) => Err(self.context.stopped()),
+        }
+    }
+
+    /// Waits until this member leads. Use this only in a group of one member, where no other member can be elected.
+    #[boxed]
+    pub(crate) async fn leads(&self) -> Result<(), Error> {
+        let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
+        let leads = select_biased! {
+            leads = leadership.wait_for(|leadership| leadership.is_me).fuse() => leads.is_ok(),
+            _ = failed.wait_for(Option::is_some).fuse() => false,
+        };
+        if leads { Ok(()) } else { Err(self.context.stopped()) }
+    }
+
+    /// A watch channel that holds `None` while the member works, and the error once the member has failed.
+    pub(crate) fn failed(&self) -> watch::Receiver<Option<Error>> {
+        self.context.failed.clone()
+    }
+
+    /// Ends openraft and all tasks. The data files stay open until their last reader is dropped. This function waits at
+    /// most `grace` for each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
+    #[boxed]
+    pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
+        self.log.begin_closing();
+        let _ = timeout(grace, calls::shutdown(&self.context.raft)).await;
+        self.tasks.shutdown().await;
+        // Sync the log and flush the state, so that the next start need not apply the latest entries again. Ignore
+        // errors: a fault of the disk was already reported.
+        let _ = timeout(grace, self.log.flush()).await;
+        let _ = timeout(grace, self.context.state.flush()).await;
+        (self.log.clone(), Arc::clone(&self.context.state))
+    }
+}
+
+/// Stops this member after its first fault, and publishes the fault.
+async fn watch_health(local: Arc<LocalMember>, failed: watch::Sender<Option<Error>>) {
+    let mut metrics = local.raft.metrics();
+    let mut faults = local.state.fault();
+    let mut ended = false;
+    loop {
+        faults.mark_unchanged();
+        if let Some(error) = local.fault() {
+            tracing::error!(node = local.identity.node, %error, "the node has failed");
+            let is_replaced = mark_damaged(&local).await;
+            let error = if is_replaced { repair::with_repair_advice(&error) } else { error };
+            local.state.watches.end(error.clone());
+            failed.send_replace(Some(error));
+            // A member whose storage has failed must neither lead nor vote.
+            calls::shutdown(&local.raft).await;
+            return;
+        }
+        if ended {
+            if local.raft.metrics().borrow_watched().running_state.is_err() {
+                // openraft was shut down normally.
+                return;
+            }
+            // openraft has ended without an error in its metrics, so it panicked. A no-op request returns the cause.
+            let asked = calls::current_vote(&local.raft);
+            let Err(end) = asked.await else { return };
+            let Some(cause) = crate::raft::ended(&end, &local.panic) else { return };
+            local.state.fail(cause);
+            continue;
+        }
+        // If a channel has closed, run the loop once more to find the cause. Unless openraft panics, it records why it
+        // has ended before it closes the metrics channel.
+        ended = select_biased! {
+            changed = metrics.changed().fuse() => changed.is_err(),
+            changed = faults.changed().fuse() => changed.is_err(),
+            () = local.panic.happened().fuse() => {
+                if let Some(cause) = crate::raft::ended(&Fatal::Panicked, &local.panic) {
+                    local.state.fail(cause);
+                }
+                false
+            }
+        };
+    }
+}

@@ -1,0 +1,14 @@
+//! Records what a member does: metrics, traces and the audit log.
+//!
+//! This module only records, so the log and the state can use it. The status and the health are
+//! computed in [`member`](crate::member).
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`meters`] | the metrics |
+//! | [`trace`] | carries the tracing span of a write from thread to thread |
+//! | [`audit`] | the audit log |
+
+pub(crate) mod audit;
+pub(crate) mod meters;
+pub(crate) mod trace;

@@ -42,6 +42,7 @@ compile_error!(
 pub mod _docs;
 mod api;
 pub mod auth;
+mod backoff;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
 #[path = "tooling/bench.rs"]

@@ -10,9 +10,9 @@
 //! ```
 
 use super::answers::with_total_wait;
-use super::backoff::Backoff;
 use super::value::{Codec, wrong_type};
 use super::{Client, Watch};
+use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::types::{KeyRange, LeaseId, Revision};
 use bytes::Bytes;

@@ -16,9 +16,9 @@
 
 use super::Client;
 use super::answers::{is_transient, unexpected};
-use super::backoff::Backoff;
 use super::sender::request;
 use crate::api::{MembershipChange, Request, Response};
+use crate::backoff::Backoff;
 use crate::error::{Reason, Result};
 use crate::types::{Member, NodeId, limits};
 use std::time::Duration;

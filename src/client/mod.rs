@@ -42,7 +42,6 @@
 pub(crate) mod answers;
 pub(crate) mod auth;
 mod background;
-pub(crate) mod backoff;
 #[cfg(test)]
 #[path = "../tooling/fake_group/mod.rs"]
 pub(crate) mod fake;

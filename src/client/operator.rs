@@ -3,9 +3,9 @@
 
 use super::Client;
 use super::answers::{malformed, unexpected};
-use super::backoff::random;
 use super::sender::request;
 use crate::api::{Request, Response};
+use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
 use crate::types::{AutopilotStatus, BackupInfo, NodeId, RecentEvent};
 use std::sync::Arc;

@@ -6,11 +6,11 @@
 
 use super::Client;
 use super::answers::malformed;
-use super::backoff::Backoff;
 use super::router::{Lookup, Router, describe_failures, request_status};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::address;
+use crate::backoff::Backoff;
 use crate::erased::{Unordered, boxed};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};

@@ -22,9 +22,9 @@
 //! - A background task registers the client. Otherwise the registration would run in the future of the first write, and
 //!   all other writes would hang if the application stopped polling that future.
 
-use super::backoff::Backoff;
 use super::runtime::{RuntimeHandle, yield_now};
 use crate::api::{Applied, RequestOrigin};
+use crate::backoff::Backoff;
 use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;

@@ -46,9 +46,9 @@ use self::endpoints::{
 };
 use self::failures::{is_endpoint_failure, may_need_more_time};
 use self::search_state::Search;
-use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Request, Response};
+use crate::backoff::{jitter, random};
 use crate::erased::{Tasks, Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;

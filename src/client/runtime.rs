@@ -34,8 +34,8 @@
 //!   that a thread of the parent held during the fork. They would also remove the parent's sockets from the epoll
 //!   instance that both processes share.
 
-use super::backoff::random;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
+use crate::backoff::random;
 use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;

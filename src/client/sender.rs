@@ -36,13 +36,13 @@ use super::answers::{
     is_of_older_member, is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected,
     with_total_wait,
 };
-use super::backoff::{Backoff, jitter};
 use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
+use crate::backoff::{Backoff, jitter};
 use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};

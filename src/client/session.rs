@@ -32,9 +32,9 @@ pub(super) mod state;
 
 use super::Client;
 use super::answers::{malformed, with_total_wait};
-use super::backoff::Backoff;
 use super::runtime::ForkSafe;
 use crate::api::{self, Applied, Command};
+use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;

@@ -21,10 +21,10 @@ mod write_set;
 
 use super::Client;
 use super::answers::{malformed, single_result, with_total_wait};
-use super::backoff::Backoff;
 use super::pages::Pages;
 use super::sender::{Freshness, RequestSender};
 use crate::api;
+use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 use crate::types::{
     Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, Operand, PutOp,

@@ -12,8 +12,8 @@
 
 use super::Client;
 use super::answers::{malformed, single_result, with_total_wait};
-use super::backoff::Backoff;
 use super::sender::{Freshness, request};
+use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{
     Consistency, Event, GetOp, KeyValue, OpKind, OpResult, Revision, TxnOp, limits,

@@ -27,8 +27,8 @@
 //! Each party has a key below `quorate/barrier/<name>/party/`. The key `released` has the create revision of the newest
 //! party that may go on. It only rises while a party waits, so a party cannot miss its release.
 
-use super::backoff::until_answered;
 use super::range_copy::{RangeCopy, from_json};
+use super::retry::until_answered;
 use super::session_key::SessionKey;
 use super::sized_queue::SizedQueue;
 use crate::client::Session;

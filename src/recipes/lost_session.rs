@@ -1,6 +1,6 @@
 //! Lets elections, shards and jobs go on with a new session, until the application closes the session that it gave them.
 
-use super::backoff::RetryPauses;
+use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{Error, Reason, Result};
 use futures::{FutureExt, select_biased};
@@ -25,16 +25,16 @@ pub(super) async fn unless_closed<T>(
 pub(super) async fn recover(
     session: &mut Session,
     error: Error,
-    pauses: &mut RetryPauses,
+    pauses: &mut Backoff,
 ) -> Result<()> {
     if !may_pass(&error) {
         return Err(error);
     }
-    pauses.wait(session.client()).await;
+    session.client().sleep(pauses.next()).await;
     if !session.is_alive() {
         *session = replacement(session).boxed().await?;
         // Reset the backoff, or the pause would grow with each lost session.
-        *pauses = RetryPauses::new();
+        pauses.reset();
     }
     Ok(())
 }
@@ -50,10 +50,10 @@ async fn replacement(lost: &Session) -> Result<Session> {
     lost.revoke_after((lost.ttl() / 10).max(REVOKE_DELAY_MIN));
     // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
     // lease before the application's work is dropped.
-    let mut pauses = RetryPauses::new();
+    let mut pauses = Backoff::outage();
     loop {
         match lost.client().session(lost.ttl()).await {
-            Err(error) if may_pass(&error) => pauses.wait(lost.client()).await,
+            Err(error) if may_pass(&error) => lost.client().sleep(pauses.next()).await,
             opened => return opened,
         }
     }

@@ -34,7 +34,6 @@
 //! If you revoke the lease or delete the key instead, the next contender begins at once. The old holder stops within
 //! half a second if it can reach the group, and otherwise within the time to live of its session.
 
-mod backoff;
 pub mod barrier;
 pub mod config;
 pub mod counter;
@@ -53,6 +52,7 @@ pub mod queue;
 mod range_copy;
 mod range_watch;
 pub mod registry;
+mod retry;
 pub mod rw_lock;
 pub mod semaphore;
 mod session_key;

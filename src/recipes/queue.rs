@@ -37,11 +37,11 @@
 //! | `claim/<id>/<suffix>` | the name of the worker, under the lease of its session |
 //! | `dead/<id>` | a dead task |
 
-use super::backoff::until_answered;
 use super::bad_option;
 use super::guard::guard_methods;
 use super::process_name::process_name;
 use super::range_copy::{from_json, number_after};
+use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};

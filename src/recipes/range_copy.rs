@@ -5,8 +5,9 @@
 //!
 //! Invariant: the entries are those of one revision. They may be stale, so a write that depends on them compares them.
 
-use super::backoff::{RetryPauses, until_answered};
+use super::retry::until_answered;
 use super::session_key::SessionKey;
+use crate::backoff::Backoff;
 use crate::client::{Codec, Session, Watch};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::types::{Compare, Event, KeyRange, KeyValue, Revision};
@@ -38,7 +39,7 @@ impl RangeCopy {
         let session = self.session.clone();
         match session.run(Box::pin(self.apply_next())).await? {
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
-                RetryPauses::new().wait(session.client()).await;
+                session.client().sleep(Backoff::outage().next()).await;
                 *self = Self::read(&session, self.range.clone()).await?;
                 Ok(())
             }

@@ -7,7 +7,7 @@
 //!                 └── history was compacted ◀────┘
 //! ```
 
-use super::backoff::RetryPauses;
+use crate::backoff::Backoff;
 use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Changes, KeyRange, KeyValue, Revision};
@@ -48,7 +48,7 @@ impl RangeWatch {
     ///
     /// Cancel safe: no update is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             let next = match self.watch.recv().await {
                 Err(error) if error.kind() == ErrorKind::Compacted => self.read_again().await,
@@ -60,7 +60,7 @@ impl RangeWatch {
                 }
                 next => return next,
             }
-            pauses.wait(&self.client).await;
+            self.client.sleep(pauses.next()).await;
             let watch = self.client.watch(self.range.clone()).from(self.watch.position());
             // If the new watch cannot be opened, keep the failed watch. Its `recv` returns the same error in the next
             // iteration, which leads to another attempt to open a watch.

@@ -28,10 +28,10 @@
 //!
 //! Each contender has a key `quorate/rw-lock/<name>/<suffix>`, whose value begins with `read` or `write`.
 
-use super::backoff::until_answered;
 use super::guard::guard_methods;
 use super::process_name::process_name;
 use super::range_copy::RangeCopy;
+use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::client::Session;
 use crate::error::{Reason, Result};

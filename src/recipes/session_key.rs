@@ -7,7 +7,7 @@
 //! - Dropping a [`SessionKey`] deletes the key in the background. If an attempt to write the key was not answered, the
 //!   client repeats the deletion for a while: that write may be applied late, and its key would block other processes.
 
-use super::backoff::RetryPauses;
+use crate::backoff::Backoff;
 use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Compare, FencingToken, KeyValue, Op, OpResult, Revision, TxnOutcome};
@@ -247,7 +247,7 @@ impl SessionKey {
         then: Vec<Op>,
     ) -> Result<TxnOutcome> {
         let client = self.session.client().clone();
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         let mut in_doubt = false;
         // Read the key without its value. The answer then has a known small size, so the client can batch the write.
         let own_key = Op::range(&self.key).keys_only().limit(1);
@@ -277,7 +277,7 @@ impl SessionKey {
                 Err(error) if matches!(error.reason(), Reason::AnswerNotKept { .. }) => {}
                 Err(error) if error.is_retryable() => {
                     in_doubt |= error.may_have_applied();
-                    self.session.run(pauses.wait(&client)).await?;
+                    self.session.run(client.sleep(pauses.next())).await?;
                 }
                 Err(error) => {
                     // The error is permanent. `drop` has to delete the key only if this attempt or an earlier one may

@@ -3,8 +3,8 @@
 //! The size is a part of each key, `<prefix><size>/<suffix>`, and a key is created only if no key has another size. So
 //! the size can change whenever the queue is empty, and an unused name leaves no key behind.
 
-use super::backoff::until_answered;
 use super::bad_option;
+use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::client::Session;
 use crate::error::Result;

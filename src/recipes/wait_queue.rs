@@ -22,7 +22,7 @@
 //! A contender at the head watches its own key ([`Session::key_lost`]), so that it learns if another client
 //! deletes the key or revokes the lease.
 
-use super::backoff::until_answered;
+use super::retry::until_answered;
 use super::session_key::{SessionKey, existing};
 use crate::client::Session;
 use crate::error::{ErrorKind, Reason, Result};

@@ -26,12 +26,12 @@
 //!
 //! The holder has the key `quorate/worker-id/<name>/<number>/<suffix>`.
 
-use super::backoff::RetryPauses;
 use super::bad_option;
 use super::guard::guard_methods;
 use super::process_name::process_name;
 use super::range_copy::{RangeCopy, number_after};
 use super::session_key::SessionKey;
+use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::Result;
 use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};
@@ -69,7 +69,7 @@ impl Session {
 
 impl WorkerId {
     async fn take(session: &Session, prefix: &str, limit: u32) -> Result<Self> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             let mut copy = RangeCopy::read(session, KeyRange::prefix(prefix)).await?;
             let number = loop {
@@ -85,7 +85,7 @@ impl WorkerId {
             match SessionKey::create(session, (&own, process_name()), &is_free, Vec::new()).await? {
                 Some(key) => return Ok(Self { key: key.watched()?, number }),
                 // Without a random pause, all processes that start together would race for each further number.
-                None => pauses.wait(session.client()).await,
+                None => session.client().sleep(pauses.next()).await,
             }
         }
     }

@@ -11,6 +11,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("erased", &[]), // likewise
     ("world", &[]),  // likewise
     ("types", &[]),
+    ("backoff", &[]),
     ("fault", &["sim"]), // with its feature only
     ("error", &["types"]),
     ("logging", &[]),
@@ -19,7 +20,8 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("lmdb", &["error", "fault", "sim"]),
     ("wire", &["types", "error", "logging", "codec", "api", "fault", "sim"]),
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
-    ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb"]), // `process_id` only
+    // Of `lmdb`, the client uses only `process_id`.
+    ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb", "backoff"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",
@@ -72,7 +74,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "sim",
         ],
     ),
-    ("recipes", &["types", "error", "client", "fault"]),
+    ("recipes", &["types", "error", "client", "fault", "backoff"]),
     ("auth", &["types", "error", "client", "node"]), // only exports
     ("testing", &["types", "error", "client", "node"]),
 ];

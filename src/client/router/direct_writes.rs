@@ -20,7 +20,7 @@
 //! - The client gives up a direct call before its timeout only if the endpoint knows the leader of a later term.
 
 use crate::api::{Call, EncodedProposal, Request, Response};
-use crate::client::backoff::Backoff;
+use crate::backoff::Backoff;
 use crate::client::sender::{ATTEMPT_MIN, Service, TIMEOUT_DEFAULT};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};

@@ -14,7 +14,7 @@ use super::endpoints::{
 };
 use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
-use crate::client::backoff::jitter;
+use crate::backoff::jitter;
 use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::types::NodeId;

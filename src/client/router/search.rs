@@ -8,7 +8,7 @@ use super::endpoints::{AVOIDED_FOR, KnownEndpoint, REFRESH_TIMEOUT, log_switch, 
 use super::failures::is_permanent;
 use super::search_state::Search;
 use super::{Inner, MEMBERS_MAX};
-use crate::client::backoff::Backoff;
+use crate::backoff::Backoff;
 use crate::erased::{Unordered, boxed};
 use crate::error::Reason;
 use crate::types::Status;

@@ -14,7 +14,7 @@
 use super::Inner;
 use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT, check_quorum, log_switch, request_load};
 use crate::api::MemberLoad;
-use crate::client::backoff::{Backoff, random};
+use crate::backoff::{Backoff, random};
 use crate::erased::boxed;
 use crate::types::NodeId;
 use std::sync::Weak;

@@ -2,8 +2,8 @@
 
 use super::{Freshness, RequestSender, attempt_timeout, time_left};
 use crate::api::{Query, Request, Response};
+use crate::backoff::Backoff;
 use crate::client::answers::{is_transient, unexpected};
-use crate::client::backoff::Backoff;
 use crate::client::runtime::yield_now;
 use crate::erased::boxed;
 use crate::error::Result;

@@ -5,8 +5,8 @@
 
 use super::state::SessionState;
 use crate::api::{Applied, Command, EncodedProposal};
+use crate::backoff::Backoff;
 use crate::client::answers::is_result_of_apply;
-use crate::client::backoff::Backoff;
 use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, Revision, TxnOp, limits};
 use bytes::Bytes;

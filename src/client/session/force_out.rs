@@ -13,8 +13,8 @@
 //! The diagram's lower branch works even if the holder is cut off or runs an older version: the holder cannot renew a
 //! revoked lease, so it counts its session as lost within the time to live.
 
+use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::client::backoff::Backoff;
 use crate::error::{Reason, Result};
 use crate::types::{Compare, LeaseId, Op, OpResult, limits};
 use bytes::Bytes;

@@ -9,7 +9,7 @@
 //! | the key has no lease | a client has overwritten it | the session goes on |
 //! | the key is attached to another lease | [`Client::force_out`] | the session is lost |
 
-use crate::client::backoff::Backoff;
+use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyValue, LeaseId, Revision};

@@ -47,8 +47,8 @@ use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, PushSink, Request, Response, WatchRequest,
     WatchResponse,
 };
+use crate::backoff::{Backoff, jitter, random};
 use crate::client::answers::unexpected;
-use crate::client::backoff::{Backoff, jitter, random};
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
 use crate::codec::layout::Layout;
 use crate::erased::{Gather, boxed, sort_by};

@@ -15,10 +15,10 @@
 //!   the writer has listed them, so concurrent writers cannot exceed the limit.
 //! - A failure to write a copy fails no call, and delays no change of the value.
 
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
-use crate::recipes::backoff::RetryPauses;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,10 +114,10 @@ impl ValueHistory {
                 continue;
             }
             self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
-            let mut pauses = RetryPauses::new();
+            let mut pauses = Backoff::outage();
             let copied = loop {
                 match self.copy_missing(&values).await {
-                    Err(error) if error.is_retryable() => pauses.wait(&self.client).await,
+                    Err(error) if error.is_retryable() => self.client.sleep(pauses.next()).await,
                     copied => break copied,
                 }
             };

@@ -15,9 +15,9 @@
 //!   outlive its entry, for example if an operator deletes the entry. All candidates would else make way for ever.
 //! - A candidate with the highest priority never makes way, so one pass through the queue finds the leader.
 
+use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::backoff::RetryPauses;
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
 use crate::recipes::session_key::SessionKey;
 use crate::recipes::wait_queue::WaitQueue;
@@ -67,13 +67,13 @@ impl PriorityQueue {
 
     /// Completes when one rival has waited for `time`, counted from this call at the earliest.
     pub(super) async fn until_outranked_for(&self, client: &Client, time: Duration) {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         while let Err(error) = self.watch_rivals(client, time).await {
             if client.is_final(&error) || error.kind() == ErrorKind::PermissionDenied {
                 warn_unless_closed(&error);
                 return pending().await;
             }
-            pauses.wait(client).await;
+            client.sleep(pauses.next()).await;
         }
     }
 

@@ -11,9 +11,9 @@
 
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
+use crate::backoff::Backoff;
 use crate::error::{DefaultsTo, Error, Result, Work};
 use crate::recipes::AnyError;
-use crate::recipes::backoff::RetryPauses;
 use crate::recipes::lost_session::{recover, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
@@ -190,7 +190,7 @@ impl Election {
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
     async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             match self.campaign(name).await {
                 Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),

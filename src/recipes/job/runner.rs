@@ -5,14 +5,15 @@
 
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
 use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun};
+use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Reason, Result, Work};
 use crate::fault::{Bug, bug};
 use crate::recipes::AnyError;
-use crate::recipes::backoff::{RetryPauses, until_answered};
 use crate::recipes::guard::guard_methods;
 use crate::recipes::lost_session::{recover, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
+use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken, KeyRange, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
@@ -169,7 +170,7 @@ impl Runner<'_> {
         &mut self,
         mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
     ) -> Result<Option<StartedRun>> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         while !shutdown.is_terminated() {
             let due = select_biased! {
                 () = shutdown => break,

@@ -3,10 +3,10 @@
 //! The task writes the key again after a loss, and moves it between its two names when the health signal changes.
 
 use super::health::HealthSignal;
+use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
-use crate::recipes::backoff::RetryPauses;
 use crate::recipes::session_key::loss_of;
 use crate::types::{Compare, KeyValue, LeaseId, Op, OpResult, Revision};
 use bytes::Bytes;
@@ -135,7 +135,7 @@ impl InstanceEntry {
     }
 
     async fn renew(&self, mut health: HealthSignal) -> Error {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             let holder = self.state().holder.clone();
             if let Either::Right((Err(error), _)) =
@@ -158,11 +158,11 @@ impl InstanceEntry {
                 written.inspect_err(|_| successor.revoke_after(successor.ttl()))
             };
             match again.await {
-                Ok(()) => pauses = RetryPauses::new(),
+                Ok(()) => pauses.reset(),
                 Err(error) if self.is_final(&error) => return error,
                 Err(error) => {
                     tracing::warn!(%error, "an instance of a service could not be registered again yet");
-                    pauses.wait(self.session.client()).await;
+                    self.session.client().sleep(pauses.next()).await;
                 }
             }
         }
@@ -177,7 +177,7 @@ impl InstanceEntry {
             if let Either::Left(_) = select(lost, pin!(health.until_differs(written))).await {
                 return Ok(());
             }
-            let (mut pauses, mut has_warned) = (RetryPauses::new(), false);
+            let (mut pauses, mut has_warned) = (Backoff::outage(), false);
             loop {
                 // Boxed, so that the task of an idle instance stays small.
                 let error = match Box::pin(self.move_key(holder, health)).await {
@@ -195,7 +195,7 @@ impl InstanceEntry {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%error, "the health of an instance of a service could not be written yet");
                 }
-                pauses.wait(holder.client()).await;
+                holder.client().sleep(pauses.next()).await;
             }
         }
     }
@@ -256,7 +256,7 @@ impl InstanceEntry {
     /// Writes the key with the latest description and health, under the lease of `holder`. If that session is lost
     /// meanwhile, returns `Ok` although the key may not be written: `renew` notices the loss and tries again.
     async fn write(&self, holder: &Session, health: &HealthSignal) -> Result<()> {
-        let (mut pauses, mut held) = (RetryPauses::new(), None);
+        let (mut pauses, mut held) = (Backoff::outage(), None);
         while holder.is_alive() {
             let (value, is_serving) = (self.state().value.clone(), health.is_serving());
             match self.put(holder, &value, is_serving).await {
@@ -271,7 +271,7 @@ impl InstanceEntry {
                 }
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::NoSpace => {
                     held = None;
-                    pauses.wait(holder.client()).await;
+                    holder.client().sleep(pauses.next()).await;
                 }
                 Err(error) => return Err(error),
             }

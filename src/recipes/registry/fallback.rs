@@ -9,9 +9,9 @@
 //! Invariant: a revision is applied only when both watches have delivered it. Otherwise an instance that moves would be
 //! missing for a moment.
 
+use crate::backoff::Backoff;
 use crate::client::{Client, Watch};
 use crate::error::{ErrorKind, Result};
-use crate::recipes::backoff::RetryPauses;
 use crate::recipes::range_watch::RangeUpdate;
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
@@ -73,7 +73,7 @@ impl FallbackWatch {
 
     /// Waits for the next update, and retries during outages and transient refusals. A returned error is permanent.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             let next = match self.next_revision().await {
                 Ok(revision) => Ok(RangeUpdate::Changes(self.apply(revision))),
@@ -86,7 +86,7 @@ impl FallbackWatch {
                 }
                 next => return next,
             }
-            pauses.wait(&self.client).await;
+            self.client.sleep(pauses.next()).await;
             for range in &mut self.ranges {
                 let watch = self.client.watch(KeyRange::prefix(&range.prefix));
                 // If the new watch cannot be opened, the failed one stays, and returns its error again.
@@ -105,7 +105,7 @@ impl FallbackWatch {
 
     /// Waits for the next revision that changes a range, until both watches have delivered all up to it.
     async fn next_revision(&mut self) -> Result<Revision> {
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             for range in self.ranges.iter_mut().filter(|it| it.received.is_none()) {
                 range.received = range.watch.recv().now_or_never().transpose()?;
@@ -124,7 +124,7 @@ impl FallbackWatch {
             let Some(lagging) = self.ranges.iter().find(lags) else { return Ok(revision) };
             // The position of a quiet watch can lag for many seconds. If the watch has ended, `recv` reports that next.
             if !lagging.watch.progress().await.is_ok_and(|reached| reached >= revision) {
-                pauses.wait(&self.client).await;
+                self.client.sleep(pauses.next()).await;
             }
         }
     }

@@ -13,12 +13,13 @@
 
 use super::keys::{ShardKeys, owner_prefix};
 use super::shard::{ClaimedShard, Shard};
+use crate::backoff::Backoff;
 use crate::client::{Session, Watch};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::recipes::backoff::{RetryPauses, until_answered};
 use crate::recipes::lost_session::may_pass;
 use crate::recipes::range_copy::{RangeCopy, number_after};
+use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Changes, Compare, KeyRange, Op, OpResult, Revision};
 use bytes::Bytes;
@@ -73,7 +74,7 @@ impl<'a> ShardClaims<'a> {
         mut work: WorkChannels,
     ) -> Result<()> {
         let mut deletions = self.watch_from(self.own.created()).await?;
-        let (mut is_draining, mut pauses) = (false, RetryPauses::new());
+        let (mut is_draining, mut pauses) = (false, Backoff::outage());
         while !(is_draining && self.running.is_empty() && self.to_release.is_empty()) {
             let changed =
                 async { if is_draining { pending().await } else { assigned.changed().await } };
@@ -110,18 +111,18 @@ impl<'a> ShardClaims<'a> {
                 Some(Input::Deletions(Err(error)))
                     if error.is_retryable() || error.kind() == ErrorKind::Compacted =>
                 {
-                    RetryPauses::new().wait(self.session().client()).await;
+                    self.session().client().sleep(Backoff::outage().next()).await;
                     deletions = self.read_again().await?;
                 }
                 Some(Input::Deletions(Err(error))) => return Err(error),
                 None if !self.to_release.is_empty() => self.release().await,
                 None => match self.claim(&work.claimed).await {
-                    Ok(()) => pauses = RetryPauses::new(),
+                    Ok(()) => pauses.reset(),
                     Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
                         return Err(Reason::SessionLost.into());
                     }
                     Err(error) if may_pass(&error) || error.may_have_applied() => {
-                        pauses.wait(self.session().client()).await
+                        self.session().client().sleep(pauses.next()).await
                     }
                     Err(error) => return Err(error),
                 },

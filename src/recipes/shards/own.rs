@@ -6,11 +6,12 @@ use super::claims::{ShardClaims, WorkChannels};
 use super::keys::{ProcessValue, ShardKeys};
 use super::planner::Planner;
 use super::shard::{ClaimedShard, Shard};
+use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
-use crate::recipes::backoff::{RetryPauses, until_answered};
 use crate::recipes::lost_session::{recover, unless_closed};
 use crate::recipes::range_copy::from_json;
+use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::{SessionKey, existing};
 use crate::recipes::{AnyError, bad_option};
 use crate::types::{Compare, KeyRange, Op, limits};
@@ -161,7 +162,7 @@ impl Shards {
         draining: &Draining,
         work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> Result<()> {
-        let (mut session, mut pauses) = (self.session.clone(), RetryPauses::new());
+        let (mut session, mut pauses) = (self.session.clone(), Backoff::outage());
         loop {
             let result = {
                 let ((claimed, mut to_start), (has_ended, ended)) =

@@ -8,9 +8,9 @@
 
 use super::keys::{ProcessValue, ShardKeys};
 use super::plan::{ShardPlan, Weights};
+use crate::backoff::Backoff;
 use crate::client::Codec;
 use crate::error::Result;
-use crate::recipes::backoff::RetryPauses;
 use crate::recipes::lost_session::may_pass;
 use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::session_key::SessionKey;
@@ -75,7 +75,7 @@ impl<'a> Planner<'a> {
         assigned: &watch::Sender<BTreeSet<u32>>,
     ) -> Result<Infallible> {
         let (client, id) = (self.own.session().client(), self.own.created().get());
-        let mut pauses = RetryPauses::new();
+        let mut pauses = Backoff::outage();
         loop {
             self.note_processes();
             if self.note_plan() {
@@ -98,9 +98,9 @@ impl<'a> Planner<'a> {
             match self.write_next(is_settled).await {
                 Ok(()) => {
                     (self.due, pauses) =
-                        ((!is_settled).then_some(self.unsettled.1), RetryPauses::new())
+                        ((!is_settled).then_some(self.unsettled.1), Backoff::outage())
                 }
-                Err(error) if may_pass(&error) => pauses.wait(client).await,
+                Err(error) if may_pass(&error) => client.sleep(pauses.next()).await,
                 Err(error) => return Err(error),
             }
         }

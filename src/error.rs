@@ -7,6 +7,7 @@
 
 mod auth;
 mod fault;
+pub(crate) mod phrases;
 mod reason;
 mod text;
 mod work;

@@ -58,11 +58,6 @@ pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
     }
 }
 
-/// Whether a member has refused a request because its version cannot decode the request.
-pub(super) fn is_of_older_member(error: &Error) -> bool {
-    matches!(error.reason(), Reason::Malformed { what } if what.contains("newer version"))
-}
-
 /// Whether the same request may succeed a moment later.
 pub(super) fn is_transient(error: &Error) -> bool {
     error.is_retryable() && !matches!(error.reason(), Reason::TooManyClients { .. })

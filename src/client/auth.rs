@@ -246,7 +246,7 @@ fn naming(error: Error, what: &dyn std::fmt::Display) -> Error {
 /// Explains the error of a member that cannot decode the request.
 fn of_old_member(error: Error) -> Error {
     match error.reason() {
-        Reason::Malformed { what } if what.contains("newer version") => {
+        reason if reason.is_unknown_request() => {
             let detail = "users and roles need quorate 0.1.2 on all members: upgrade them";
             error.for_reason(Reason::VersionsDiffer { detail: detail.to_owned() })
         }

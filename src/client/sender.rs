@@ -33,8 +33,7 @@ pub(super) use builders::request;
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
-    is_of_older_member, is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected,
-    with_total_wait,
+    is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected, with_total_wait,
 };
 use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
@@ -609,7 +608,7 @@ impl RequestSender {
                     false => self.closed(),
                 }
             }
-            Some(Err(error)) if compares_counts && is_of_older_member(&error) => {
+            Some(Err(error)) if compares_counts && error.reason().is_unknown_request() => {
                 let detail =
                     "comparisons of counts need quorate 0.1.2 on all members: upgrade them";
                 error.for_reason(Reason::VersionsDiffer { detail: detail.to_owned() })

@@ -8,6 +8,7 @@ use super::local_member::LocalMember;
 use crate::api::Command;
 use crate::api::level::Level;
 use crate::erased::boxed;
+use crate::error::phrases::LEVEL_TOO_LOW;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use std::sync::Arc;
@@ -77,8 +78,8 @@ pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Res
 fn too_low(what: &str, needed: Level, level: Level) -> Option<Reason> {
     (level < needed).then(|| Reason::VersionsDiffer {
         detail: format!(
-            "{what} need format level {needed}, and the group is at level {level}: run quorate 0.1.2 or later on all \
-             members, start those that are down, and let none hold the level"
+            "{what} need format level {needed}, {LEVEL_TOO_LOW} {level}: run quorate 0.1.2 or \
+             later on all members, start those that are down, and let none hold the level"
         ),
     })
 }

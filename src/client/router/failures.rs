@@ -15,7 +15,7 @@ pub(super) fn is_endpoint_failure(error: &Error) -> bool {
         | Reason::TooManyRequests
         | Reason::Closed => true,
         // The group's format level is too low for the request. Another endpoint does not help.
-        Reason::VersionsDiffer { detail } if detail.contains("and the group is at level") => false,
+        reason if reason.is_level_too_low() => false,
         reason => is_permanent(reason),
     }
 }

@@ -15,6 +15,7 @@ use crate::api::level::Level;
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::Tasks;
+use crate::error::phrases::UNKNOWN_REQUEST;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
 use crate::wire::connection::{Connection, ConnectionError};
@@ -211,7 +212,7 @@ impl ConnectionContext {
         let IncomingCall { method, timeout, body } = incoming;
         let memory = self.budget.try_take(body.len()).ok_or(Reason::TooManyRequests)?;
         let mut request = Request::read_body(method, body).map_err(|_| Reason::Malformed {
-            what: format!("request, or one of a newer version: method {method}"),
+            what: format!("{UNKNOWN_REQUEST}: method {method}"),
         })?;
         if let Request::Watch(watch) = &mut request {
             watch.pushes = (self.level >= Level::PUSHES).then(|| self.push_sink(id));

@@ -7,6 +7,7 @@
 //!
 //! Only that process sees the mount, and it is removed with the process. This needs no rights if the system allows
 //! users to create namespaces. If it does not, the test prints a message and does nothing.
+//! If `CI` or `THOROUGH` is set, the test fails instead.
 
 use super::alone::run;
 use std::fs::{self, File};
@@ -36,7 +37,9 @@ pub(crate) fn enter(test: &str, size: &str) -> Option<Disk> {
     let place = tempfile::tempdir().unwrap();
     let mounts = on_a_disk(size, place.path(), &["true"]).output();
     if !mounts.as_ref().is_ok_and(|it| it.status.success()) {
-        println!("{test} does not run: this system lets it mount no file system: {mounts:?}");
+        let note = format!("{test} cannot mount a file system: allow user namespaces. {mounts:?}");
+        assert!(["CI", "THOROUGH"].iter().all(|it| std::env::var_os(it).is_none()), "{note}");
+        println!("skipped: {note}");
         return None;
     }
     let program = std::env::current_exe().unwrap();

@@ -193,7 +193,6 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     fn check_ops(ops: impl IntoIterator<Item = Op>) -> Result<(), Reason> {
         check_txn(&TxnOp { then: ops.into_iter().collect(), ..TxnOp::default() })
@@ -281,7 +280,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 4096, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 4096, ..ProptestConfig::default() })]
 
         #[test]
         fn a_transaction_is_refused_exactly_if_some_choice_of_branches_changes_a_key_twice(

@@ -15,7 +15,7 @@ use crate::types::{
 };
 use bytes::Bytes;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngSeed};
+use proptest::test_runner::Config;
 use std::time::Duration;
 
 const GRANT: Command = Command::Grant { id: None, ttl: Duration::from_secs(60) };
@@ -165,12 +165,7 @@ fn model_allows(grants: &[(KeyRange, Access)], txn: &TxnOp) -> bool {
 #[test]
 fn random_policies_and_nested_transactions_agree_with_a_model_that_checks_key_by_key() {
     let cases = if is_thorough() { 5000 } else { 120 };
-    let config = Config {
-        cases,
-        rng_seed: RngSeed::Fixed(49),
-        failure_persistence: None,
-        ..Config::default()
-    };
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
     let (lab, counts) = (std::cell::RefCell::new(Lab::protected()), std::cell::Cell::new((0, 0)));
     let roles = prop::collection::vec((role(), prop::bool::weighted(0.8)), 1..4);
     proptest!(config, |(roles in roles, all in prop::collection::vec(transaction(), 12))| {

@@ -1,6 +1,6 @@
-//! Two refusals that a client recognizes by their text, because released members send only that.
+//! Two refusals that have no `Reason` of their own, so that a client recognizes them by their text.
 //!
-//! Released clients search for the same phrases, so the phrases are part of the wire format.
+//! Released members and clients depend on these words, so they are part of the wire format.
 
 use super::Reason;
 

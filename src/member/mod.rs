@@ -5,7 +5,7 @@
 //!                                       └─ read ──▶ raft/leadership/read_index ─▶ raft/state
 //! ```
 //!
-//! A part imports only parts that are further down in this table. `tests/tidy.rs` checks that.
+//! `ARCHITECTURE.md` shows which part may import which.
 //!
 //! | part | subject |
 //! |---|---|

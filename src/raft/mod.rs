@@ -8,9 +8,9 @@
 //!                                       └─▶ written to the tables later
 //! ```
 //!
-//! This module has what openraft needs: a log, a state machine and a network. Requests and
-//! background tasks are in [`member`](crate::member), which this module never imports.
-//! A part imports only parts that are further down in this table. `tests/tidy.rs` checks that.
+//! This module has what openraft needs: a log, a state machine and a network. It never imports
+//! [`member`](crate::member), which answers requests and starts the tasks of both modules.
+//! `ARCHITECTURE.md` shows which part may import which.
 //!
 //! | part | subject |
 //! |---|---|

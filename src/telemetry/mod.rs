@@ -1,6 +1,6 @@
 //! Records what a member does: metrics, traces and the audit log.
 //!
-//! This module only records, so the log and the state can use it. The status and the health are
+//! This module imports nothing of `raft`, so that `raft` can use it. The status and the health are
 //! computed in [`member`](crate::member).
 //!
 //! | file | what it does |

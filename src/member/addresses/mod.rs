@@ -9,7 +9,7 @@
 //!                                                                                  └─▶ the leader commits the address
 //! ```
 //!
-//! The table is in [`raft::replication::addresses`](crate::raft::replication::addresses).
+//! Each member dials the others by its [table of addresses](crate::raft::replication::addresses).
 //!
 //! | file | what it does |
 //! |---|---|

@@ -13,6 +13,8 @@
 //! first founder again:             all answer with the record ─▶ the group is founded: initialize Raft
 //! ```
 //!
+//! A node that enters an existing group uses [`join`] instead.
+//!
 //! Invariants
 //! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
 //! - A founder that holds a record never founds another group.

@@ -1,5 +1,5 @@
-//! The context of a running member: its [`LocalMember`], and the state of each subsystem. The context is passed only to
-//! code that needs all subsystems: the request and message handlers, and the status and health reports.
+//! The context of a running member: its [`LocalMember`], and the state of each subject.
+//! [`status`] computes the status and the health from it.
 
 mod status;
 

@@ -1,5 +1,5 @@
-//! Integrity: finds a state that differs from the group's, or that is damaged, and replaces it. A member whose state is
-//! wrong marks its data folder as untrusted and stops. At its next start it fetches the state of another member.
+//! Integrity: replaces a state that is damaged or differs from the group's. The member marks its
+//! data folder as untrusted and stops. At its next start it fetches the state of another member.
 //!
 //! | file | what it does |
 //! |---|---|

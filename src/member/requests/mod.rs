@@ -1,4 +1,4 @@
-//! The requests of clients: writes and reads. Any member accepts them, and involves the leader where Raft needs it.
+//! The requests of clients. Any member accepts them, and involves the leader where Raft needs it.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -1,4 +1,5 @@
 //! What a replica knows about itself and about the other replicas. The replica shares it with its member, if it has one.
+//! [`place`] has the zone and the host of a replica.
 
 pub(crate) mod place;
 

@@ -8,7 +8,7 @@
 //! | [`log_limits`] | purges the log |
 //! | [`flushes`] | decides when applied entries are written to the tables |
 //!
-//! These tasks decide what is dropped. [Compaction](crate::raft::state::compaction) then removes the rows from the tables,
+//! [`history`] decides what is dropped. [Compaction](crate::raft::state::compaction) then removes the rows from the tables,
 //! and [defragmentation](crate::raft::state::defragmentation) shrinks their file.
 
 pub(super) mod flushes;

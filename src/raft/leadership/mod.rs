@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`tracker`] | tells the other parts which member leads, and keeps a connection to the leader |
 //! | [`read_index`] | finds the log index that a linearizable read must wait for |
-//! | [`last_signs`] | each member records when it last heard from each term's leader, and reports it to a new leader |
+//! | [`last_signs`] | when each earlier leader was last heard, and so could last renew a lease |
 
 mod last_signs;
 pub(crate) mod read_index;

@@ -13,8 +13,14 @@
 //! - when the memtable has [`FLUSH_BYTES`](threads::FLUSH_BYTES), or a timer of the member asks for a flush;
 //! - when a snapshot, a backup or the shutdown needs all applied entries in the tables.
 //!
-//! | file | how it protects the state |
+//! | file | what it does |
 //! |---|---|
+//! | [`state_machine`] | takes committed entries and snapshots from openraft |
+//! | [`threads`] | the apply thread and the flush thread |
+//! | [`watches`] | wakes the watches that a write concerns |
+//! | [`compaction`] | removes compacted history from the tables |
+//! | [`defragmentation`], [`flush_recorder`] | replace the tables with a smaller copy |
+//! | [`draft`], [`files`] | build a new state beside the current one, and switch to it |
 //! | [`hash_checkpoints`] | the hashes of the state at certain log indexes, and the rule that finds a diverged member |
 //! | [`full_scan`] | reads all rows of this member once a day |
 //! | [`damage`] | decides whether damaged rows stop the member |

@@ -79,6 +79,7 @@ pub(crate) struct Group {
     pub(crate) snapshot_every: u64,
     /// Whether members defragment their files as soon as a little space is free. Only with the feature `sim`.
     pub(crate) shrinks_early: bool,
+    pub(crate) detects_exits: bool,
     /// The command that starts the work of a member.
     pub(crate) order: &'static str,
     pub(crate) heard: Arc<Mutex<Heard>>,
@@ -94,6 +95,7 @@ impl Group {
             addresses: super::addresses(count),
             snapshot_every: 500,
             shrinks_early: false,
+            detects_exits: false,
             order: "work 4",
             heard: Arc::default(),
             members: (0..count).map(|_| None).collect(),
@@ -319,6 +321,7 @@ impl Process {
             .env(member::SNAPSHOT, group.snapshot_every.to_string())
             .env(member::POINTS, points)
             .env(member::SHRINKS, group.shrinks_early.to_string())
+            .env(member::EXITS, group.detects_exits.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -117,6 +117,7 @@ named! {
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
         SilenceBeginsAnew, ShutdownGivesUpEarly, SessionsAreNotAwaited, LostGroupIsKept,
+        FailedLookupRestartsWait,
         // A transaction as a closure.
         RangeMissesDeletes,
         // Shards, jobs and semaphores.

@@ -215,6 +215,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::ShutdownGivesUpEarly
         | Bug::SessionsAreNotAwaited
         | Bug::LostGroupIsKept
+        | Bug::FailedLookupRestartsWait
         | Bug::InterruptedRefoundingIsEmpty
         | Bug::SecondGroupIsNotSought => "replicas",
         _ => "",

@@ -122,6 +122,8 @@ pub(super) struct Pilot {
     best_survivor: Option<((Option<LastEntry>, u64), Instant)>,
     /// Since when the answers of all listed replicas have shown that the majority is lost.
     lost_since: Option<Instant>,
+    /// When a round with the whole list has last shown that the majority is lost.
+    loss_seen: Option<Instant>,
     /// The listed addresses whose latest answer since `lost_since` came from no member, and when.
     without_member: BTreeMap<String, Instant>,
     /// The group that the application has used, from when the replica forgets it until it has a
@@ -165,6 +167,7 @@ impl Pilot {
             unchanged: None,
             best_survivor: None,
             lost_since: None,
+            loss_seen: None,
             without_member: BTreeMap::new(),
             forgotten: None,
             foreign_since: None,

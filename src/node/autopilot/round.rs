@@ -19,6 +19,8 @@ pub(super) struct Round {
     pub(super) answers: BTreeMap<u64, (String, Located)>,
     /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
     pub(super) gaps: Vec<String>,
+    /// Whether the asked addresses are not those of the list, for example after a failed lookup.
+    pub(super) lacks_list: bool,
     /// The addresses whose request has failed. Each is also one of the gaps.
     pub(super) unanswered: Vec<String>,
     /// The number of addresses at which a node with another group name has answered.
@@ -27,7 +29,8 @@ pub(super) struct Round {
 
 impl Round {
     pub(super) fn new(name: &str, asked: Vec<Asked>, failure: Option<String>) -> Self {
-        let mut round = Self { gaps: Vec::from_iter(failure), ..Self::default() };
+        let lacks_list = failure.is_some();
+        let mut round = Self { gaps: Vec::from_iter(failure), lacks_list, ..Self::default() };
         for (address, answer) in asked {
             match answer {
                 Ok(Located { callee, founding: None, .. })

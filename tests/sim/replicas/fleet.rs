@@ -88,6 +88,7 @@ impl Fleet {
             dice: seed.fork("resolver"),
             existing: BTreeSet::new(),
             stale: BTreeMap::new(),
+            failing: BTreeMap::new(),
             hidden: BTreeMap::new(),
             delayed: BTreeMap::new(),
             slow: *dice.pick(&[0, 0, 2, 5]),
@@ -113,7 +114,7 @@ impl Fleet {
         }
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    pub fn shared(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap()
     }
 

@@ -47,7 +47,7 @@ impl Run {
     }
 
     /// All members are lost while a client replica holds a session. A short session is opened in
-    /// the last moment, so that the leader cannot report it.
+    /// the last moment, so that the leader cannot report it. Some lookups of the holder fail.
     pub(super) fn no_copy_left(&mut self) {
         self.fleet.learners = 0;
         self.fleet.refounds = self.dice.percent(50);
@@ -63,6 +63,7 @@ impl Run {
         self.may_found_again = true;
         let lost = self.fleet.now;
         self.fleet.timed_out_starts = 0;
+        self.fleet.shared().failing.insert(holder, lost);
         self.add(2);
         // No renewal has succeeded since the loss, so the holder relies on it for at most `ttl`.
         self.fleet.require(2 * READY_BEATS, "no new group works", |it| !it.groups(lost).is_empty());

@@ -35,6 +35,8 @@ pub struct Shared {
     pub hidden: BTreeMap<HostId, Vec<HostId>>,
     /// When the next lookup of a host is answered.
     pub delayed: BTreeMap<HostId, Moment>,
+    /// The hosts on which one lookup fails every 100 heartbeats, and when the next one does.
+    pub failing: BTreeMap<HostId, Moment>,
     /// The percentage of lookups that are slow. A tenth as many fail.
     pub slow: u64,
     /// In the order of their ends.
@@ -129,7 +131,12 @@ impl Process {
             let is_slow = shared.dice.percent(shared.slow);
             let delay = is_slow.then(|| HEARTBEAT * shared.dice.within(1, 30) as u32 / 10);
             let held = shared.delayed.remove(&self.host).map(|until| until.saturating_sub(now));
-            (listed, held.or(delay), is_slow && shared.dice.percent(10))
+            let mut fails = is_slow && shared.dice.percent(10);
+            if let Some(next) = shared.failing.get_mut(&self.host).filter(|next| **next <= now) {
+                *next = now + HEARTBEAT * 100;
+                fails = true;
+            }
+            (listed, held.or(delay), fails)
         };
         if let Some(delay) = delay {
             sleep(delay).await;

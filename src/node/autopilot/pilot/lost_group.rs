@@ -102,7 +102,16 @@ impl Pilot {
     /// Voters could be renewing sessions at a listed address that does not answer. An address whose
     /// latest answer came from no member is excepted for [`RESTART`]. Otherwise each lost answer,
     /// and each replica that reopens its port after it has forgotten the group, would add a wait.
+    ///
+    /// Failed lookups are excepted for the same time. The replica then asks the former members in
+    /// place of the list, and those never answer.
     fn time_loss(&mut self, round: &Round) {
+        let has_recent_list = self.loss_seen.is_some_and(|at| at.elapsed() < RESTART);
+        if !round.lacks_list {
+            self.loss_seen = Some(Instant::now());
+        } else if has_recent_list && !bug(Bug::FailedLookupRestartsWait) {
+            return;
+        }
         self.without_member.retain(|_, at| self.lost_since.is_some() && at.elapsed() < RESTART);
         let may_hide_voter =
             round.unanswered.iter().any(|it| !self.without_member.contains_key(it));

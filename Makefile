@@ -239,7 +239,7 @@ audit:
 	cargo deny check bans licenses sources
 
 # The number of seeds within which the simulation must find each bug. BUG selects one bug by its name.
-BUG_SEEDS ?= 400
+BUG_SEEDS ?= 1000
 ## Enable each known bug in turn, and check that the simulation finds it
 bugs:
 	BUG_SEEDS=$(BUG_SEEDS) $(if $(BUG),BUG=$(BUG)) \

@@ -37,9 +37,12 @@ impl Backoff {
 
     /// Returns the next pause.
     pub(crate) fn next(&mut self) -> Duration {
-        let wait = jitter(self.span);
-        self.span = (self.span * 2).min(self.ceiling);
-        wait
+        jitter(self.next_span())
+    }
+
+    fn next_span(&mut self) -> Duration {
+        let doubled = (self.span * 2).min(self.ceiling);
+        std::mem::replace(&mut self.span, doubled)
     }
 
     /// Resets the pause to its minimum. Call this after a successful attempt.
@@ -48,10 +51,58 @@ impl Backoff {
     }
 }
 
+/// A backoff for a state machine, which does not sleep: it keeps the time of the next attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing {
+    backoff: Option<Backoff>,
+    next_attempt: Duration,
+}
+
+impl Pacing {
+    pub(crate) fn next_attempt(&self) -> Duration {
+        self.next_attempt
+    }
+
+    /// Postpones the next attempt. The pauses are those of `backoff`, until the next `reset`.
+    pub(crate) fn pause(&mut self, now: Duration, random: &mut SeededRandom, backoff: Backoff) {
+        self.next_attempt = now + random.jitter(self.backoff.get_or_insert(backoff).next_span());
+    }
+
+    pub(crate) fn reset(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// Random numbers that a test can repeat.
+#[derive(Debug, Default)]
+pub(crate) struct SeededRandom(u64);
+
+impl SeededRandom {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
+    pub(crate) fn next(&mut self) -> u64 {
+        // The algorithm is SplitMix64.
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+
+    pub(crate) fn jitter(&mut self, span: Duration) -> Duration {
+        shortened(span, self.next())
+    }
+}
+
 /// Returns a random duration between half of `span` and `span`.
 pub(crate) fn jitter(span: Duration) -> Duration {
+    shortened(span, random())
+}
+
+fn shortened(span: Duration, random: u64) -> Duration {
     let half = span / 2;
-    half + half.mul_f64((random() % 1024) as f64 / 1024.0)
+    half + half.mul_f64((random % 1024) as f64 / 1024.0)
 }
 
 /// Returns a random number. It is good enough to spread load and to make ids unique, but it is not secret.

@@ -119,10 +119,6 @@ impl<'a, T: Send + 'static> Unordered<'a, T> {
     pub(crate) fn push(&self, future: impl Future<Output = T> + Send + 'a) {
         self.futures.push(erase(Box::pin(future)));
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.futures.is_empty()
-    }
 }
 
 impl<'a, F: Future<Output: Send + 'static> + Send + 'a> FromIterator<F>

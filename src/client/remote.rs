@@ -6,16 +6,17 @@
 
 use super::Client;
 use super::answers::malformed;
-use super::router::{Lookup, Router, describe_failures, request_status};
+use super::router::{Connector, Endpoints, Lookup, Router, Routing, describe_failures};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::address;
-use crate::backoff::Backoff;
+use crate::api::{Call, Request, Response};
+use crate::backoff::{Backoff, random};
 use crate::erased::{Unordered, boxed};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
-use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
+use crate::wire::{RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::StreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -249,17 +250,17 @@ impl ClientBuilder {
     /// Dropping the future closes all connections.
     pub async fn connect(self) -> Result<Client> {
         let timeout = self.timeout;
-        let (router, group, renewals) = SyncFuture::new(self.router(true)).await?;
+        let (router, group, renewals) = SyncFuture::new(self.router(None)).await?;
         let runtime = RuntimeHandle::of_remote_client(Handle::current(), group, renewals);
         Ok(Client::remote(router.clone().into_service(), Some(router), runtime, timeout))
     }
 
-    /// Connects, and returns the router with the id of its group. With `keeps_endpoints`, the router never forgets the
+    /// Connects, and returns the router with the id of its group. Without a `lookup`, the router never forgets the
     /// endpoints of this builder.
     #[boxed]
     async fn router(
         self,
-        keeps_endpoints: bool,
+        lookup: Option<Lookup>,
     ) -> Result<(Router, u128, Option<RenewalConnections>)> {
         let Self { endpoints, group, timeout, security, credentials, detects_exits, uses_members } =
             self;
@@ -274,21 +275,12 @@ impl ClientBuilder {
             crate::wire::read_credentials(credentials).await?;
         }
         let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
+        let keeps_endpoints = lookup.is_none();
         let security = (security, credentials);
-        let mut asked: Unordered<'_, _> = endpoints
-            .iter()
-            .map(|address| {
-                let who = Endpoint { group, ..Endpoint::client() };
-                let stub = RpcClient::with_renewals(
-                    address.clone(),
-                    who,
-                    security.clone(),
-                    runtime.clone(),
-                    renewals.clone(),
-                );
-                ask(address.clone(), stub, timeout.min(limits::CALL_TIMEOUT_MAX))
-            })
-            .collect();
+        let connector = Connector { runtime, group, security, renewals: renewals.clone(), lookup };
+        let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
+        let mut asked: Unordered<'_, _> =
+            endpoints.iter().map(|it| ask(it.clone(), connector.stub(it), timeout)).collect();
         let (mut tried, mut is_final) = (Vec::new(), None);
         loop {
             // Once an endpoint has refused the client permanently, wait only a short time for the other endpoints.
@@ -298,11 +290,11 @@ impl ClientBuilder {
             match answer {
                 Ok(status) => {
                     drop(asked);
-                    let first = (address, stub);
-                    let connections = (security.clone(), renewals.clone());
                     let configured = if keeps_endpoints { endpoints } else { Vec::new() };
-                    let endpoints = (configured, uses_members);
-                    let router = Router::new(&runtime, connections, endpoints, first, &status);
+                    let endpoints = Endpoints::new(configured, uses_members);
+                    let routing = Routing::new(random(), endpoints, &address, &status);
+                    let connector = Connector { group: status.group, ..connector };
+                    let router = Router::new(connector, routing, stub);
                     return Ok((router, status.group, renewals));
                 }
                 Err(error) if error.is_retryable() => tried.push((address, error)),
@@ -341,8 +333,8 @@ pub(crate) async fn connect_router(
         detects_exits: false,
         uses_members: true,
     };
-    let (router, ..) = builder.router(false).await?;
-    Ok(router.with_lookup(lookup).into_service())
+    let (router, ..) = builder.router(Some(lookup)).await?;
+    Ok(router.into_service())
 }
 
 /// Parses the endpoints, and removes duplicates. Fails if an endpoint is not a valid address, or has port 0.
@@ -378,10 +370,10 @@ async fn ask(
     let (mut backoff, mut before) = (Backoff::retry(), None);
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let error = match request_status(&stub, timeout).await {
+        let error = match stub.call(Call { request: Request::Status, timeout }).await {
             // Group id 0 means that the node has no group yet. Such an answer is rejected, because the client needs the
             // id to recognize endpoints of other groups.
-            Ok(status) if status.group != 0 => {
+            Ok(Response::Status(status)) if status.group != 0 => {
                 return (address, stub, Ok(status));
             }
             Ok(_) => malformed("status: no group"),

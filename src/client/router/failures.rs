@@ -33,6 +33,12 @@ pub(super) fn may_need_more_time(reason: &Reason) -> bool {
     )
 }
 
+/// Whether no member serves the endpoint any more.
+pub(super) fn is_gone(reason: &Reason) -> bool {
+    matches!(reason, Reason::Unreachable { .. } | Reason::ConnectionLost | Reason::Starting)
+        || is_permanent(reason)
+}
+
 /// Whether an endpoint that failed for this reason will keep failing for a long time. Other endpoints may still work.
 pub(super) fn is_permanent(reason: &Reason) -> bool {
     matches!(

@@ -11,52 +11,51 @@
 //! - A client stays unless its calls are quiet (`wire/rpc/sharing`), because a backup cannot continue at another member. It also stays
 //!   with `detect_exits`, because closing a connection then puts its sessions at risk.
 
-use super::Inner;
-use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT, check_quorum, log_switch, request_load};
+use super::events::EndpointLink;
+use super::machine::{CheckStep, Routing};
 use crate::api::MemberLoad;
-use crate::backoff::{Backoff, random};
-use crate::erased::boxed;
+use crate::backoff::Backoff;
 use crate::types::NodeId;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The first and the longest pause after an attempt that has not reached an emptier member.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The time that a member needs to admit one client of a failed member.
+const RUSH_PER_CONNECTION: Duration = Duration::from_millis(1);
+const RUSH_CONNECTIONS_MAX: u64 = 5000;
 
-/// When a client may next try to move.
-pub(super) struct Spreading {
-    backoff: Backoff,
-    next_attempt: Instant,
-}
-
-impl Spreading {
-    pub(super) fn new() -> Self {
-        Self { backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX), next_attempt: Instant::now() }
-    }
-
-    /// Decides whether to leave the endpoint `from`, which has reported `load`, and does so.
-    #[boxed]
-    pub(super) async fn consider(&mut self, router: &Weak<Inner>, from: &str, load: &MemberLoad) {
-        let member = choose(load, random).filter(|_| self.next_attempt <= Instant::now());
-        let Some(to) = member.and_then(|it| router.upgrade()?.endpoint_towards(from, it)) else {
-            return;
-        };
-        match request_load(&to.stub, REFRESH_TIMEOUT).await {
-            Some(other)
-                if load.others.iter().any(|(id, _)| *id == other.id)
-                    && is_emptier(other.connections, load.connections)
-                    && check_quorum(&to.stub).await.is_ok() =>
-            {
-                self.backoff.reset();
-                if let Some(inner) = router.upgrade() {
-                    inner.move_to(from, to);
-                }
-            }
-            _ => self.next_attempt = Instant::now() + self.backoff.next(),
+impl Routing {
+    /// Takes the load of the current endpoint. If the client should move, asks the other member.
+    pub(super) fn take_load(&mut self, own: Arc<MemberLoad>, may_move: bool) {
+        // A member that has just restarted will soon have as many clients as the others.
+        let most = own.others.iter().map(|it| it.1).fold(own.connections, u64::max);
+        self.rush = RUSH_PER_CONNECTION * most.min(RUSH_CONNECTIONS_MAX) as u32;
+        if may_move
+            && self.spreading.next_attempt() <= self.cx.now
+            && let Some(member) = choose(&own, || self.cx.random.next())
+            && let Some(link) = self.link_towards(member)
+        {
+            let backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+            self.spreading.pause(self.cx.now, &mut self.cx.random, backoff);
+            self.check(CheckStep::LoadOfEmptier(own), link);
         }
     }
+
+    fn link_towards(&mut self, member: NodeId) -> Option<EndpointLink> {
+        let configured = &self.endpoints.configured;
+        let address = match self.endpoints.is_advertised(self.current.address()) {
+            true => &self.endpoints.members.iter().find(|(id, _)| *id == member)?.1,
+            false => &configured[(self.cx.random.next() as usize).checked_rem(configured.len())?],
+        };
+        self.endpoints.get(address).map(|_| EndpointLink::new(address))
+    }
+}
+
+/// Whether a new connection has led to an emptier member. A load balancer may have chosen any.
+pub(super) fn is_better(other: &MemberLoad, own: &MemberLoad) -> bool {
+    own.others.iter().any(|it| it.0 == other.id) && is_emptier(other.connections, own.connections)
 }
 
 /// Whether `other` is less than four fifths of `own`. A smaller difference is not worth a new connection.
@@ -70,59 +69,16 @@ fn choose(load: &MemberLoad, mut random: impl FnMut() -> u64) -> Option<NodeId> 
     (is_emptier(other, load.connections) && random() % load.connections >= other).then_some(member)
 }
 
-impl Inner {
-    fn may_move(&self, from: &KnownEndpoint) -> bool {
-        self.renewals.is_none() && from.stub.is_quiet()
-    }
-
-    /// Returns the endpoint to try: the address of `member`, or a random configured endpoint if `from` is not an
-    /// advertised address. `None` if this client has to stay at `from`.
-    fn endpoint_towards(&self, from: &str, member: NodeId) -> Option<KnownEndpoint> {
-        let is_advertised = self.is_advertised(from);
-        let endpoints = self.endpoints();
-        let address = match is_advertised {
-            true => &endpoints.members.iter().find(|(id, _)| *id == member)?.1,
-            false => &self.configured[(random() as usize).checked_rem(self.configured.len())?],
-        };
-        let is_allowed = endpoints.all.iter().any(|it| it.address == *address);
-        (is_allowed && self.may_move(&endpoints.all[endpoints.current]))
-            .then(|| self.endpoint(address))
-    }
-
-    /// Switches requests and watches to `to`, unless the client has to stay.
-    /// The old connections close when their calls have ended.
-    pub(super) fn move_to(&self, from: &str, to: KnownEndpoint) {
-        let mut endpoints = self.endpoints();
-        let (old, address) = (endpoints.current, to.address.clone());
-        let Some(new) = endpoints.all.iter().position(|it| it.address == address) else { return };
-        if endpoints.all[old].address != from || !self.may_move(&endpoints.all[old]) {
-            return;
-        }
-        let left = std::mem::replace(&mut endpoints.all[old], self.endpoint(from));
-        endpoints.all[new] = to;
-        endpoints.current = new;
-        drop(endpoints);
-        log_switch(from, &address, &"it has fewer clients, or the watches");
-        match old == new {
-            true => left.stub.close_follows(),
-            false => self.move_watches_to(&address),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::hash::{DefaultHasher, Hasher};
+    use crate::backoff::SeededRandom;
 
     /// Lets an eighth of the clients decide in each of 60 rounds, by the numbers at the start of the round. Returns
     /// how many clients have moved.
     fn spread(counts: &mut [u64]) -> u64 {
-        let (mut hasher, mut moves) = (DefaultHasher::new(), 0);
-        let mut random = || {
-            hasher.write_u8(1);
-            hasher.finish()
-        };
+        let mut random = SeededRandom::new(0);
+        let mut moves = 0;
         for _ in 0..60 {
             let before: Vec<_> = (0..).map(NodeId::from).zip(counts.to_vec()).collect();
             for (own, &(id, connections)) in before.iter().enumerate() {
@@ -137,7 +93,7 @@ mod tests {
                     members,
                     others,
                 };
-                for to in (0..connections / 8).filter_map(|_| choose(&load, &mut random)) {
+                for to in (0..connections / 8).filter_map(|_| choose(&load, || random.next())) {
                     counts[own] -= 1;
                     counts[to.get() as usize] += 1;
                     moves += 1;

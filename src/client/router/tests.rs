@@ -1,178 +1,204 @@
-//! Tests of the choice of endpoints.
+//! Transcripts of the router's decisions. `status of b?` is a request of the router itself.
 
-use super::*;
+mod direct_writes;
+mod errors;
+mod recovery;
+mod rig;
 
-fn router_of(configured: &[String]) -> Router {
-    let (runtime, security) = (Handle::current(), Security::Loopback);
-    let first = configured[1].clone();
-    let (identity, safe) = (WireEndpoint::client(), security.clone());
-    let stub = RpcClient::new(first.clone(), identity, safe, runtime.clone());
-    let status = crate::client::fake::Fake::status_of(1);
-    Router::new(
-        &runtime,
-        ((security, None), None),
-        (configured.to_vec(), true),
-        (first, stub),
-        &status,
-    )
-}
+use self::rig::Behaviour::*;
+use self::rig::{MS, Rig, SECOND, addresses, put, renewal, watch};
+use super::events::CallEnd;
+use crate::error::Reason;
 
-/// The error comes from a removed member, whose address the router has already dropped from its endpoints.
-#[tokio::test]
-async fn an_error_from_a_removed_member_is_retryable_if_other_endpoints_remain() {
-    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
-    let router = router_of(&configured);
-    let removed = Error::new(Reason::MemberRemoved { node: 9.into() });
-    let error = router.0.with_all_failures("127.0.0.1:9", removed);
-    assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
-}
-
-#[tokio::test]
-async fn the_search_asks_a_name_again_that_has_led_to_a_removed_member() {
-    let configured = ["127.0.0.1:1".to_owned(), "localhost:2".to_owned()];
-    let router = router_of(&configured);
-    router.0.mark_failed(&configured[0], &Reason::DiskFailed { detail: String::new() }.into());
-    router.0.mark_failed(&configured[1], &Reason::MemberRemoved { node: 9.into() }.into());
-    assert_eq!(configured.map(|it| router.0.has_failed(&it)), [true, false]);
-}
-
-/// A member stops at a log entry that only a newer version can read. Other members may run that version and still work.
 #[test]
-fn an_unreadable_format_error_counts_as_a_failure_of_the_endpoint() {
-    assert!(is_endpoint_failure(&Reason::UnreadableFormat { detail: String::new() }.into()));
+fn an_idle_client_asks_only_for_the_load_until_the_members_change() {
+    let mut rig = Rig::of("abc");
+    rig.expect(rig.until_check() + SECOND, "load of a?");
+    rig.members = "abd".to_owned();
+    rig.expect(rig.until_check() + SECOND, "load of a?, status of a?, quorum of a?, status of a?");
+    rig.expect(rig.until_check() + SECOND, "load of a?");
 }
 
-/// A member that has missed membership changes may list only former members. So a list that is not known to be up to
-/// date (`false` below) may add endpoints, but must not remove any.
-#[tokio::test]
-async fn endpoints_are_removed_only_by_a_member_list_that_is_known_to_be_up_to_date() {
-    let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
-    let router = router_of(&configured);
-    let of = |ports: std::ops::RangeInclusive<u64>| Status {
-        members: ports.map(|port| (port.into(), format!("127.0.0.1:{port}"))).collect(),
-        ..crate::client::fake::Fake::status_of(1)
-    };
-    let known = |port: u64| router.0.known(&format!("127.0.0.1:{port}")).is_some();
-    router.0.update_members(&of(6..=8), true);
-    router.0.update_members(&of(3..=5), false);
-    assert!((1..=8).all(known), "it may be the others who are there");
-    router.0.update_members(&of(3..=5), true);
-    assert!((1..=5).all(known) && !(6..=8).any(known));
-    // The error is retryable because other endpoints are left.
-    let failed = Error::new(Reason::DiskFailed { detail: String::new() });
-    assert!(router.0.with_all_failures(&configured[1], failed).is_retryable());
+#[test]
+fn watches_leave_a_member_that_hangs_only_after_the_next_one_has_shown_a_quorum() {
+    let mut rig = Rig::of("ab");
+    rig.set("a", Hangs);
+    rig.send(&watch());
+    rig.send(&put(SECOND));
+    rig.expect(
+        4 * SECOND,
+        "requests go to b
+         status of b?, quorum of b?, status of b?, quorum of a?
+         watches go to b, abandon a call at a",
+    );
 }
 
-/// If the error were retryable, the client would keep retrying although no endpoint can serve it.
-#[tokio::test]
-async fn the_error_is_not_retryable_once_all_endpoints_belong_to_another_group() {
-    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
-    let router = router_of(&configured);
-    for (position, address) in configured.iter().enumerate() {
-        let error = Error::new(Reason::GroupMismatch);
-        router.0.mark_failed(address, &error);
-        let is_last = position + 1 == configured.len();
-        assert_eq!(router.0.with_all_failures(address, error).is_retryable(), !is_last);
+#[test]
+fn watches_follow_the_requests_at_once_if_their_own_call_fails() {
+    let mut rig = Rig::of("ab");
+    rig.set("a", Refuses);
+    rig.send(&watch());
+    rig.expect(10 * MS, "requests go to b, watches go to b, status of b?");
+}
+
+#[test]
+fn after_an_outage_of_the_group_requests_return_to_the_watches() {
+    let mut rig = Rig::of("ab");
+    rig.end_call(&put(SECOND), CallEnd::Failed(&Reason::NoLeader.into()));
+    rig.expect(
+        2 * SECOND,
+        "requests go to b
+         status of b?, quorum of b?, status of b?, quorum of a?
+         requests go to a",
+    );
+}
+
+#[test]
+fn a_client_that_drops_its_calls_leaves_a_member_without_a_quorum() {
+    let mut rig = Rig::of("abc");
+    rig.set("ab", CutOff);
+    rig.end_call(&put(SECOND), CallEnd::Dropped);
+    rig.expect(
+        6 * SECOND,
+        "status of a?, quorum of a?
+         quorum of b?, quorum of c?
+         quorum of a?, requests go to c, watches go to c, status of c?",
+    );
+}
+
+#[test]
+fn a_client_with_short_timeouts_stays_if_no_member_has_a_quorum() {
+    let mut rig = Rig::of("ab");
+    rig.set("ab", CutOff);
+    rig.send(&put(100 * MS));
+    rig.expect(10 * SECOND, "status of a?, quorum of a?, quorum of b?");
+}
+
+#[test]
+fn the_search_passes_silent_and_unready_members_and_ends_the_calls_that_wait_there() {
+    let mut rig = Rig::of("ab");
+    rig.set("ab", Silent);
+    rig.set("c", CutOff);
+    rig.looked_up = "cd".to_owned();
+    rig.handle(|it| it.take_goodbye("a", &[]));
+    rig.send(&put(SECOND));
+    rig.expect(
+        110 * MS,
+        "requests go to b
+         status of b?, status of a?, look up, status of c?, status of d?
+         requests go to d, abandon a call at b",
+    );
+}
+
+#[test]
+fn a_goodbye_leads_to_a_member_that_the_client_did_not_know() {
+    let mut rig = Rig::of("a");
+    rig.handle(|it| it.take_goodbye("a", &addresses("b")));
+    rig.expect(10 * MS, "requests go to b, status of b?");
+}
+
+#[test]
+fn the_search_skips_a_failed_member_but_not_a_name_that_has_led_to_a_removed_one() {
+    let failed = Reason::UnreadableFormat { detail: String::new() };
+    let removed = Reason::MemberRemoved { node: 9.into() };
+    for (reason, transcript) in [(failed, "look up"), (removed, "status of a?")] {
+        assert!(super::is_endpoint_failure(&reason.clone().into()));
+        let mut rig = Rig::of("a");
+        rig.end_call(&put(SECOND), CallEnd::WriteFailed(&reason.into()));
+        rig.expect(10 * MS, transcript);
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_group_mismatch_at_one_endpoint_is_final_after_30_s_of_silence_from_our_group() {
-    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
-    let router = router_of(&configured);
-    router.0.task.lock().unwrap().abort_all();
-    let is_final = || {
-        let refused = Error::new(Reason::Unreachable { detail: "refused".to_owned() });
-        router.0.mark_failed(&configured[0], &Reason::GroupMismatch.into());
-        configured[1..].iter().for_each(|address| router.0.mark_failed(address, &refused));
-        *router.0.with_all_failures(&configured[1], refused).reason() == Reason::GroupMismatch
-    };
-    assert!(!is_final());
-    tokio::time::advance(Duration::from_secs(29)).await;
-    router.0.update_members(&crate::client::fake::Fake::status_of(1), false);
-    assert!(!is_final());
-    tokio::time::advance(Duration::from_secs(29)).await;
-    assert!(!is_final(), "the own group has answered in between");
-    tokio::time::advance(Duration::from_secs(1)).await;
-    assert!(is_final());
-
-    let members = vec![(2.into(), configured[1].clone()), (3.into(), configured[2].clone())];
-    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
-    assert!(!is_final());
-    tokio::time::advance(Duration::from_secs(31)).await;
-    assert!(!is_final(), "the endpoint was not that of a member");
-}
-
-/// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.
-#[tokio::test]
-async fn a_client_whose_endpoint_fails_switches_to_a_random_other_endpoint() {
-    let configured: Vec<String> = (1..=4).map(|port| format!("127.0.0.1:{port}")).collect();
-    let mut current = std::collections::BTreeMap::<String, usize>::new();
-    for _ in 0..100 {
-        let router = router_of(&configured);
-        assert_eq!(router.0.current().1.group(), 1, "it was starting when it was connected to");
-        let error = Error::new(Reason::ConnectionLost);
-        router.0.mark_failed(&configured[1], &error);
-        *current.entry(router.0.current().0).or_default() += 1;
-        // An endpoint that has just failed is avoided while there are others.
-        let second = router.0.current().0;
-        router.0.mark_failed(&second, &error);
-        let third = router.0.current().0;
-        assert!(third != second && third != configured[1], "{third}");
-    }
-    assert!(current.len() == 3 && current.values().all(|count| *count > 10), "{current:?}");
-}
-
-#[tokio::test]
-async fn a_client_that_cannot_reach_members_directly_fails_over_only_between_its_proxies() {
-    let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
-    let router = router_of(&configured);
-    // Give the member an address that refuses connections.
-    let members = [(1.into(), crate::wire::ports::free_address())].into();
-    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
-    let noticed = async {
-        while !router.0.endpoints().is_behind_proxy {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    futures::future::select(pin!(noticed), pin!(notice_proxy(Arc::downgrade(&router.0)))).await;
-    for _ in 0..10 {
-        let before = router.0.current().0;
-        router.0.mark_failed(&before, &Error::new(Reason::NoLeader));
-        let after = router.0.current().0;
-        assert!(after != before && configured.contains(&after), "{after}");
+#[test]
+fn the_repetition_of_a_late_renewal_goes_to_another_member() {
+    let mut rig = Rig::of("ab");
+    rig.set("a", Hangs);
+    for expected in ['a', 'a', 'b', 'b'] {
+        assert_eq!(rig.send(&renewal(400 * MS)), expected);
+        rig.run(100 * MS);
     }
 }
 
-/// The first member that answers in a new group may not know the members yet.
-#[tokio::test(start_paused = true)]
-async fn a_client_that_learns_member_addresses_late_keeps_using_its_load_balancer() {
-    let balancer = "127.0.0.1:1".to_owned();
-    let router = router_of(&[balancer.clone(), balancer.clone()]);
-    tokio::task::yield_now().await;
-    let members = (2..=4).map(|port: u64| (port.into(), format!("127.0.0.1:{port}"))).collect();
-    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
-    router.0.mark_failed(&balancer, &Reason::ConnectionLost.into());
-    assert_eq!(router.0.current().0, balancer);
+#[test]
+fn a_client_stays_at_its_load_balancer_and_reconnects_after_a_late_renewal() {
+    // The first member that answers in a new group may not know the members yet.
+    let mut rig = Rig::new(0, "p", "");
+    rig.members = "abc".to_owned();
+    rig.set("abc", Silent);
+    rig.run(2 * SECOND);
+    rig.set("p", Hangs);
+    rig.send(&renewal(SECOND));
+    rig.run(SECOND / 2);
+    assert_eq!(rig.send(&renewal(SECOND)), 'p');
+    assert_eq!(rig.run(MS)[0], "reconnect to p");
 }
 
-/// If each client of a failed member connected to all others, they would stay busy until sessions expire.
-#[tokio::test]
-async fn a_client_in_a_crowd_waits_for_one_busy_member_unless_its_sessions_are_short() {
-    let long = Duration::from_secs(60);
-    for (rush, patience, asks_both) in
-        [(long, long, false), (Duration::ZERO, long, true), (long, Duration::ZERO, true)]
-    {
-        let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let ports = [bind().await, bind().await, bind().await];
-        let configured = ports.each_ref().map(|it| it.local_addr().unwrap().to_string());
-        let router = router_of(&configured);
-        router.0.endpoints().rush = rush;
-        router.0.endpoints().renewal_patience = patience;
-        router.0.mark_failed(&configured[1], &Reason::ConnectionLost.into());
-        let first = configured.iter().position(|it| *it == router.0.current().0).unwrap();
-        let _silent = ports[first].accept().await.unwrap();
-        let second = timeout(REFRESH_TIMEOUT * 3 / 2, ports[2 - first].accept()).await;
-        assert_eq!(second.is_ok(), asks_both, "{rush:?}, {patience:?}");
+#[test]
+fn a_client_fails_over_only_between_its_proxies_until_a_member_has_answered() {
+    let mut rig = Rig::new(0, "pq", "a");
+    rig.set("a", Refuses);
+    rig.expect(10 * MS, "status of a?");
+    rig.end_call(&put(SECOND), CallEnd::Failed(&Reason::ConnectionLost.into()));
+    for _ in 0..3 {
+        rig.end_call(&put(SECOND), CallEnd::Failed(&Reason::NoLeader.into()));
+    }
+    rig.expect(MS, "requests go to q, requests go to p, requests go to q");
+    rig.set("pq", Refuses);
+    rig.set("a", Works);
+    rig.run(20 * SECOND);
+    assert_eq!(rig.places(), ['a'; 2]);
+}
+
+#[test]
+fn clients_of_a_failed_member_take_random_others_and_avoid_recent_failures() {
+    let mut seconds = String::new();
+    for seed in 0..100 {
+        let mut rig = Rig::new(seed, "a", "abcd");
+        let [second, third] = [(); 2].map(|()| {
+            rig.end_call(&put(SECOND), CallEnd::Failed(&Reason::NoLeader.into()));
+            rig.places()[0]
+        });
+        assert!(third != second && third != 'a');
+        seconds.push(second);
+    }
+    assert!("bcd".chars().all(|it| seconds.matches(it).count() > 20), "{seconds}");
+}
+
+#[test]
+fn a_client_leaves_a_crowded_member_unless_calls_or_sessions_depend_on_the_connection() {
+    let moves = "load of a?, load of b?, quorum of b?, requests go to b, watches go to b";
+    for (is_busy, detects_exits) in [(false, false), (true, false), (false, true)] {
+        let mut rig = Rig::of("ab");
+        rig.connections = [('a', 1000), ('b', 0)].into();
+        rig.is_busy = is_busy;
+        rig.routing.detects_exits = detects_exits;
+        let transcript = if is_busy || detects_exits { "load of a?" } else { moves };
+        rig.expect(rig.until_check() + SECOND, transcript);
+    }
+}
+
+#[test]
+fn a_client_in_a_crowd_waits_for_one_busy_member_unless_its_sessions_are_short() {
+    for (clients, timeout, waits) in [(3000, 6, true), (1, 6, false), (3000, 1, false)] {
+        let mut rig = Rig::of("ab");
+        rig.connections = [('a', clients), ('b', clients)].into();
+        rig.send(&renewal(timeout * SECOND));
+        rig.run(rig.until_check() + SECOND);
+        rig.set("ab", Hangs);
+        rig.end_call(&put(SECOND), CallEnd::Failed(&Reason::ConnectionLost.into()));
+        rig.expect(MS, "requests go to b, status of b?");
+        rig.expect(SECOND, if waits { "" } else { "status of a?, look up" });
+    }
+}
+
+#[test]
+fn only_a_list_of_members_that_is_up_to_date_removes_endpoints() {
+    let mut rig = Rig::new(0, "ap", "abc");
+    rig.members = "de".to_owned();
+    let status = rig.status('a');
+    for (is_latest, expected) in [(false, "deapbc"), (true, "deap")] {
+        rig.routing.update_members(&status, is_latest);
+        let known: String = rig.routing.endpoints.usable().map(|it| it.address()).collect();
+        assert_eq!(known, expected);
     }
 }

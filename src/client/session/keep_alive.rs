@@ -36,7 +36,7 @@ use super::state::{LossReport, MARGIN_MIN, SessionState};
 use crate::api::{Applied, Request, Response, SessionRenewal};
 use crate::backoff::Backoff;
 use crate::client::answers::malformed;
-use crate::client::router::{Router, renewal_patience};
+use crate::client::router::Router;
 use crate::client::runtime::{CountedSession, RuntimeHandle};
 use crate::client::sender::RequestSender;
 use crate::erased::Tasks;
@@ -61,8 +61,6 @@ const RENEW_PART: u32 = 3;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// The timeout of a renewal just after a connection has closed. Its second half allows trying another endpoint.
 const URGENT_ATTEMPT: Duration = Duration::from_millis(600);
-/// The task repeats an unanswered renewal this long after the router has switched away from the silent endpoint.
-const AFTER_SWITCH: Duration = Duration::from_millis(5);
 /// The longest pause before a failed renewal is retried, just after a connection has closed.
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
@@ -530,7 +528,7 @@ impl KeepAliveLoop {
         let timeout = (left - left / 16).min(longest).max(ATTEMPT_MIN);
         for lease in &leases {
             self.leases.entry(*lease).and_modify(|kept| kept.unanswered = Some(sent));
-            self.renew_at(*lease, sent + renewal_patience(timeout) + AFTER_SWITCH);
+            self.renew_at(*lease, sent + timeout / 2);
         }
         let request = match (leases.clone(), &self.renewals) {
             (leases, Some(_)) => {

@@ -1,0 +1,188 @@
+//! Gives the router's state machine its events and the time, and carries out its actions.
+
+use super::direct_writes::GRACE;
+use super::events::{Ask, AskPurpose, CallKind, EndpointLink, Question, Route, RouterAction};
+use super::machine::{ASK_TIMEOUT, Routing};
+use crate::api::{Call, Query, Request, Response};
+use crate::client::sender::TIMEOUT_DEFAULT;
+use crate::erased::Tasks;
+use crate::error::{Reason, Result};
+use crate::poison::IgnorePoison;
+use crate::types::{Consistency, Credentials, TxnOp};
+use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security};
+use futures::future::{BoxFuture, OptionFuture, pending};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Lists addresses at which members may listen now.
+pub(crate) type Lookup = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
+
+/// What a client needs to reach the members.
+pub(crate) struct Connector {
+    pub(crate) runtime: Handle,
+    pub(crate) group: u128,
+    pub(crate) security: (Security, Option<Credentials>),
+    pub(crate) renewals: Option<RenewalConnections>,
+    pub(crate) lookup: Option<Lookup>,
+}
+
+impl Connector {
+    pub(super) fn caller(&self) -> Endpoint {
+        Endpoint { group: self.group, ..Endpoint::client() }
+    }
+
+    pub(crate) fn stub(&self, address: &str) -> RpcClient {
+        let security = self.security.clone();
+        let runtime = self.runtime.clone();
+        let renewals = self.renewals.clone();
+        RpcClient::with_renewals(address.to_owned(), self.caller(), security, runtime, renewals)
+    }
+}
+
+pub(super) struct RouterDriver {
+    pub(super) connector: Connector,
+    pub(super) is_simulated: bool,
+    started: Instant,
+    routing: Mutex<Routing>,
+    review: Notify,
+    new_deadline: Arc<Notify>,
+    /// The timer, and the questions in flight. They do not keep the driver alive.
+    tasks: Mutex<Tasks>,
+}
+
+impl std::fmt::Debug for RouterDriver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RouterDriver").finish_non_exhaustive()
+    }
+}
+
+impl RouterDriver {
+    /// `stub` is connected to the current endpoint of `routing`.
+    pub(super) fn start(connector: Connector, routing: Routing, stub: RpcClient) -> Arc<Self> {
+        let first = routing.current.clone();
+        let driver = Arc::new(Self {
+            connector,
+            is_simulated: crate::world::is_simulated(),
+            started: Instant::now(),
+            routing: Mutex::new(routing),
+            review: Notify::new(),
+            new_deadline: Arc::default(),
+            tasks: Mutex::default(),
+        });
+        first.stub().get_or_init(|| driver.with_goodbyes(first.address(), stub));
+        driver.spawn(run_timer(Arc::downgrade(&driver), Arc::clone(&driver.new_deadline)));
+        driver
+    }
+
+    /// Gives the state machine an event, and carries out the actions after the lock is released.
+    pub(super) fn handle<T>(self: &Arc<Self>, event: impl FnOnce(&mut Routing) -> T) -> T {
+        let mut routing = self.routing.lock().ignore_poison();
+        let deadline = routing.deadline();
+        let (result, actions) = routing.handle(self.started.elapsed(), event);
+        if routing.deadline().is_some_and(|new| deadline.is_none_or(|old| new < old)) {
+            self.new_deadline.notify_one();
+        }
+        drop(routing);
+        actions.into_iter().for_each(|action| self.perform(action));
+        result
+    }
+
+    fn perform(self: &Arc<Self>, action: RouterAction) {
+        let driver = Arc::downgrade(self);
+        match action {
+            RouterAction::Ask(ask) => {
+                let stub = self.stub(&ask.link).clone();
+                self.spawn(async move {
+                    let answer = answer(&stub, &ask).await;
+                    let Some(driver) = driver.upgrade() else { return };
+                    driver.handle(|it| {
+                        it.take_answer(ask, answer, driver.stub(&it.current).is_quiet())
+                    });
+                });
+            }
+            RouterAction::LookUp => {
+                let lookup = self.connector.lookup.clone();
+                self.spawn(async move {
+                    let found = OptionFuture::from(lookup.map(|it| timeout(ASK_TIMEOUT, it())));
+                    let found = found.await.and_then(Result::ok).unwrap_or_default();
+                    driver.upgrade().inspect(|driver| driver.handle(|it| it.take_addresses(found)));
+                });
+            }
+            RouterAction::ReviewCalls => self.review.notify_waiters(),
+            RouterAction::Reconnect(link) => self.stub(&link).close_follows(),
+            RouterAction::SetMembers(members) => {
+                let Some(renewals) = &self.connector.renewals else { return };
+                renewals.set_members(members.into_iter().map(|it| (it.0.get(), it.1)).collect());
+            }
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock().ignore_poison();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn_on(task, &self.connector.runtime);
+    }
+
+    pub(super) fn stub<'a>(self: &Arc<Self>, link: &'a EndpointLink) -> &'a RpcClient {
+        let address = link.address();
+        link.stub().get_or_init(|| self.with_goodbyes(address, self.connector.stub(address)))
+    }
+
+    fn with_goodbyes(self: &Arc<Self>, address: &str, stub: RpcClient) -> RpcClient {
+        let driver = Arc::downgrade(self);
+        let from = address.to_owned();
+        stub.on_goodbye(move |others| {
+            driver.upgrade().inspect(|driver| driver.handle(|it| it.take_goodbye(&from, &others)));
+        });
+        stub
+    }
+
+    /// Completes when the state machine gives up the call on `route`, with the call's error.
+    pub(super) async fn abandoned(&self, route: &Route) -> Reason {
+        let is_direct = matches!(route.kind, CallKind::Direct { .. });
+        if !(route.is_tentative || is_direct || matches!(route.kind, CallKind::Watch)) {
+            return pending().await;
+        }
+        let mut review = self.review.notified();
+        while !self.routing.lock().ignore_poison().abandons(route) {
+            review.await;
+            review = self.review.notified();
+        }
+        if !is_direct {
+            return Reason::ConnectionLost;
+        }
+        sleep(GRACE).await;
+        Reason::LeaderChanged
+    }
+}
+
+async fn run_timer(driver: Weak<RouterDriver>, new_deadline: Arc<Notify>) {
+    while let Some(driver) = driver.upgrade() {
+        driver.handle(|_| ());
+        let deadline = driver.routing.lock().ignore_poison().deadline();
+        let pause = deadline.unwrap_or(Duration::MAX).saturating_sub(driver.started.elapsed());
+        drop(driver);
+        _ = timeout(pause, new_deadline.notified()).await;
+    }
+}
+
+async fn answer(stub: &RpcClient, ask: &Ask) -> Result<Response> {
+    let request = match ask.question {
+        Question::Status => Request::Status,
+        Question::Load => Request::Load,
+        Question::Quorum => {
+            let consistency = Consistency::Linearizable;
+            Request::Query(Query { txn: TxnOp::default(), consistency, revision_min: None })
+        }
+    };
+    if ask.purpose != AskPurpose::DirectWrites {
+        return stub.call(Call { request, timeout: ask.timeout }).await;
+    }
+    // A call that times out makes the stub test its connections, and a short pause of the member
+    // could then cost the connection of the watches. So drop the call after this short timeout.
+    let answer = timeout(ask.timeout, stub.call(Call { request, timeout: TIMEOUT_DEFAULT })).await;
+    answer.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: ask.timeout }.into()))
+}

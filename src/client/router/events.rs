@@ -1,0 +1,112 @@
+//! What goes into the router's state machine, and what comes out.
+
+use crate::backoff::SeededRandom;
+use crate::error::Error;
+use crate::types::NodeId;
+use crate::wire::RpcClient;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// A point in time, counted from the start of the router.
+pub(super) type Uptime = Duration;
+
+/// The time and the random numbers for an event, and the actions that it leads to.
+#[derive(Debug, Default)]
+pub(super) struct EventContext {
+    pub(super) now: Uptime,
+    pub(super) random: SeededRandom,
+    pub(super) actions: Vec<RouterAction>,
+}
+
+/// Stands for the connections to an endpoint. The driver opens them for the first call, and they
+/// close with the last clone. Two links to one load balancer may lead to different members.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EndpointLink(Arc<(String, OnceLock<RpcClient>)>);
+
+impl EndpointLink {
+    pub(super) fn new(address: &str) -> Self {
+        Self(Arc::new((address.to_owned(), OnceLock::new())))
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.0.0
+    }
+
+    pub(super) fn stub(&self) -> &OnceLock<RpcClient> {
+        &self.0.1
+    }
+}
+
+impl PartialEq for EndpointLink {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// Where a call of the client goes.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) link: EndpointLink,
+    pub(super) kind: CallKind,
+    pub(super) timeout: Duration,
+    /// The call has begun during a search, and is abandoned if that finds another endpoint.
+    pub(super) is_tentative: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CallKind {
+    Ordinary,
+    Renewal { late_at: Uptime, number: u64 },
+    Watch,
+    Direct { term: u64 },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CallEnd<'a> {
+    Renewed,
+    /// A watch call has said that the member is not ready.
+    Stale,
+    Dropped,
+    Failed(&'a Error),
+    /// The member has answered, with its own failure as the outcome of a write.
+    WriteFailed(&'a Error),
+}
+
+#[derive(Debug)]
+pub(super) enum RouterAction {
+    /// Send this request, and pass its result to `take_answer`.
+    Ask(Ask),
+    /// Look up further addresses of members, and pass them to `take_addresses`.
+    LookUp,
+    /// Ask `abandons` about each call in flight.
+    ReviewCalls,
+    /// Replace the connection that carries the watches and renewals.
+    Reconnect(EndpointLink),
+    /// Pass the members on to the part that detects exits.
+    SetMembers(Vec<(NodeId, String)>),
+}
+
+#[derive(Debug)]
+pub(super) struct Ask {
+    pub(super) purpose: AskPurpose,
+    pub(super) link: EndpointLink,
+    pub(super) question: Question,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum AskPurpose {
+    /// The check or the race in the phase with this number.
+    Phase(u64),
+    DirectWrites,
+    /// Finds out whether the client can reach the addresses that the members advertise.
+    Reachability,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Question {
+    Status,
+    Load,
+    /// An empty linearizable read. An endpoint that serves it *has a quorum*.
+    Quorum,
+}

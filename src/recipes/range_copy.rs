@@ -5,12 +5,12 @@
 //!
 //! Invariant: the entries are those of one revision. They may be stale, so a write that depends on them compares them.
 
+use super::range_watch::{RangeUpdate, RangeWatch};
 use super::retry::until_answered;
 use super::session_key::SessionKey;
-use crate::backoff::Backoff;
-use crate::client::{Codec, Session, Watch};
-use crate::error::{ErrorKind, Reason, Result};
-use crate::types::{Compare, Event, KeyRange, KeyValue, Revision};
+use crate::client::{Codec, Session};
+use crate::error::{Reason, Result};
+use crate::types::{Compare, Event, KeyRange, KeyValue};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -18,45 +18,29 @@ use std::ops::Bound;
 
 pub(super) struct RangeCopy {
     session: Session,
-    range: KeyRange,
     entries: BTreeMap<Bytes, KeyValue>,
-    revision: Revision,
-    watch: Option<Watch>,
+    watch: RangeWatch,
 }
 
 impl RangeCopy {
     pub(super) async fn read(session: &Session, range: KeyRange) -> Result<Self> {
         let read = || session.client().range(range.clone()).read_all();
         let (entries, revision) = until_answered(session, read).await?;
-        let entries = entries.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
-        Ok(Self { session: session.clone(), range, entries, revision, watch: None })
+        let watch = RangeWatch::for_caller(session.client(), vec![range], revision.next());
+        Ok(Self { session: session.clone(), entries: by_key(entries), watch })
     }
 
-    /// Waits for the next change, and applies it. If the watch fails, reads the range again, which may find no change.
+    /// Waits for the next change, and applies it. After a compaction, there may have been none.
     ///
     /// Cancel safe: no change is lost if the future is dropped.
     pub(super) async fn changed(&mut self) -> Result<()> {
-        let session = self.session.clone();
-        match session.run(Box::pin(self.apply_next())).await? {
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
-                session.client().sleep(Backoff::outage().next()).await;
-                *self = Self::read(&session, self.range.clone()).await?;
-                Ok(())
-            }
-            applied => applied,
-        }
-    }
-
-    async fn apply_next(&mut self) -> Result<()> {
-        let watch = match &mut self.watch {
-            Some(watch) => watch,
-            unopened => {
-                let watch = self.session.client().watch(self.range.clone());
-                unopened.insert(watch.from(self.revision.next()).await?)
+        let changes = match self.session.run(Box::pin(self.watch.next())).await?? {
+            RangeUpdate::Changes(changes) => changes,
+            RangeUpdate::Reread(entries, _) => {
+                self.entries = by_key(entries);
+                return Ok(());
             }
         };
-        let changes = watch.recv().await?;
-        self.revision = changes.revision;
         for event in changes.events {
             match event {
                 Event::Put { kv, .. } => self.entries.insert(kv.key.clone(), kv),
@@ -64,10 +48,6 @@ impl RangeCopy {
             };
         }
         Ok(())
-    }
-
-    pub(super) fn revision(&self) -> Revision {
-        self.revision
     }
 
     pub(super) fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
@@ -88,10 +68,18 @@ impl RangeCopy {
 
     /// Fails with `SessionLost` unless the copy has `own`, under the lease of its session.
     pub(super) fn require(&self, own: &SessionKey) -> Result<()> {
-        let stored = self.get(own.key()).map(|kv| (kv.create_revision, kv.lease));
-        let is_there = stored == Some((own.created(), Some(self.session.lease_id())));
-        if is_there { Ok(()) } else { Err(Reason::SessionLost.into()) }
+        if is_stored(own, &self.entries) { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
+}
+
+pub(super) fn by_key(entries: Vec<KeyValue>) -> BTreeMap<Bytes, KeyValue> {
+    entries.into_iter().map(|kv| (kv.key.clone(), kv)).collect()
+}
+
+/// Whether `entries` has `own`, under the lease of its session.
+pub(super) fn is_stored(own: &SessionKey, entries: &BTreeMap<Bytes, KeyValue>) -> bool {
+    let stored = entries.get(own.key()).map(|kv| (kv.create_revision, kv.lease));
+    stored == Some((own.created(), Some(own.session().lease_id())))
 }
 
 /// Decodes the JSON value of an entry.

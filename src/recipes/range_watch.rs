@@ -1,5 +1,5 @@
-//! Reads all keys of a range, and then watches the range for changes. Mirrors, shared configuration and observers of an
-//! election use this to keep a *local copy* of the range current.
+//! Reads all keys of a range, and then watches the range, also after failures and compactions.
+//! Each recipe that follows a range uses this. Some keep a *local copy* current in a task.
 //!
 //! ```text
 //! read the range at revision 70 ─▶ entries ─▶ watch from 71 ─▶ changes, changes, …
@@ -12,16 +12,36 @@ use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Changes, KeyRange, KeyValue, Revision};
 use futures::FutureExt;
+use futures::future::select_all;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// How often several ranges are read if a compaction comes between their reads.
+const READS_MAX: usize = 3;
+
+/// Follows one or more disjoint ranges, as if they were one.
 #[derive(Debug)]
 pub(super) struct RangeWatch {
     client: Client,
-    range: KeyRange,
+    ranges: Vec<KeyRange>,
+    deletes_only: bool,
+    /// Whether a call of the application waits for the changes. Such a call fails after a refusal.
+    /// A local copy waits for the refusal to end, for example through a renewed certificate.
+    has_caller: bool,
+    /// The position until the watches are opened.
+    first: Revision,
+    /// One for each range, or none.
+    watches: Vec<OpenWatch>,
+    pauses: Backoff,
+}
+
+#[derive(Debug)]
+struct OpenWatch {
     watch: Watch,
+    /// Changes that wait until the other watches have reached their revision.
+    received: Option<Changes>,
 }
 
 #[derive(Debug)]
@@ -33,47 +53,175 @@ pub(super) enum RangeUpdate {
 }
 
 impl RangeWatch {
-    /// Reads all entries, and opens a watch for later changes. Also returns the revision of the read.
+    /// For a local copy: reads all entries, and watches for later changes. Also returns the
+    /// revision of the read.
     pub(super) async fn open(
         client: &Client,
         range: KeyRange,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
-        let (entries, revision) = client.range(range.clone()).read_all().await?;
-        let watch = client.watch(range.clone()).from(revision.next()).await?;
-        Ok((Self { client: client.clone(), range, watch }, entries, revision))
+        Self::open_all(client, vec![range]).await
     }
 
-    /// Waits for the next update, and retries during outages and transient refusals. A returned error is permanent: no
-    /// more updates follow.
+    pub(super) async fn open_all(
+        client: &Client,
+        ranges: Vec<KeyRange>,
+    ) -> Result<(Self, Vec<KeyValue>, Revision)> {
+        let mut watch = Self::for_caller(client, ranges, Revision::from(0));
+        watch.has_caller = false;
+        let (entries, revision) = watch.read_and_watch().await?;
+        Ok((watch, entries, revision))
+    }
+
+    /// For a call that waits for the changes from revision `first` on. Opens no watch yet.
+    pub(super) fn for_caller(client: &Client, ranges: Vec<KeyRange>, first: Revision) -> Self {
+        Self {
+            client: client.clone(),
+            ranges,
+            deletes_only: false,
+            has_caller: true,
+            first,
+            watches: Vec::new(),
+            pauses: Backoff::outage(),
+        }
+    }
+
+    /// Opens the watches at once, and only for deletions.
+    pub(super) async fn of_deletions(mut self) -> Result<Self> {
+        self.deletes_only = true;
+        self.watch_from(self.first).await?;
+        Ok(self)
+    }
+
+    /// The first revision whose changes have not been returned.
+    pub(super) fn position(&self) -> Revision {
+        let position = |it: &OpenWatch| match &it.received {
+            Some(changes) => changes.revision,
+            None => it.watch.position(),
+        };
+        self.watches.iter().map(position).min().unwrap_or(self.first)
+    }
+
+    /// Waits for the next update. A returned error is permanent: no more updates follow.
     ///
     /// Cancel safe: no update is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        let mut pauses = Backoff::outage();
         loop {
-            let next = match self.watch.recv().await {
-                Err(error) if error.kind() == ErrorKind::Compacted => self.read_again().await,
-                next => next.map(RangeUpdate::Changes),
+            let error = match self.receive().await {
+                Ok(changes) => return Ok(RangeUpdate::Changes(changes)),
+                Err(error) => error,
             };
-            match next {
-                Err(error) if !self.client.is_final(&error) => {
-                    tracing::warn!(%error, "a watch has failed, and is started again");
-                }
-                next => return next,
-            }
-            self.client.sleep(pauses.next()).await;
-            let watch = self.client.watch(self.range.clone()).from(self.watch.position());
-            // If the new watch cannot be opened, keep the failed watch. Its `recv` returns the same error in the next
-            // iteration, which leads to another attempt to open a watch.
-            if let Ok(watch) = watch.await {
-                self.watch = watch;
+            if let Some((entries, revision)) = Box::pin(self.resume(error)).await? {
+                return Ok(RangeUpdate::Reread(entries, revision));
             }
         }
     }
 
-    async fn read_again(&mut self) -> Result<RangeUpdate> {
-        let (watch, entries, revision) = Self::open(&self.client, self.range.clone()).await?;
-        *self = watch;
-        Ok(RangeUpdate::Reread(entries, revision))
+    /// Waits for the next revision that changes a range, and returns its changes in all ranges.
+    /// After an error, call [`resume`](Self::resume). Cancel safe.
+    pub(super) async fn receive(&mut self) -> Result<Changes> {
+        if self.watches.is_empty() {
+            self.watch_from(self.first).await?;
+        }
+        let changes = match &mut self.watches[..] {
+            [only] => only.watch.recv().await?,
+            _ => Box::pin(self.receive_merged()).await?,
+        };
+        self.pauses.reset();
+        Ok(changes)
+    }
+
+    async fn receive_merged(&mut self) -> Result<Changes> {
+        let revision = loop {
+            for open in self.watches.iter_mut().filter(|it| it.received.is_none()) {
+                open.received = open.watch.recv().now_or_never().transpose()?;
+            }
+            let received = self.watches.iter().filter_map(|it| it.received.as_ref());
+            let Some(revision) = received.map(|it| it.revision).min() else {
+                let each = self.watches.iter_mut().map(|it| Box::pin(it.watch.recv()));
+                let (changes, index, _) = select_all(each).await;
+                self.watches[index].received = Some(changes?);
+                continue;
+            };
+            let lags = |it: &&OpenWatch| it.received.is_none() && it.watch.position() <= revision;
+            let Some(lagging) = self.watches.iter().find(lags) else { break revision };
+            // The position of a quiet watch can lag for many seconds. If the watch has ended,
+            // `recv` reports that next.
+            if !lagging.watch.progress().await.is_ok_and(|reached| reached >= revision) {
+                self.client.sleep(self.pauses.next()).await;
+            }
+        };
+        let take = |open: &mut OpenWatch| open.received.take_if(|it| it.revision == revision);
+        let events = self.watches.iter_mut().filter_map(take).flat_map(|it| it.events).collect();
+        Ok(Changes { revision, events })
+    }
+
+    /// Opens new watches after `error`, and retries until that succeeds or an error is permanent.
+    /// If a compaction has removed changes, reads the ranges again, and returns that read.
+    ///
+    /// Cancel safe: the failed watch stays, and returns its error again.
+    pub(super) async fn resume(
+        &mut self,
+        mut error: Error,
+    ) -> Result<Option<(Vec<KeyValue>, Revision)>> {
+        loop {
+            if error.kind() == ErrorKind::Compacted {
+                match self.read_and_watch().await {
+                    Ok(read) => return Ok(Some(read)),
+                    Err(failed) => self.pause_after(failed).await?,
+                }
+            } else {
+                self.pause_after(error).await?;
+                match self.watch_from(self.position()).await {
+                    Ok(()) => return Ok(None),
+                    Err(failed) => error = failed,
+                }
+            }
+        }
+    }
+
+    /// Waits before the next attempt, or returns `error` if it is permanent.
+    async fn pause_after(&mut self, error: Error) -> Result<()> {
+        let is_refusal = !error.is_retryable() && error.kind() != ErrorKind::Compacted;
+        if self.client.is_final(&error) || (self.has_caller && is_refusal) {
+            return Err(error);
+        }
+        // Thousands of calls may wait at once, and would flood the log.
+        if !self.has_caller {
+            tracing::warn!(%error, "a watch has failed, and is started again");
+        }
+        self.client.sleep(self.pauses.next()).await;
+        Ok(())
+    }
+
+    /// Reads all ranges at one revision, and watches them from the next one.
+    async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
+        let mut reads = 0;
+        'again: loop {
+            reads += 1;
+            let (mut entries, revision) =
+                self.client.range(self.ranges[0].clone()).read_all().await?;
+            for range in &self.ranges[1..] {
+                match self.client.range(range.clone()).at(revision).read_all().await {
+                    Err(error) if error.kind() == ErrorKind::Compacted && reads < READS_MAX => {
+                        continue 'again;
+                    }
+                    read => entries.extend(read?.0),
+                }
+            }
+            self.watch_from(revision.next()).await?;
+            return Ok((entries, revision));
+        }
+    }
+
+    async fn watch_from(&mut self, first: Revision) -> Result<()> {
+        let mut watches = Vec::with_capacity(self.ranges.len());
+        for range in &self.ranges {
+            let watch = self.client.watch(range.clone()).from(first);
+            let watch = if self.deletes_only { watch.deletes_only() } else { watch };
+            watches.push(OpenWatch { watch: watch.await?, received: None });
+        }
+        self.watches = watches;
+        Ok(())
     }
 }
 

@@ -12,14 +12,51 @@
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
 use crate::backoff::Backoff;
-use crate::error::{DefaultsTo, Error, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::recipes::AnyError;
 use crate::recipes::lost_session::{recover, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
-use std::future::Future;
+use std::convert::identity;
+use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
+
+/// The future of the loop in the head of this file. Its result is `None` only after `shutdown`.
+///
+/// A function would need one bound for `work`. With `AsyncFnMut`, the compiler could not prove that
+/// the future of `lead` is `Send` if the closure borrows.
+macro_rules! run_terms {
+    ($election:ident, $name:ident, $shutdown:expr, $work:ident, $to_error:path, $finish:path) => {{
+        let name: String = $name.into();
+        let mut election = $election.clone();
+        unless_closed(&$election.session, async move {
+            let mut shutdown = pin!(async { _ = $shutdown.await }.fuse());
+            while !shutdown.is_terminated() {
+                let held = select_biased! {
+                    () = shutdown => break,
+                    held = election.campaign_until_elected(&name).fuse() => held?,
+                };
+                let working = async { $work(held.0.clone()).await.map_err($to_error) };
+                let mut running = pin!(held.0.run_and_resign(working).fuse());
+                let end = loop {
+                    select_biased! {
+                        () = shutdown => held.0.request_stop(),
+                        end = running => break end,
+                    }
+                };
+                match end {
+                    WorkEnd::Finished(result) => return $finish(result.map(Some)),
+                    WorkEnd::Stopped(value) if shutdown.is_terminated() => {
+                        return $finish(Ok(Some(value)));
+                    }
+                    WorkEnd::Stopped(_) | WorkEnd::Dropped => {}
+                }
+            }
+            $finish(Ok(None))
+        })
+    }};
+}
 
 impl Election {
     /// Campaigns in a loop, and runs `work` each time this candidate becomes leader.
@@ -78,16 +115,7 @@ impl Election {
         name: impl Into<String>,
         mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
-        let (name, mut election) = (name.into(), self.clone());
-        Work::new(unless_closed(&self.session, async move {
-            loop {
-                let held = election.campaign_until_elected(&name).await?;
-                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
-                if let WorkEnd::Finished(result) = held.0.run_and_resign(working).await {
-                    return result;
-                }
-            }
-        }))
+        Work::new(run_terms!(self, name, pending::<()>(), work, Error::of_work, finished))
     }
 
     /// A process that is told to end, for example by SIGTERM, should finish its current job and then hand over. This is
@@ -132,30 +160,7 @@ impl Election {
         shutdown: impl Future,
         mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
-        let (name, mut election) = (name.into(), self.clone());
-        Work::new(unless_closed(&self.session, async move {
-            let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
-            while !shutdown.is_terminated() {
-                let held = select_biased! {
-                    () = shutdown => break,
-                    held = election.campaign_until_elected(&name).fuse() => held?,
-                };
-                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
-                let mut running = pin!(held.0.run_and_resign(working).fuse());
-                let end = loop {
-                    select_biased! {
-                        () = shutdown => held.0.request_stop(),
-                        end = running => break end,
-                    }
-                };
-                match end {
-                    WorkEnd::Finished(result) => return result.map(Some),
-                    WorkEnd::Stopped(value) if shutdown.is_terminated() => return Ok(Some(value)),
-                    WorkEnd::Stopped(_) | WorkEnd::Dropped => {}
-                }
-            }
-            Ok(None)
-        }))
+        Work::new(run_terms!(self, name, shutdown, work, Error::of_work, identity))
     }
 
     /// Like [`run_as_leader`](Self::run_as_leader), for a closure that returns a future. That future cannot borrow from
@@ -175,17 +180,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<()>>,
     {
-        let (name, mut election) = (name.into(), self.clone());
-        unless_closed(&self.session, async {
-            loop {
-                let held = election.campaign_until_elected(&name).await?;
-                let working = work(held.0.clone());
-                if let WorkEnd::Finished(result) = held.0.run_and_resign(working).await {
-                    return result;
-                }
-            }
-        })
-        .await
+        run_terms!(self, name, pending::<()>(), work, identity, finished).await
     }
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
@@ -198,6 +193,11 @@ impl Election {
             }
         }
     }
+}
+
+/// The result of a loop whose `shutdown` never completes.
+fn finished<T>(result: Result<Option<T>>) -> Result<T> {
+    result?.ok_or_else(|| Reason::Closed.into())
 }
 
 /// Holds the leadership during [`Election::run_as_leader`]. Dropping this guard ends the leadership, even if tasks of

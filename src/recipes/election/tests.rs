@@ -370,3 +370,13 @@ async fn each_way_to_end_a_term_but_the_shutdown_leads_to_another_campaign() {
     let error = election.lead("me", async |_| Ok(())).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");
 }
+
+/// Compiles only if a task may call `lead` with a closure that borrows.
+fn _lead_is_send(election: super::Election, name: String) -> impl Future + Send {
+    async move {
+        let name = &name;
+        election
+            .lead(name, |leadership| async move { leadership.proclaim(name.clone()).await })
+            .await
+    }
+}

@@ -9,24 +9,21 @@
 //! Invariant: a revision is applied only when both watches have delivered it. Otherwise an instance that moves would be
 //! missing for a moment.
 
-use crate::backoff::Backoff;
-use crate::client::{Client, Watch};
-use crate::error::{ErrorKind, Result};
-use crate::recipes::range_watch::RangeUpdate;
+use crate::client::Client;
+use crate::error::Result;
+use crate::recipes::range_copy::by_key;
+use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
-use futures::{FutureExt, select_biased};
 use std::collections::BTreeMap;
 
 /// The positions of the two ranges in each pair.
 const SERVING: usize = 0;
 const DOWN: usize = 1;
-/// How often both ranges are read if a compaction comes between the two reads.
-const READS_MAX: usize = 3;
 
 /// Follows both ranges of a service. In the entries and events that it returns, the key is the id of the instance.
 pub(super) struct FallbackWatch {
-    client: Client,
+    watch: RangeWatch,
     ranges: [InstanceRange; 2],
     /// The revision of the entries.
     revision: Revision,
@@ -35,30 +32,14 @@ pub(super) struct FallbackWatch {
 struct InstanceRange {
     prefix: String,
     entries: BTreeMap<Bytes, KeyValue>,
-    watch: Watch,
-    /// The changes that the watch has delivered, and that are not applied yet.
-    received: Option<Changes>,
 }
 
 impl FallbackWatch {
-    /// Reads both ranges at one revision, and watches them from the next one.
-    pub(super) async fn open(client: &Client, [serving, down]: [&str; 2]) -> Result<Self> {
-        let mut reads = 1;
-        loop {
-            let (first, revision) = client.range(KeyRange::prefix(serving)).read_all().await?;
-            match client.range(KeyRange::prefix(down)).at(revision).read_all().await {
-                Err(error) if error.kind() == ErrorKind::Compacted && reads < READS_MAX => {
-                    reads += 1
-                }
-                second => {
-                    let ranges = [
-                        InstanceRange::open(client, serving, first, revision).await?,
-                        InstanceRange::open(client, down, second?.0, revision).await?,
-                    ];
-                    return Ok(Self { client: client.clone(), ranges, revision });
-                }
-            }
-        }
+    pub(super) async fn open(client: &Client, prefixes: [&str; 2]) -> Result<Self> {
+        let ranges = prefixes.map(KeyRange::prefix).to_vec();
+        let (watch, entries, revision) = RangeWatch::open_all(client, ranges).await?;
+        let ranges = prefixes.map(|prefix| InstanceRange::of(prefix, &entries));
+        Ok(Self { watch, ranges, revision })
     }
 
     /// The whole list, and its revision.
@@ -73,68 +54,24 @@ impl FallbackWatch {
 
     /// Waits for the next update, and retries during outages and transient refusals. A returned error is permanent.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        let mut pauses = Backoff::outage();
-        loop {
-            let next = match self.next_revision().await {
-                Ok(revision) => Ok(RangeUpdate::Changes(self.apply(revision))),
-                Err(error) if error.kind() == ErrorKind::Compacted => self.read_again().await,
-                Err(error) => Err(error),
-            };
-            match next {
-                Err(error) if !self.client.is_final(&error) => {
-                    tracing::warn!(%error, "a watch has failed, and is started again");
-                }
-                next => return next,
-            }
-            self.client.sleep(pauses.next()).await;
-            for range in &mut self.ranges {
-                let watch = self.client.watch(KeyRange::prefix(&range.prefix));
-                // If the new watch cannot be opened, the failed one stays, and returns its error again.
-                if let Ok(watch) = watch.from(range.watch.position()).await {
-                    range.watch = watch;
-                }
+        match self.watch.next().await? {
+            RangeUpdate::Changes(changes) => Ok(RangeUpdate::Changes(self.apply(&changes))),
+            RangeUpdate::Reread(entries, revision) => {
+                self.ranges =
+                    self.ranges.each_ref().map(|it| InstanceRange::of(&it.prefix, &entries));
+                self.revision = revision;
+                Ok(RangeUpdate::Reread(self.list().0, revision))
             }
         }
     }
 
-    async fn read_again(&mut self) -> Result<RangeUpdate> {
-        *self = Self::open(&self.client, self.ranges.each_ref().map(|it| &*it.prefix)).await?;
-        let (entries, revision) = self.list();
-        Ok(RangeUpdate::Reread(entries, revision))
-    }
-
-    /// Waits for the next revision that changes a range, until both watches have delivered all up to it.
-    async fn next_revision(&mut self) -> Result<Revision> {
-        let mut pauses = Backoff::outage();
-        loop {
-            for range in self.ranges.iter_mut().filter(|it| it.received.is_none()) {
-                range.received = range.watch.recv().now_or_never().transpose()?;
-            }
-            let received = self.ranges.iter().filter_map(|it| it.received.as_ref());
-            let Some(revision) = received.map(|it| it.revision).min() else {
-                let [serving, down] = &mut self.ranges;
-                select_biased! {
-                    changes = serving.watch.recv().fuse() => serving.received = Some(changes?),
-                    changes = down.watch.recv().fuse() => down.received = Some(changes?),
-                }
-                continue;
-            };
-            let lags =
-                |it: &&InstanceRange| it.received.is_none() && it.watch.position() <= revision;
-            let Some(lagging) = self.ranges.iter().find(lags) else { return Ok(revision) };
-            // The position of a quiet watch can lag for many seconds. If the watch has ended, `recv` reports that next.
-            if !lagging.watch.progress().await.is_ok_and(|reached| reached >= revision) {
-                self.client.sleep(pauses.next()).await;
-            }
-        }
-    }
-
-    /// Applies the received changes of `revision`. Returns how the list has changed.
-    fn apply(&mut self, revision: Revision) -> Changes {
+    /// Applies the changes of both ranges. Returns how the list has changed.
+    fn apply(&mut self, changes: &Changes) -> Changes {
+        let revision = changes.revision;
         let was_listed = self.listed();
         let value_in =
             |range: &InstanceRange, id: &Bytes| range.entries.get(id).map(|it| it.value.clone());
-        let edits = self.ranges.each_mut().map(|range| range.take_edits(revision));
+        let edits = self.ranges.each_ref().map(|range| range.edits(changes));
         // For each instance that may have changed, its description in the list before this revision.
         let mut before: BTreeMap<Bytes, Option<Bytes>> = (edits.iter().flatten())
             .map(|(id, _)| (id.clone(), value_in(&self.ranges[was_listed], id)))
@@ -166,21 +103,15 @@ impl FallbackWatch {
 }
 
 impl InstanceRange {
-    async fn open(
-        client: &Client,
-        prefix: &str,
-        entries: Vec<KeyValue>,
-        revision: Revision,
-    ) -> Result<Self> {
-        let watch = client.watch(KeyRange::prefix(prefix)).from(revision.next()).await?;
-        let entries = entries.into_iter().map(|kv| by_id(prefix, kv));
-        let entries = entries.map(|kv| (kv.key.clone(), kv)).collect();
-        Ok(Self { prefix: prefix.to_owned(), entries, watch, received: None })
+    /// Takes the entries below `prefix`.
+    fn of(prefix: &str, entries: &[KeyValue]) -> Self {
+        let own = entries.iter().filter(|kv| kv.key.starts_with(prefix.as_bytes()));
+        let entries = by_key(own.map(|kv| by_id(prefix, kv.clone())).collect());
+        Self { prefix: prefix.to_owned(), entries }
     }
 
-    /// Takes the received changes if they are those of `revision`. Returns each id with its new entry, if it has one.
-    fn take_edits(&mut self, revision: Revision) -> Vec<(Bytes, Option<KeyValue>)> {
-        let changes = self.received.take_if(|it| it.revision == revision);
+    /// Returns each id in this range that has changed, with its new entry if it has one.
+    fn edits(&self, changes: &Changes) -> Vec<(Bytes, Option<KeyValue>)> {
         let edit = |event| match event {
             Event::Put { kv, .. } => {
                 let kv = by_id(&self.prefix, kv);
@@ -188,7 +119,8 @@ impl InstanceRange {
             }
             Event::Delete { key, .. } => (id_in(&self.prefix, &key), None),
         };
-        changes.into_iter().flat_map(|it| it.events).map(edit).collect()
+        let own = changes.events.iter().filter(|it| it.key().starts_with(self.prefix.as_bytes()));
+        own.cloned().map(edit).collect()
     }
 }
 

@@ -14,14 +14,15 @@
 use super::keys::{ShardKeys, owner_prefix};
 use super::shard::{ClaimedShard, Shard};
 use crate::backoff::Backoff;
-use crate::client::{Session, Watch};
-use crate::error::{ErrorKind, Reason, Result};
+use crate::client::Session;
+use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::recipes::lost_session::may_pass;
-use crate::recipes::range_copy::{RangeCopy, number_after};
+use crate::recipes::range_copy::{by_key, is_stored, number_after};
+use crate::recipes::range_watch::RangeWatch;
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
-use crate::types::{Changes, Compare, KeyRange, Op, OpResult, Revision};
+use crate::types::{Changes, Compare, KeyRange, KeyValue, Op, OpResult, Revision};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::{FutureExt, StreamExt, select_biased};
@@ -82,7 +83,7 @@ impl<'a> ShardClaims<'a> {
                 select_biased! {
                     changed = changed.fuse() => changed.map_or(Input::Drain, |()| Input::Assigned),
                     shard = work.ended.select_next_some() => Input::Ended(shard),
-                    changes = deletions.recv().fuse() => Input::Deletions(changes),
+                    changes = deletions.receive().fuse() => Input::Deletions(changes),
                 }
             };
             // Take all inputs that are ready before a write, so that the write covers many shards.
@@ -108,13 +109,10 @@ impl<'a> ShardClaims<'a> {
                 Some(Input::Deletions(Ok(changes))) => {
                     changes.events.iter().for_each(|it| self.note_deletion(it.key()))
                 }
-                Some(Input::Deletions(Err(error)))
-                    if error.is_retryable() || error.kind() == ErrorKind::Compacted =>
-                {
-                    self.session().client().sleep(Backoff::outage().next()).await;
-                    deletions = self.read_again().await?;
+                Some(Input::Deletions(Err(error))) => {
+                    let resumed = self.session().run(Box::pin(deletions.resume(error))).await??;
+                    resumed.into_iter().for_each(|(owners, _)| self.note_owners(owners));
                 }
-                Some(Input::Deletions(Err(error))) => return Err(error),
                 None if !self.to_release.is_empty() => self.release().await,
                 None => match self.claim(&work.claimed).await {
                     Ok(()) => pauses.reset(),
@@ -170,20 +168,18 @@ impl<'a> ShardClaims<'a> {
     }
 
     /// Watches only the deletions in the span. Otherwise each process would get events for each move of each shard.
-    async fn watch_from(&self, revision: Revision) -> Result<Watch> {
-        let watch = || {
-            self.session().client().watch(self.span()).from(revision).deletes_only().into_future()
-        };
+    async fn watch_from(&self, revision: Revision) -> Result<RangeWatch> {
+        let client = self.session().client();
+        let watch = || RangeWatch::for_caller(client, vec![self.span()], revision).of_deletions();
         until_answered(self.session(), watch).await
     }
 
-    /// Makes up for the deletions that a failed watch has missed, and returns a new watch.
-    async fn read_again(&mut self) -> Result<Watch> {
-        let owners = RangeCopy::read(self.session(), self.span()).await?;
-        let deleted = self.running.values().filter(|it| owners.require(&it.key).is_err());
+    /// Makes up for the deletions that a compaction has removed, from a new read of the span.
+    fn note_owners(&mut self, owners: Vec<KeyValue>) {
+        let owners = by_key(owners);
+        let deleted = self.running.values().filter(|it| !is_stored(&it.key, &owners));
         deleted.for_each(|shard| shard.key.set_lost());
         self.assigned.clone().into_iter().for_each(|index| self.may_be_free(index));
-        self.watch_from(owners.revision().next()).await
     }
 
     /// Claims one batch of shards, and starts the work for those that had no owner.

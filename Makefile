@@ -14,7 +14,7 @@ TIMED ?=
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
-	-p quorate-network-faults
+	-p quorate-network-faults -p quorate-test-kit
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
@@ -277,6 +277,7 @@ upgrade-build:
 		git archive $$version | tar -x -C $$old; \
 		rm -rf $$old/$(MEMBER); \
 		cp -r tests/released/member $$old/target/released; \
+		cp -r tests/kit $$old/tests; \
 		cp $$old/Cargo.lock $$old/$(MEMBER); \
 		case $$version in $(BEFORE_0_1_2)) features=;; *) features=since-0-1-2;; esac; \
 		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --features "$$features" \

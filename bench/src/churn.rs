@@ -14,7 +14,7 @@
 //! for an hour, so a run needs two hours.
 
 use crate::store::Result;
-use crate::{allocations, ports, proc};
+use crate::{allocations, proc};
 use clap::Args;
 use quorate::{Autopilot, Client, Node};
 use std::collections::VecDeque;
@@ -182,7 +182,7 @@ struct Service<'a> {
 
 impl Service<'_> {
     fn start(&mut self) -> Result<Process> {
-        let address = ports::free_address();
+        let address = quorate_test_kit::free_address();
         self.addresses.push(address.clone());
         // The rename keeps a replica from reading half of the list.
         let draft = self.folder.join("peers.new");

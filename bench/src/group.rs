@@ -12,11 +12,11 @@
 use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
 use crate::meter::monotonic_ns;
-use crate::ports::free_port;
 use crate::proc::{self, Memory};
 use crate::role::{HiqliteMember, Part, Role};
 use crate::store::{Result, Store};
 use bytes::Bytes;
+use quorate_test_kit::free_port;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::PathBuf;
 use std::process::Stdio;

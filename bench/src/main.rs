@@ -26,8 +26,6 @@ mod meter;
 mod ours;
 mod pair;
 mod plan;
-#[path = "../../src/tooling/ports.rs"]
-mod ports;
 mod proc;
 mod report;
 mod role;

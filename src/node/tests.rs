@@ -19,7 +19,7 @@ mod reports;
 mod secure;
 mod tracing_writes;
 
-use self::free_space::{is_leader, three, until};
+use self::free_space::{is_leader, three};
 use self::group::Group;
 use super::*;
 use crate::api::{Call, Command, Query, Request, Response};
@@ -29,10 +29,11 @@ use crate::member::peer_server::PeerServer;
 use crate::raft::identity::Identity;
 use crate::raft::log::tests::seam::{self, Disk};
 use crate::types::{Consistency, KeyRange, Op, Revision, TxnOp};
-use crate::wire::ports::{free_address, free_addresses};
 use crate::wire::{Endpoint, RpcClient, Security};
 use bytes::Bytes;
 use futures::FutureExt;
+use quorate_test_kit::until;
+use quorate_test_kit::{free_address, free_addresses};
 use tokio::task::JoinSet;
 use tower::ServiceExt;
 

@@ -231,7 +231,7 @@ mod tests {
         let leaving = answering(PreambleStatus::ShuttingDown).await;
         let foreign = answering(PreambleStatus::WrongGroup).await;
         let member = answering(PreambleStatus::Ok).await;
-        let closed = crate::wire::ports::free_address().parse().unwrap();
+        let closed = quorate_test_kit::free_address().parse().unwrap();
         assert_eq!(status(&[foreign, starting, closed, leaving, member]).await, PreambleStatus::Ok);
         let full = answering(PreambleStatus::TooManyConnections).await;
         assert_eq!(status(&[full, member]).await, PreambleStatus::Ok);

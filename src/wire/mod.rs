@@ -61,9 +61,6 @@ mod listener;
 mod login;
 #[cfg(any(test, feature = "node"))]
 mod peer;
-#[cfg(test)]
-#[path = "../tooling/ports.rs"]
-pub(crate) mod ports;
 mod preamble;
 mod rpc;
 mod runtime;

@@ -396,7 +396,7 @@ pub(super) fn unreachable(address: &str, error: &io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::ports::free_address;
+    use quorate_test_kit::free_address;
 
     /// The test imitates a host name with two addresses, the first of which drops all packets.
     #[tokio::test]

@@ -8,7 +8,6 @@ mod batching;
 mod calls;
 #[cfg(feature = "tls")]
 mod certificates;
-mod free_ports;
 mod hostile;
 mod peers;
 mod shutdown;
@@ -26,6 +25,7 @@ use crate::error::{Error, Reason};
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_test_kit::eventually;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -198,7 +198,7 @@ impl Kit {
     }
 
     async fn within(bounds: ServerLimits) -> Self {
-        Self::at(&ports::free_address(), bounds).await
+        Self::at(&quorate_test_kit::free_address(), bounds).await
     }
 
     async fn at(address: &str, bounds: ServerLimits) -> Self {
@@ -252,7 +252,7 @@ impl Kit {
 }
 
 async fn retry_until_answered(client: &RpcClient) {
-    wait_until("the server answers", async || send_text(client, "well").await.is_ok()).await;
+    eventually("the server answers", async || send_text(client, "well").await.is_ok()).await;
 }
 
 fn client_of(address: &str) -> RpcClient {
@@ -355,20 +355,10 @@ async fn assert_closed(socket: &mut Socket) {
     }
 }
 
-/// Checks `is_so` again and again until it holds. Panics with `what` after `TIMEOUT`.
-async fn wait_until(what: &str, is_so: impl AsyncFn() -> bool) {
-    let waited = async {
-        while !is_so().await {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, waited).await.expect(what);
-}
-
 /// Waits until this runtime has only `count` tasks left.
 async fn wait_for_tasks(count: usize) {
     let metrics = Handle::current().metrics();
-    wait_until("all other tasks end", async || metrics.num_alive_tasks() <= count).await;
+    eventually("all other tasks end", async || metrics.num_alive_tasks() <= count).await;
 }
 
 fn reason_of<T>(result: Result<T, Error>) -> Reason {

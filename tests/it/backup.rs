@@ -2,8 +2,8 @@
 
 use crate::bad_input::{builder, refused};
 use crate::kit::group::Nodes;
-use crate::kit::trio::Load;
-use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough, until};
+use crate::kit::load::Load;
+use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough, wait_for};
 use futures::future::join_all;
 use quorate::{
     Backup, BackupInfo, Client, Error, ErrorKind, FencingToken, KeyRange, KeyValue, LeaseId, Node,
@@ -481,7 +481,7 @@ fn backups_work_on_any_executor() {
         let restore = Box::pin(Backup::restore(&path, &other));
         futures::poll!(restore)
     }));
-    until("the folder can be restored into, or has been restored completely", || {
+    wait_for("the folder can be restored into, or has been restored completely", || {
         let restored = futures::executor::block_on(Backup::restore(&path, &other));
         let is_whole = |error: &Error| matches!(error.reason(), Reason::FolderNotEmpty { .. });
         restored.as_ref().map_or_else(is_whole, |_| true).then_some(())

@@ -9,6 +9,7 @@ use crate::kit::{HEARTBEAT, PATIENCE, addresses};
 use futures::future::{join, join3, try_join_all};
 use futures::{StreamExt, TryStreamExt};
 use quorate::{Backup, Client, Error, Event, KeyRange, Node, Op, Reason};
+use quorate_test_kit::eventually;
 use std::future::{IntoFuture, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
@@ -79,19 +80,10 @@ impl Setup {
 
 /// Waits until no key with the prefix is left, because the recipes clean up in the background.
 async fn until_empty(client: &Client, prefix: &str) {
-    until(prefix, async || {
+    eventually(prefix, async || {
         client.range(KeyRange::prefix(prefix)).count_only().await.unwrap().count == 0
     })
     .await;
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("still waiting: {what}"));
 }
 
 /// If the future of a write is dropped, the write is applied completely and once, or not at all.
@@ -252,12 +244,12 @@ async fn dropping_the_changed_future_of_a_mirror_or_config_loses_no_change() {
         assert!(!at_each_point(|_| config.set_if(&9, revision.next())).await.unwrap());
         for value in 100..120 {
             config.set(&value).await.unwrap();
-            until("the configuration has changed", async || {
+            eventually("the configuration has changed", async || {
                 let _ = until_point(config.changed(), value as usize % 3).await;
                 *config.get() == value
             })
             .await;
-            until("the mirror has changed", async || {
+            eventually("the mirror has changed", async || {
                 let _ = until_point(mirror.changed(), value as usize % 3).await;
                 mirror.get("0").as_deref() == Some(&value)
             })
@@ -340,7 +332,7 @@ async fn cancelled_release_and_close_calls_complete_in_the_background() {
             let other = client.session(TTL).await.unwrap();
             let (lease, lock) = (other.lease_id(), other.lock("l").await.unwrap());
             let closed = until_point(other.close(), point).await;
-            until("the lease of the closed session is revoked", async || {
+            eventually("the lease of the closed session is revoked", async || {
                 client.lease_time_to_live(lease).await.unwrap().is_none()
             })
             .await;
@@ -350,7 +342,7 @@ async fn cancelled_release_and_close_calls_complete_in_the_background() {
             }
         }
         session.close().await.unwrap();
-        until("the leases of dropped calls have expired", async || {
+        eventually("the leases of dropped calls have expired", async || {
             client.lease_list().await.unwrap().is_empty()
         })
         .await;
@@ -540,7 +532,8 @@ async fn batched_writes_cancelled_while_there_is_no_leader_are_never_applied() {
     client.put("registered", "v").await.unwrap();
     let others = [(alone + 1) % 3, (alone + 2) % 3];
     others.into_iter().for_each(|node| group.drop_node(node));
-    until("no leader is known", async || client.status().await.unwrap().leader.is_none()).await;
+    eventually("no leader is known", async || client.status().await.unwrap().leader.is_none())
+        .await;
 
     let put = |key: String, time| client.put(key, "v").timeout(time).into_future();
     let kept = try_join_all((0..4).map(|n| put(format!("kept/{n}"), PATIENCE)));

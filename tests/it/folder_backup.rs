@@ -3,7 +3,7 @@
 use crate::bad_input::{builder, refused};
 use crate::kit::damage::{copy, flip, log_file, state_file};
 use crate::kit::group::Nodes;
-use crate::kit::{addresses, until};
+use crate::kit::{addresses, wait_for};
 use crate::log_dir::contents;
 use quorate::{Backup, BackupInfo, ErrorKind, Node, Result};
 use std::fs;
@@ -206,7 +206,7 @@ async fn a_failed_or_cancelled_backup_deletes_its_temporary_copy_and_unlocks_the
         done = Backup::from_folder(folder.path(), None, writer) => panic!("{done:?}"),
         _ = reader.read_u8() => assert_eq!(states(folder.path()), 2),
     }
-    until("the copy is deleted", || (states(folder.path()) == 1).then_some(()));
+    wait_for("the copy is deleted", || (states(folder.path()) == 1).then_some(()));
     let node = builder(folder.path()).group_name("jobs").solo().await.unwrap();
     node.ready().await.unwrap();
     assert_eq!(node.status().revision, expected.revision);

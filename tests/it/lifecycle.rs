@@ -1,6 +1,6 @@
 //! Starting and stopping nodes: no threads, files or ports are leaked, and a dropped node can be started again.
 
-use crate::kit::{HEARTBEAT, free_address, is_thorough, until};
+use crate::kit::{HEARTBEAT, free_address, is_thorough, wait_for};
 use quorate::{Client, ErrorKind, KeyRange, Node, Op};
 use std::fs;
 use std::path::Path;
@@ -66,7 +66,7 @@ async fn round(folder: &Path, address: &str) {
 fn at_rest() -> (usize, usize) {
     let count = |what: &str| fs::read_dir(Path::new("/proc/self").join(what)).unwrap().count();
     let mut seen = ((0, 0), 0);
-    until("threads and files are at rest", || {
+    wait_for("threads and files are at rest", || {
         let now = (count("task"), count("fd"));
         seen = if seen.0 == now { (now, seen.1 + 1) } else { (now, 0) };
         (seen.1 == 100).then_some(now)
@@ -86,7 +86,7 @@ async fn a_dropped_node_can_be_started_again() {
     let folder = tempfile::tempdir().unwrap();
     for round in 0..20 {
         let start = || Node::builder(folder.path()).heartbeat(HEARTBEAT).solo();
-        let node = until("the folder is free", || {
+        let node = wait_for("the folder is free", || {
             let started =
                 tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(start()));
             match started {
@@ -131,7 +131,7 @@ fn a_node_can_be_dropped_inside_and_outside_of_a_runtime() {
         let _ = tokio::time::timeout(Duration::from_millis(1), start).await;
     });
     let path = folder.path().join("given-up");
-    let node = until("the folder is free", || {
+    let node = wait_for("the folder is free", || {
         runtime.block_on(Node::builder(&path).heartbeat(HEARTBEAT).solo()).ok()
     });
     runtime.block_on(node.shutdown()).unwrap();

@@ -1,7 +1,7 @@
 //! Joining, promoting, replacing and removing members of a running group.
 
 use crate::kit::group::Nodes;
-use crate::kit::trio::{Load, Trio};
+use crate::kit::load::Load;
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough};
 use quorate::{Backup, Client, KeyRange, Node, NodeBuilder, NodeId, Reason, Status};
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ async fn a_client_works_after_all_members_that_it_first_knew_are_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_and_is_promoted_to_the_fourth_voter() {
-    let trio = Trio::start().await;
+    let trio = Nodes::start(3).await;
     trio.client(0).put("before", "v").await.unwrap();
     let newcomer = Newcomer::new();
     let node = newcomer.join(&trio.addresses).await;
@@ -138,7 +138,7 @@ async fn a_node_joins_and_is_promoted_to_the_fourth_voter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let (leader, _) = trio.leader_and_term().await;
     let lost = (0..3).find(|member| trio.node(*member).id() != leader).unwrap();
     let id = trio.node(lost).id();
@@ -187,13 +187,15 @@ async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_twice_with_the_same_data_folder_adds_only_one_member() {
-    let trio = Trio::start().await;
+    let trio = Nodes::start(3).await;
     let newcomer = Newcomer::new();
     // The first join is cancelled before its reply, in most cases.
     let hurried = newcomer.builder().patience(HEARTBEAT);
     drop(timeout(HEARTBEAT, hurried.join(&trio.addresses)).await);
     // A start that is dropped closes its port in the background.
-    crate::kit::until("the port is free", || std::net::TcpListener::bind(&newcomer.address).ok());
+    crate::kit::wait_for("the port is free", || {
+        std::net::TcpListener::bind(&newcomer.address).ok()
+    });
     let node = newcomer.join(&trio.addresses).await;
     let members = trio.client(0).members().await.unwrap();
     assert_eq!(
@@ -234,7 +236,7 @@ async fn joining_twice_with_the_same_data_folder_adds_only_one_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_that_risk_the_quorum_are_refused() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let client = trio.client(0);
     let ids = voters(&client).await;
     let missing = client.promote_member(99).await.unwrap_err();
@@ -288,7 +290,7 @@ async fn membership_changes_that_risk_the_quorum_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_leader_stops_and_the_remaining_members_keep_accepting_writes() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let (leader, _) = trio.leader_and_term().await;
     let member = (0..3).find(|member| trio.node(*member).id() == leader).unwrap();
     let others: Vec<usize> = (0..3).filter(|other| *other != member).collect();
@@ -306,7 +308,7 @@ async fn a_removed_leader_stops_and_the_remaining_members_keep_accepting_writes(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joins_with_wrong_settings_or_addresses_are_refused() {
-    let trio = Trio::start().await;
+    let trio = Nodes::start(3).await;
     let newcomer = Newcomer::new();
     let timing = newcomer.builder().heartbeat(HEARTBEAT * 2).join(&trio.addresses).await;
     assert_eq!(*timing.unwrap_err().reason(), Reason::TimingDiffers);

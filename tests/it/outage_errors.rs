@@ -37,7 +37,7 @@ async fn without_a_majority_errors_say_there_is_no_leader_and_name_the_unreachab
         let unreached = status.alarms.iter().filter(|alarm| alarm.name() == "unreachable");
         (status.leader.is_none() && unreached.count() == 2).then_some(())
     };
-    group.until("the member misses the others", has_noticed).await;
+    crate::kit::until("the member misses the others", has_noticed).await;
 
     let (later, local) = (connect(&group.addresses[..1]).await, group.client(0));
     let errors = [&earlier, &later, &local].map(async |client| {
@@ -92,7 +92,7 @@ async fn elections_configs_mirrors_and_registrations_fail_if_their_group_is_repl
 
     let ends = async {
         let led = election.run_as_leader("a", async |_| pending::<quorate::Result<()>>().await);
-        let registered = group.until("the registration ends", || registration.ended());
+        let registered = crate::kit::until("the registration ends", || registration.ended());
         let (led, config, mirror, registered) =
             tokio::join!(led, config.changed(), mirror.changed(), registered);
         let read = client.get("limit").await;

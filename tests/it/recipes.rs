@@ -225,7 +225,7 @@ async fn a_configuration_change_reaches_all_members() {
     let client = group.client(1);
     client.put("limits", r#"{ "rate": "fast" }"#).await.unwrap();
     for config in &configs {
-        let error = group.until("the bad value is reported", || config.last_error()).await;
+        let error = crate::kit::until("the bad value is reported", || config.last_error()).await;
         assert_eq!(error.kind(), ErrorKind::Codec);
         assert_eq!((config.get().rate, config.revision()), (7, written));
     }

@@ -8,7 +8,7 @@ mod data;
 #[path = "../released/member/src/replica_data.rs"]
 mod replica_data;
 
-use crate::kit::{PATIENCE, until};
+use crate::kit::{PATIENCE, wait_for};
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_three};
 use quorate::auth::Credentials;
 use quorate::recipes::job::RunOutcome;
@@ -249,7 +249,7 @@ async fn reserve_ports() -> (UdpSocket, MutexGuard<'static, ()>) {
     static TURN: Mutex<()> = Mutex::const_new(());
     let turn = TURN.lock().await;
     let lock = || UdpSocket::bind(ADDRESSES[0]).ok();
-    let lock = until("another test run uses the ports of the released groups", lock);
+    let lock = wait_for("another test run uses the ports of the released groups", lock);
     for address in ADDRESSES {
         if let Err(error) = TcpListener::bind(address) {
             panic!(

@@ -7,6 +7,7 @@ mod rollouts;
 use crate::kit::{HEARTBEAT, PATIENCE, free_address};
 use futures::future::{join_all, try_join_all};
 use quorate::{Alarm, Autopilot, Client, Node, NodeBuilder, Problem, Reason, Replica};
+use quorate_test_kit::eventually;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -73,18 +74,9 @@ impl Service {
     }
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("still waiting: {what}"));
-}
-
 /// Waits until the voters are exactly three of `pods`.
 async fn until_three_vote(pods: &[Pod]) {
-    until("three running voters", async || {
+    eventually("three running voters", async || {
         let voters =
             pods[0].replica.client().status().await.map(|it| it.voters).unwrap_or_default();
         let runs = |id: &_| pods.iter().any(|pod| pod.replica.member_id() == Some(*id));
@@ -95,11 +87,12 @@ async fn until_three_vote(pods: &[Pod]) {
 
 async fn until_majority_is_lost(pod: &Pod) {
     let is_loss = |it: &Problem| matches!(it, Problem::MajorityLost { .. });
-    until("a lost majority", async || pod.replica.health().problems.iter().any(is_loss)).await;
+    eventually("a lost majority", async || pod.replica.health().problems.iter().any(is_loss)).await;
 }
 
 async fn until_it_waits_for(replica: &Replica, words: &str) {
-    until(words, async || replica.rollout_waits_for().is_some_and(|it| it.contains(words))).await;
+    eventually(words, async || replica.rollout_waits_for().is_some_and(|it| it.contains(words)))
+        .await;
 }
 
 async fn count(client: &Client) -> u64 {
@@ -170,7 +163,7 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
     assert_eq!(count(&client).await, 1);
     assert!(client.refound().await.is_err(), "the group works");
     let late = pods.split_off(1).into_iter().map(|pod| service.kill(pod)).last().unwrap();
-    until("the health names the command", async || {
+    eventually("the health names the command", async || {
         let health = pods[0].replica.health();
         health.problems.contains(&Problem::MajorityLost { copies: 1 })
             && health.to_string().contains("quorate refound")
@@ -215,7 +208,7 @@ async fn a_leader_that_has_only_a_learner_left_reports_the_lost_majority_and_is_
     let reports = |pod: &Pod| {
         pod.replica.health().problems.iter().any(|it| matches!(it, Problem::MajorityLost { .. }))
     };
-    until("both report the loss", async || left.iter().all(reports)).await;
+    eventually("both report the loss", async || left.iter().all(reports)).await;
     left[0].replica.client().refound().await.unwrap();
     try_join_all(left.iter().map(|pod| pod.replica.ready())).await.unwrap();
     assert_eq!(count(&left[1].replica.client()).await, 1);
@@ -249,7 +242,7 @@ async fn two_groups_that_meet_raise_an_alarm() {
     services[0].list.lock().unwrap().extend(groups[1].iter().map(|pod| pod.address.clone()));
     for pod in groups.iter().flatten() {
         let client = pod.replica.client();
-        until("the alarm", async || {
+        eventually("the alarm", async || {
             client.status().await.unwrap().alarms.contains(&Alarm::TwoGroups)
         })
         .await;

@@ -1,9 +1,10 @@
 //! Clients on different runtimes, without a runtime, and in forked processes.
 
-use crate::kit::os::{Ended, Signal, fork, signal, wait};
+use crate::kit::os::{Ended, fork, wait};
 use crate::kit::{HEARTBEAT, PATIENCE};
 use quorate::recipes::Mirror;
 use quorate::{Client, Error, ErrorKind, Node, Reason};
+use quorate_test_kit::{ChildProcess, Signal};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -203,7 +204,7 @@ async fn a_service_registers_again_after_a_pause_longer_than_its_lease() {
     let node = node.await.unwrap();
     let mut found = node.client().discover::<String>("billing").await.unwrap();
     let address = node.local_address().unwrap().to_string();
-    let mut service = process("serves").env(ADDRESS, address).spawn().unwrap();
+    let mut service = ChildProcess::spawn(process("serves").env(ADDRESS, address));
     let mut count = async |count: usize| {
         while found.snapshot().len() != count {
             timeout(PATIENCE, found.changed())
@@ -213,9 +214,9 @@ async fn a_service_registers_again_after_a_pause_longer_than_its_lease() {
         }
     };
     count(1).await;
-    signal(service.id(), Signal::Stop);
+    service.signal(Signal::STOP);
     count(0).await;
-    signal(service.id(), Signal::Continue);
+    service.signal(Signal::CONT);
     count(1).await;
     service.kill().unwrap();
     service.wait().unwrap();

@@ -1,7 +1,7 @@
 //! With `detect_exits(true)`: sessions whose connections close because their process has ended or for other reasons.
 
+use crate::kit::group::Nodes;
 use crate::kit::proxy::{Line, Proxy};
-use crate::kit::trio::Trio;
 use crate::kit::{CALM, PATIENCE, addresses, is_thorough};
 use futures::future::join_all;
 use quorate::{Client, ClientBuilder, LeaseId, Node, Session};
@@ -52,8 +52,8 @@ async fn level_has_risen(nodes: &[&Node]) {
     timeout(PATIENCE, risen).await.expect("the level does not rise");
 }
 
-async fn start() -> Trio {
-    let group = Trio::detecting_exits().await;
+async fn start() -> Nodes {
+    let group = Nodes::detecting_exits().await;
     level_has_risen(&[0, 1, 2].map(|member| group.node(member))).await;
     group
 }

@@ -34,7 +34,8 @@ async fn a_leader_that_is_forced_out_stops_before_the_next_one_begins() {
         work.await
     };
     let logged = async |lines: usize| {
-        group.until("the log grows", || (log.lock().unwrap().len() == lines).then_some(())).await;
+        crate::kit::until("the log grows", || (log.lock().unwrap().len() == lines).then_some(()))
+            .await;
     };
     let second = async {
         logged(1).await;

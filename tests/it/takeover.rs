@@ -1,7 +1,7 @@
 //! With the default options a session ends early only if its process says so, and a fault of the network costs none.
 
+use crate::kit::group::Nodes;
 use crate::kit::proxy::{Line, Proxy};
-use crate::kit::trio::Trio;
 use crate::kit::{CALM, PATIENCE, addresses};
 use futures::future::join_all;
 use quorate::{Client, KeyRange, Node, NodeBuilder, Reason, Session};
@@ -58,7 +58,7 @@ impl Proxied {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutting_down_or_dropping_a_node_releases_the_locks_of_its_sessions() {
-    let mut group = Trio::calm().await;
+    let mut group = Nodes::calm().await;
     for (member, is_dropped) in [(0, false), (0, true), (1, true), (2, true)] {
         let holder = group.client(member).session(TTL).await.unwrap();
         let _held = holder.lock("job").await.unwrap();
@@ -82,7 +82,7 @@ async fn shutting_down_or_dropping_a_node_releases_the_locks_of_its_sessions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_node_shutdown_still_revokes_the_leases_of_its_sessions() {
-    let mut group = Trio::calm().await;
+    let mut group = Nodes::calm().await;
     let session = group.client(0).session(TTL).await.unwrap();
     let shutdown = Box::pin(group.nodes[0].take().unwrap().shutdown());
     drop(futures::future::select(shutdown, Box::pin(session.lost())).await);
@@ -112,7 +112,7 @@ impl Drop for Work {
 
 #[tokio::test]
 async fn when_main_returns_or_panics_a_remote_client_drops_its_work_and_then_resigns() {
-    let group = Trio::calm().await;
+    let group = Nodes::calm().await;
     for (has_threads, panics) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut runtime =
             if has_threads { Builder::new_multi_thread() } else { Builder::new_current_thread() };
@@ -156,7 +156,7 @@ async fn until_no_lease_is_left(client: &Client) {
 /// that can take longer than the half second for which destructors wait.
 #[tokio::test]
 async fn dropping_the_runtime_of_a_client_revokes_the_sessions_of_all_its_tasks() {
-    let group = Trio::calm().await;
+    let group = Nodes::calm().await;
     let endpoints = group.addresses.clone();
     let main = async move || {
         let client = Client::connect(endpoints).await.unwrap();
@@ -170,7 +170,7 @@ async fn dropping_the_runtime_of_a_client_revokes_the_sessions_of_all_its_tasks(
 
 #[tokio::test]
 async fn a_process_exits_even_if_the_revocation_of_its_session_gets_no_answer() {
-    let group = Trio::calm().await;
+    let group = Nodes::calm().await;
     let proxy = std::sync::Arc::new(Proxy::to(&group.addresses[0]).await);
     let line = proxy.clone();
     let main = async move || {
@@ -259,7 +259,7 @@ async fn leases_and_registrations_survive_a_loss_of_quorum_longer_than_their_ttl
 
 #[tokio::test]
 async fn the_minimum_ttl_is_one_second_for_a_session_and_three_for_a_plain_lease() {
-    let (group, second) = (Trio::calm().await, Duration::from_secs(1));
+    let (group, second) = (Nodes::calm().await, Duration::from_secs(1));
     let remote = Client::connect(&group.addresses).await.unwrap();
     for client in [group.client(0), group.client(1), group.client(2), remote] {
         assert_eq!(client.session(second).await.unwrap().ttl(), second);

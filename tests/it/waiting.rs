@@ -1,7 +1,7 @@
 //! A start that waits logs for what, from which addresses, and what an operator can do.
 
 use crate::kit::alone::is_alone;
-use crate::kit::{HEARTBEAT, addresses, until};
+use crate::kit::{HEARTBEAT, addresses, wait_for};
 use crate::options::Warnings;
 use futures::future::try_join_all;
 use quorate::Node;
@@ -39,7 +39,7 @@ async fn each_wait_is_logged_once_with_its_addresses_and_the_next_step() {
     starts.spawn(builder(&damaged).form(pairs[0].clone()));
 
     let mut logged = Vec::new();
-    until("four waits are logged", || {
+    wait_for("four waits are logged", || {
         logged.extend(warnings.take().into_iter().filter(|it| it.contains("the start waits for")));
         (logged.len() >= 4).then_some(())
     });

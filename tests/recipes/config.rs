@@ -4,6 +4,7 @@ use quorate::auth::{AccessRole, Credentials, Permission, User};
 use quorate::recipes::Config;
 use quorate::testing::Group;
 use quorate::{Client, ErrorKind, KeyRange, Reason, Result};
+use quorate_test_kit::until;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -40,12 +41,6 @@ async fn revision(client: &Client) -> u64 {
 
 async fn compact_all(client: &Client) {
     client.compact(client.put("other", "").await.unwrap()).await.unwrap();
-}
-
-async fn until(mut is_done: impl FnMut() -> bool) {
-    while !is_done() {
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 async fn alone(test: impl AsyncFnOnce(Client)) {
@@ -151,7 +146,7 @@ async fn a_check_that_panics_refuses_the_value_and_reloads_go_on() {
     alone(async |client| {
         let mut config = open(&client).await;
         client.put(KEY, "13").await.unwrap();
-        until(|| config.last_error().is_some()).await;
+        until("the change arrives", || config.last_error().is_some()).await;
         assert!(config.last_error().unwrap().to_string().ends_with("has panicked"));
         // A retry could never succeed, so `false` would make the application loop.
         assert!(config.set_if(&5, config.revision()).await.is_err());
@@ -213,7 +208,7 @@ async fn few_of_a_thousand_readers_write_the_copy() {
         sleep(COPY_TIME).await;
         let before = client.status().await.unwrap().applied_index.unwrap();
         client.put(KEY, "8").await.unwrap();
-        until(|| readers.iter().all(|reader| *reader.get() == 8)).await;
+        until("the change arrives", || readers.iter().all(|reader| *reader.get() == 8)).await;
         sleep(COPY_TIME).await;
         assert_eq!(copies(&client).await, ["4", "8"]);
         let entries = client.status().await.unwrap().applied_index.unwrap() - before;
@@ -249,7 +244,7 @@ async fn after_a_deletion_all_processes_use_the_default_until_a_rollback() {
         client.put(KEY, "0").await.unwrap();
         client.put(KEY, "0").await.unwrap();
         compact_all(&client).await;
-        until(|| running.last_error().is_some()).await;
+        until("the change arrives", || running.last_error().is_some()).await;
         assert_eq!((*running.get(), *open(&client).await.get()), (DEFAULT, DEFAULT));
         running.rollback(good).await.unwrap();
         assert_eq!(*open(&client).await.get(), 8);
@@ -288,7 +283,10 @@ async fn a_derived_value_outlasts_errors_panics_its_config_and_a_restart() {
         assert_eq!(*spare.changed().await.unwrap(), 6);
         for (value, words) in [("9", "has panicked"), ("1", "fewer than two")] {
             client.put(KEY, value).await.unwrap();
-            until(|| spare.last_error().is_some_and(|it| it.to_string().ends_with(words))).await;
+            until("the change arrives", || {
+                spare.last_error().is_some_and(|it| it.to_string().ends_with(words))
+            })
+            .await;
             let restarted = open(&client).await.map(build).await.unwrap();
             assert_eq!(
                 (*spare.get(), *restarted.get(), restarted.revision()),

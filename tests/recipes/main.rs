@@ -12,8 +12,6 @@ mod kit;
 mod leases;
 mod numbers;
 mod permissions;
-#[path = "../../src/tooling/ports.rs"]
-mod ports;
 mod queue;
 mod roles;
 mod shards;

@@ -448,7 +448,7 @@ async fn dropping_the_future_at_any_moment_or_closing_the_session_frees_the_shar
 #[ignore = "a measurement, which `make shards` runs"]
 async fn ten_thousand_shards_settle_on_a_hundred_processes() {
     let folder = tempfile::tempdir().unwrap();
-    let addresses = crate::ports::free_addresses(3);
+    let addresses = quorate_test_kit::free_addresses(3);
     let start =
         |it: &String| Node::builder(folder.path().join(it)).listen(it).form(addresses.clone());
     let nodes = futures::future::try_join_all(addresses.iter().map(start)).await.unwrap();

@@ -8,8 +8,8 @@ use super::{Etcd, Session, Watch};
 use crate::store::{Change, Fresh, Held, Session as _, Store, Watch as _};
 use bytes::Bytes;
 use futures::future::{FutureExt, join_all, try_join_all};
+use quorate_test_kit::ChildProcess;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(5);
 
 /// A group with one member. Dropping it ends the process.
 struct Member {
-    process: Child,
+    process: ChildProcess,
     binary: PathBuf,
     folder: TempDir,
     ports: [u16; 2],
@@ -67,17 +67,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let log = std::fs::read_to_string(self.folder.path().join("etcd.log")).unwrap_or_default();
-        eprint!("{log}");
-    }
-}
-
-fn spawn(binary: &Path, folder: &Path, [peer, client]: [u16; 2]) -> Child {
+fn spawn(binary: &Path, folder: &Path, [peer, client]: [u16; 2]) -> ChildProcess {
     let start = Start {
         index: 0,
         folder,
@@ -86,12 +76,12 @@ fn spawn(binary: &Path, folder: &Path, [peer, client]: [u16; 2]) -> Child {
         heartbeat_ms: 100,
         election_ms: 1000,
     };
-    server::command(binary, &start).unwrap().spawn().unwrap()
+    ChildProcess::with_log(&mut server::command(binary, &start).unwrap(), &folder.join("etcd.log"))
 }
 
 /// A port for other members, which is not used, and one for clients.
 fn free_ports() -> [u16; 2] {
-    [(); 2].map(|()| crate::ports::free_port())
+    [(); 2].map(|()| quorate_test_kit::free_port())
 }
 
 fn bytes(text: &str) -> Bytes {

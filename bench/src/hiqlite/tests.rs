@@ -1,11 +1,11 @@
 //! Tests the operations that the rows use with three members of hiqlite in this process.
 
 use super::{Hiqlite, VERSION};
-use crate::ports::free_port;
 use crate::role::{HiqliteMember, Part};
 use crate::store::{Fresh, Held, Session, Store};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use quorate_test_kit::free_port;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};

@@ -1,39 +1,22 @@
 //! Groups of member processes, and runs of the built command.
 //!
 //! A member is this test binary, executed again for [`member_process`]. It ends when its standard input closes, so it
-//! does not outlive a test that is killed. Each group has a loopback address of its own, so that no other test takes the
-//! port of a member that is down.
+//! does not outlive a test that is killed.
 
 use quorate::{Autopilot, Client, Node, Tls};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_test_kit::ChildProcess;
+pub use quorate_test_kit::{PATIENCE, wait_for};
+use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
-/// How long a test waits for a state on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 const MEMBER_VARIABLE: &str = "TEST_MEMBER";
-
-/// Calls `probe` until it returns a value.
-#[track_caller]
-#[expect(clippy::disallowed_methods, reason = "another process has the state, so it is polled")]
-pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = probe() {
-            return found;
-        }
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-        thread::sleep(Duration::from_millis(25));
-    }
-}
 
 /// Sends one request, and returns the whole response.
 pub fn http(address: &str, method_and_path: &str, host: &str) -> String {
@@ -120,7 +103,7 @@ impl Ran {
 
 /// A process whose output is collected. Dropping it kills the process.
 pub struct Running {
-    child: Child,
+    child: ChildProcess,
     stdout: Collector,
     stderr: Collector,
 }
@@ -128,7 +111,7 @@ pub struct Running {
 impl Running {
     pub fn start(command: &mut Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
+        let mut child = ChildProcess::spawn(command);
         let stdout = Collector::start(child.stdout.take().unwrap());
         let stderr = Collector::start(child.stderr.take().unwrap());
         Self { child, stdout, stderr }
@@ -176,11 +159,11 @@ impl Running {
     }
 
     pub fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
+        self.child.pid()
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).unwrap();
+        self.child.signal(signal);
     }
 
     /// Waits until the process has ended, and all processes that share its output have closed that.
@@ -191,13 +174,6 @@ impl Running {
         wait_for("the end of the output", || is_closed().then_some(()));
         let stdout_bytes = self.stdout.bytes.lock().unwrap().clone();
         Ran { code: status.code(), stdout: self.stdout(), stderr: self.stderr(), stdout_bytes }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -285,7 +261,7 @@ impl Group {
 
     /// An address of this group's own at which nothing listens.
     pub fn free_address(&self) -> String {
-        crate::ports::free_address()
+        quorate_test_kit::free_address()
     }
 
     /// The addresses of all members, also of those that are down.

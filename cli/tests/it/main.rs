@@ -14,8 +14,6 @@ mod keys;
 mod kit;
 mod members;
 mod names;
-#[path = "../../../src/tooling/ports.rs"]
-mod ports;
 mod queues;
 mod replicas;
 mod scripting;

@@ -1,7 +1,7 @@
 //! Tests of `serve`, and of the default endpoint.
 
 use crate::kit::{self, Ran, Running, quorate, run, tls_file, wait_for};
-use crate::ports::free_address;
+use quorate_test_kit::free_address;
 use rustix::process::Signal;
 use std::fs;
 use std::io::Write;

@@ -148,7 +148,7 @@ async fn streams_outlive_their_token_and_a_new_password_ends_it() {
     assert!(watches.next().await.created);
     own.auth().set_token_idle(1).await.unwrap();
     // Each question counts as a use of the token.
-    until("the token has ended", async || {
+    eventually("the token has ended", async || {
         tokio::time::sleep(Duration::from_secs(3)).await;
         app.put(put("w")).await.is_err_and(|it| it.message() == BAD_TOKEN)
     })
@@ -300,7 +300,7 @@ async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
         .connect()
         .await
         .unwrap();
-    until("the flag is in force", async || {
+    eventually("the flag is in force", async || {
         native.auth().policy().await.unwrap().token_idle_seconds == 777
     })
     .await;

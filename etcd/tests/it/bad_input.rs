@@ -104,7 +104,7 @@ async fn ten_thousand_watches_of_one_connection_get_their_events_and_end_with_it
     seen.sort_unstable();
     assert!(seen.into_iter().eq((0..10_000).step_by(2).chain([9999])));
     drop((watches, reader));
-    until("the watches are closed", async || server.metric(WATCHES).await == 0).await;
+    eventually("the watches are closed", async || server.metric(WATCHES).await == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +125,7 @@ async fn streams_that_are_not_read_hold_little_memory_and_lose_nothing() {
         .stream::<SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", request)
         .await;
     let sent = async || server.metric("etcd_network_client_grpc_sent_bytes_total").await;
-    until("both windows are full", async || sent().await > 3_500_000).await;
+    eventually("both windows are full", async || sent().await > 3_500_000).await;
     writer.set("other", "v").await;
     assert!(sent().await < 12 << 20, "the server has produced {} bytes of 64 MB", sent().await);
     drop(snapshot);
@@ -151,9 +151,9 @@ async fn a_client_that_vanishes_leaves_no_watch_and_no_place_in_a_queue() {
     let request = LockRequest { name: bytes("lock"), lease: etcd.lease(600).await };
     tokio::spawn(async move { vanishing.lock(request).await });
     let held = async || (etcd.list("lock/").await.len(), server.metric(WATCHES).await);
-    until("it waits and watches", async || held().await == (2, 1)).await;
+    eventually("it waits and watches", async || held().await == (2, 1)).await;
     proxy.abort();
-    until("it has left", async || held().await == (1, 0)).await;
+    eventually("it has left", async || held().await == (1, 0)).await;
 }
 
 #[tokio::test]

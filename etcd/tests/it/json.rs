@@ -70,7 +70,7 @@ async fn a_watch_is_a_stream_of_lines() {
     let kv = json!({ "key": "Yg==", "value": "MQ==", "create_revision": "2", "mod_revision": "2", "version": "1" });
     assert_eq!(next().await["events"], json!([{ "kv": kv }]));
     drop(lines);
-    until("the watches are closed", async || {
+    eventually("the watches are closed", async || {
         server.metric("etcd_debugging_mvcc_watcher_total").await == 0
     })
     .await;

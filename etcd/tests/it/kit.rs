@@ -10,22 +10,23 @@ use quorate_etcd::client::GrpcClient;
 use quorate_etcd::messages::watch_request::RequestUnion;
 use quorate_etcd::messages::*;
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output};
+use std::path::Path;
+use std::process::{Command, ExitStatus, Output};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
-pub(crate) use crate::ports::free_port;
+use quorate_test_kit::{ChildProcess, PATIENCE, Signal};
+pub(crate) use quorate_test_kit::{eventually, free_port};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-etcd");
 /// Enough for anything on a busy machine.
-pub const LONG: Duration = Duration::from_secs(90);
+pub const LONG: Duration = PATIENCE;
 
 pub const DENIED: &str = "etcdserver: permission denied";
 pub const BAD_TOKEN: &str = "etcdserver: invalid auth token";
@@ -33,14 +34,6 @@ pub const NO_USER: &str = "etcdserver: user name is empty";
 
 pub fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
-}
-
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + LONG;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "still waiting until {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// A member in this process, with a server.
@@ -91,8 +84,7 @@ impl Embedded {
 
 /// A process of `quorate-etcd` or of etcd. Dropping it kills the process, and shows its log if the test has failed.
 pub struct Process {
-    child: Child,
-    log: PathBuf,
+    child: ChildProcess,
     pub port: u16,
 }
 
@@ -119,10 +111,9 @@ impl Process {
         command
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(flags);
-        let child = command.stderr(File::create(&log).unwrap()).spawn();
-        let child = child
-            .unwrap_or_else(|error| panic!("{program}: {error}. Debian has etcd in etcd-server"));
-        Self { child, log, port: ports.0 }
+        // The log has only the lines of this start.
+        File::create(&log).unwrap();
+        Self { child: ChildProcess::with_log(&mut command, &log), port: ports.0 }
     }
 
     pub async fn alone(program: &str, folder: &Path, name: &str) -> Self {
@@ -142,7 +133,7 @@ impl Process {
 
     pub async fn ready(&self) {
         let listens = async || TcpStream::connect(("127.0.0.1", self.port)).await.is_ok();
-        until("it is healthy", async || {
+        eventually("it is healthy", async || {
             listens().await && http(self.port, "GET /health", "").await.0 == 200
         })
         .await;
@@ -153,27 +144,15 @@ impl Process {
     }
 
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        self.child.log()
     }
 
     pub fn terminate(&self) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+        self.child.signal(Signal::TERM);
     }
 
     pub async fn ended(&mut self) -> ExitStatus {
-        until("it has ended", async || self.child.try_wait().unwrap().is_some()).await;
-        self.child.wait().unwrap()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            eprintln!("{}:\n{}", self.log.display(), self.log());
-        }
+        self.child.ended().await
     }
 }
 

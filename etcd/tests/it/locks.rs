@@ -16,7 +16,7 @@ async fn waiter(
 ) -> tokio::task::JoinHandle<Result<LockResponse, tonic::Status>> {
     let (before, caller) = (etcd.list("lock/").await.len(), etcd.clone());
     let call = tokio::spawn(async move { caller.lock(lock(lease)).await });
-    until("it waits", async || etcd.list("lock/").await.len() > before).await;
+    eventually("it waits", async || etcd.list("lock/").await.len() > before).await;
     call
 }
 
@@ -54,7 +54,7 @@ async fn a_waiter_that_gives_up_or_loses_its_lease_leaves_the_queue_and_frees_no
     gives_up.abort();
     etcd.revoke(LeaseRevokeRequest { id: leases[2] }).await.unwrap();
     assert_eq!(expires.await.unwrap().unwrap_err().message(), "mutex: session is expired");
-    until("two keys are left", async || etcd.list("lock/").await.len() == 2).await;
+    eventually("two keys are left", async || etcd.list("lock/").await.len() == 2).await;
     assert_eq!(etcd.lock(lock(leases[0])).await.unwrap().key, held, "the holder may ask again");
     assert!(!last.is_finished());
     etcd.revoke(LeaseRevokeRequest { id: leases[0] }).await.unwrap();
@@ -71,7 +71,7 @@ async fn the_service_and_etcdctl_exclude_each_other() {
     let key = etcd.lock(lock(0)).await.unwrap().key;
     let theirs =
         tokio::spawn(async move { etcdctl(&endpoint, &["lock", "lock", "echo", "held"]).await });
-    until("etcdctl waits", async || etcd.list("lock/").await.len() == 2).await;
+    eventually("etcdctl waits", async || etcd.list("lock/").await.len() == 2).await;
     assert!(!theirs.is_finished());
     etcd.unlock(UnlockRequest { key }).await.unwrap();
     assert_eq!(succeeded(theirs.await.unwrap()), "held\n");
@@ -106,7 +106,7 @@ async fn an_observer_sees_each_leader_and_each_proclamation() {
     assert_eq!(next().await, "first");
     let proclaim = ProclaimRequest { leader: first.clone(), value: bytes("proclaimed") };
     let resign = async {
-        until("the second one waits", async || etcd.list("vote/").await.len() == 2).await;
+        eventually("the second one waits", async || etcd.list("vote/").await.len() == 2).await;
         etcd.proclaim(proclaim.clone()).await.unwrap();
         etcd.resign(ResignRequest { leader: first.clone() }).await.unwrap();
     };

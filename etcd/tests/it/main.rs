@@ -11,8 +11,6 @@ mod json;
 mod kit;
 mod large;
 mod locks;
-#[path = "../../../src/tooling/ports.rs"]
-mod ports;
 mod probes;
 mod program;
 mod same_as_etcd;

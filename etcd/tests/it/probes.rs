@@ -33,7 +33,7 @@ async fn a_learner_is_alive_and_becomes_ready_with_its_promotion() {
     let node = Node::builder(second.path()).listen(&own).join([&seed]).await.unwrap();
     let learner = Embedded::serve(node, second).await;
     let answers = async |path: &str, code, text: &str| {
-        until(path, async || {
+        eventually(path, async || {
             let answer = http(learner.port, &format!("GET {path}"), "").await;
             answer.0 == code && answer.1.starts_with(text)
         })

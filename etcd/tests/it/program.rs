@@ -60,7 +60,7 @@ async fn a_member_joins_is_promoted_restarts_and_is_removed() {
     new.ready().await;
     let listed =
         async || etcd.members(MemberListRequest { linearizable: true }).await.unwrap().members;
-    until("it has its name", async || listed().await.iter().any(|it| it.name == "new")).await;
+    eventually("it has its name", async || listed().await.iter().any(|it| it.name == "new")).await;
     let member = listed().await.pop().unwrap();
     assert_eq!((member.is_learner, member.client_ur_ls), (true, vec![new.url()]));
     etcd.promote(MemberPromoteRequest { id: member.id }).await.unwrap();
@@ -114,7 +114,7 @@ async fn a_full_group_shows_etcds_alarm_and_error() {
     let put = PutRequest { key: bytes("k"), value: vec![1; 200_000].into(), ..Default::default() };
     let is_refused =
         |error: tonic::Status| error.message() == "etcdserver: mvcc: database space exceeded";
-    until("it is full", async || etcd.put(put.clone()).await.is_err_and(is_refused)).await;
+    eventually("it is full", async || etcd.put(put.clone()).await.is_err_and(is_refused)).await;
     assert_eq!(
         etcd.alarm(AlarmRequest::default()).await.unwrap().alarms[0].alarm(),
         AlarmType::Nospace
@@ -185,7 +185,8 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
         )
     });
     members[1].ready().await;
-    until("the probes say ready", async || http(probes, "GET /readyz", "").await.0 == 200).await;
+    eventually("the probes say ready", async || http(probes, "GET /readyz", "").await.0 == 200)
+        .await;
     assert_eq!(http(probes, "POST /v3/kv/range", "{}").await.0, 404);
 
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
@@ -207,7 +208,7 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
     assert!(!copy("2", &identity("ca", "stranger")).await.status.success());
     assert!(!copy("2", &[ca]).await.status.success());
     let refusals = || members[0].log().matches("handshake of an etcd client was refused").count();
-    until("the first refusal is logged", async || refusals() > 0).await;
+    eventually("the first refusal is logged", async || refusals() > 0).await;
     assert!(members[0].log().contains("invalid peer certificate"), "{}", members[0].log());
     sign_other("server");
     succeeded(copy("2", &identity("other", "client")).await);

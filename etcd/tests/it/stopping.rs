@@ -24,7 +24,8 @@ async fn a_call_in_flight_is_finished_while_streams_and_waiting_locks_end() {
         let (request, late) = mpsc::unbounded();
         let put = etcd.0.stream::<PutResponse>("/etcdserverpb.KV/Put", late);
         let (put, waiter, ()) = tokio::join!(put, lock(), async {
-            until("the second caller waits", async || etcd.list("lock/").await.len() == 2).await;
+            eventually("the second caller waits", async || etcd.list("lock/").await.len() == 2)
+                .await;
             stop.send(()).unwrap();
             assert_eq!(watch.answers.next().await.unwrap().unwrap_err().message(), STOPPED);
             request.unbounded_send(PutRequest { key: bytes("k"), ..Default::default() }).unwrap();

@@ -46,7 +46,7 @@ async fn the_metrics_show_the_disk_and_the_peers() {
         "etcd_network_peer_received_bytes_total",
         "etcd_network_peer_round_trip_time_seconds_count{To=",
     ] {
-        until(series, async || {
+        eventually(series, async || {
             let pages = page(left.port).await + &page(other.port).await;
             pages.lines().any(|line| line.starts_with(series) && !line.ends_with(" 0"))
         })

@@ -113,7 +113,8 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
     let plain = Etcd::connect(left.port).await;
     let mut strict = plain.clone();
     strict.0.requires_leader = true;
-    until("the member has a leader", async || strict.range(with_prefix("k")).await.is_ok()).await;
+    eventually("the member has a leader", async || strict.range(with_prefix("k")).await.is_ok())
+        .await;
     let (mut ended, mut kept) =
         (strict.watch(watch_of("k")).await, plain.watch(watch_of("k")).await);
     assert!(ended.next().await.created && kept.next().await.created);
@@ -131,7 +132,7 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
     // etcd's alert for failed requests would ignore the code `Canceled`.
     let patience = std::time::Duration::from_secs(1);
     tokio::time::timeout(patience, plain.range(with_prefix("k"))).await.unwrap_err();
-    until("the abandoned call is counted as failed", async || {
+    eventually("the abandoned call is counted as failed", async || {
         let page = http(left.port, "GET /metrics", "").await.1;
         page.lines().any(|it| {
             it.contains(r#""DeadlineExceeded",grpc_method="Range""#) && it.ends_with(" 1")

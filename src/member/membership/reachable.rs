@@ -124,7 +124,7 @@ mod tests {
     #[tokio::test]
     async fn the_error_says_connection_refused_even_if_the_last_attempt_times_out() {
         let own = Identity { group: 7, node: 1, incarnation: 10 };
-        let address = wire::ports::free_address();
+        let address = quorate_test_kit::free_address();
         let join = Join { address, incarnation: 42, name: String::new(), heartbeat: RETRY_EVERY };
         let stall = async {
             sleep(RETRY_EVERY / 2).await;

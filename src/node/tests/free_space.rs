@@ -128,15 +128,6 @@ pub(super) fn is_leader(node: &Node) -> bool {
     node.status().leader == Some(node.id())
 }
 
-pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let waited = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(3 * LONG, waited).await.expect(what);
-}
-
 /// The log must not grow without limit for the sake of a slow but reachable follower. That follower gets a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_compacted_although_a_slow_member_needs_it() {

@@ -19,6 +19,7 @@ use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
+use quorate_test_kit::until;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -162,14 +163,6 @@ async fn write_anywhere(members: &[&Member], payload: &Payload) {
         sleep(Duration::from_millis(50)).await;
     }
     panic!("no member accepts the write");
-}
-
-async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    while !is_done() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 /// Runs the scenario. Returns, for each member, the values of the two keys that were written

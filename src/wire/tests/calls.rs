@@ -377,7 +377,7 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
 
 #[tokio::test]
 async fn a_member_counts_as_exited_only_if_it_refuses_connections_while_another_answers() {
-    let (port, other) = (ports::free_port(), Kit::new().await);
+    let (port, other) = (quorate_test_kit::free_port(), Kit::new().await);
     let (ended, connections) =
         (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));
     connections.set_members([(1, ended.clone()), (SERVER, other.address.clone())].into());

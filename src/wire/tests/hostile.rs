@@ -215,7 +215,7 @@ async fn a_silent_caller_blocks_other_handshakes_only_until_its_own_times_out() 
 
 /// Opens a port on which the test itself acts as the server. Returns the port and its address.
 async fn fake() -> (tcp::BoundPort, String) {
-    let port = tcp::bind(&ports::free_address(), &Security::Loopback).await.unwrap();
+    let port = tcp::bind(&quorate_test_kit::free_address(), &Security::Loopback).await.unwrap();
     let address = port.local_address().unwrap().to_string();
     (port, address)
 }

@@ -79,7 +79,7 @@ async fn a_late_answer_to_a_timed_out_call_is_not_returned_to_the_next_call() {
 async fn give_up(kit: &Kit, peer: &mut PeerClient) {
     let seen = || kit.handler.seen.lock().unwrap().len();
     let (call, began) = (tell(peer, "gate"), seen());
-    let received = wait_until("the handler receives the call", async || seen() != began);
+    let received = eventually("the handler receives the call", async || seen() != began);
     futures::future::select(pin!(call), pin!(received)).await;
 }
 

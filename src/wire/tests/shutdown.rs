@@ -3,7 +3,7 @@
 use super::*;
 
 async fn wait_for_free_port(address: &str) {
-    wait_until("the port is free", async || bind(address, Security::Loopback).await.is_ok()).await;
+    eventually("the port is free", async || bind(address, Security::Loopback).await.is_ok()).await;
 }
 
 #[tokio::test]

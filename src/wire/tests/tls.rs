@@ -9,7 +9,12 @@ const CLIENT: &[&str] = &["worker.example.com"];
 
 pub(super) async fn server(tls: &Tls) -> Kit {
     tls.check().unwrap();
-    Kit::with(&ports::free_address(), Security::Tls(tls.clone()), ServerLimits::default()).await
+    Kit::with(
+        &quorate_test_kit::free_address(),
+        Security::Tls(tls.clone()),
+        ServerLimits::default(),
+    )
+    .await
 }
 
 pub(super) fn client(kit: &Kit, tls: &Tls) -> RpcClient {
@@ -261,7 +266,7 @@ async fn the_server_disconnects_a_caller_that_does_not_complete_the_tls_handshak
     member.check().unwrap();
     let security = Security::Tls(member);
     let bounds = ServerLimits { handshake: BRIEF, ..ServerLimits::default() };
-    let kit = Kit::with(&ports::free_address(), security, bounds).await;
+    let kit = Kit::with(&quorate_test_kit::free_address(), security, bounds).await;
     let mut silent = kit.raw().await;
     assert_closed(&mut silent).await;
     let mut other = kit.raw().await;

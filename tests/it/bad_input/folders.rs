@@ -1,8 +1,8 @@
 //! Data folders that belong to another member, are open, or are not writable.
 
 use super::{Kept, builder, refused};
+use crate::kit::group::Nodes;
 use crate::kit::opener::{open_elsewhere, open_without_rights};
-use crate::kit::trio::Trio;
 use crate::kit::{CALM, PATIENCE};
 use quorate::{ErrorKind, Node, NodeId, Reason};
 use std::fs::{self, Permissions};
@@ -140,7 +140,7 @@ async fn a_read_only_folder_is_refused_and_not_changed() {
 /// If the folders of two members are swapped, each member has moved to the other's address.
 #[tokio::test]
 async fn members_whose_data_folders_are_exchanged_keep_the_ids_of_the_folders() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let kept = Kept::write(&trio.client(0), "k").await;
     let group = trio.group();
     trio.stop(1).await;
@@ -173,7 +173,7 @@ async fn a_solo_data_folder_is_accepted_by_form_and_a_group_data_folder_is_refus
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(2).await;
     let solo = trio.builder(2).solo().await;
@@ -188,7 +188,7 @@ async fn a_solo_data_folder_is_accepted_by_form_and_a_group_data_folder_is_refus
 /// The node checks this in its own folder, before it contacts another member.
 #[tokio::test]
 async fn a_restart_with_a_different_group_name_is_refused() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(1).await;
     let named = trio.builder(1).group_name("other").form(trio.addresses.clone()).await;
@@ -203,7 +203,7 @@ async fn a_restart_with_a_different_group_name_is_refused() {
 /// others may be down. It learns it from the first member that answers, and the current group is not disturbed.
 #[tokio::test]
 async fn a_folder_of_an_earlier_group_at_the_same_addresses_is_refused() {
-    let first = Trio::start().await;
+    let first = Nodes::start(3).await;
     let addresses = first.addresses.clone();
     let old = tempfile::tempdir().unwrap();
     let data = first.data(2);
@@ -212,7 +212,7 @@ async fn a_folder_of_an_earlier_group_at_the_same_addresses_is_refused() {
     }
     crate::kit::damage::copy(&data, old.path());
 
-    let mut second = Trio::start_at(addresses.clone(), CALM).await;
+    let mut second = Nodes::start_at(addresses.clone(), CALM).await;
     let kept = Kept::write(&second.client(0), "k").await;
     let leader_and_term = second.leader_and_term().await;
     let was_leader = leader_and_term.0.get() == 3;

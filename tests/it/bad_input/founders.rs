@@ -1,7 +1,7 @@
 //! Wrong lists of founders, and founders whose data folder was wiped.
 
 use super::{Kept, builder, refused, refused_for_now};
-use crate::kit::trio::Trio;
+use crate::kit::group::Nodes;
 use crate::kit::{CALM, PATIENCE, addresses};
 use quorate::{Consistency, Error, ErrorKind, Node, NodeId, Reason, Result};
 use std::path::Path;
@@ -155,7 +155,7 @@ async fn a_founder_refuses_to_start_if_a_listed_address_belongs_to_another_group
 /// still rely on them.
 #[tokio::test]
 async fn a_member_with_a_different_heartbeat_interval_is_refused() {
-    let mut trio = Trio::calm().await;
+    let mut trio = Nodes::calm().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(2).await;
     let leader_and_term = trio.leader_and_term().await;
@@ -198,11 +198,11 @@ fn is_unreachable(result: Result<Node>, others: [&String; 2]) {
 /// Restarts one founder with a wiped folder: while the others run, while they are down, and after one of them is back.
 /// The wiped founder never votes and never founds a second group.
 async fn wiped(member: usize) {
-    let mut trio = Trio::calm().await;
+    let mut trio = Nodes::calm().await;
     let (group, id) = (trio.group(), member as u64 + 1);
     let kept = Kept::write(&trio.client(0), "k").await;
     let others: Vec<usize> = (0..3).filter(|other| *other != member).collect();
-    let wiped = |trio: &Trio| trio.builder(member).patience(SHORT).form(trio.addresses.clone());
+    let wiped = |trio: &Nodes| trio.builder(member).patience(SHORT).form(trio.addresses.clone());
 
     trio.stop(member).await;
     trio.wipe(member);
@@ -255,7 +255,7 @@ async fn the_first_founder_is_refused_after_a_wipe_and_founds_no_second_group() 
 /// Two wiped founders of three are a majority, but must not found a group while the third still has its data.
 #[tokio::test]
 async fn a_majority_of_founders_with_wiped_data_folders_forms_no_second_group() {
-    let mut trio = Trio::start().await;
+    let mut trio = Nodes::start(3).await;
     let group = trio.group();
     let kept = Kept::write(&trio.client(0), "k").await;
     for member in 0..3 {

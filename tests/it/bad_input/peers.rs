@@ -3,12 +3,13 @@
 //! A group of three is written to during these tests. It must keep its leader and term, and no write may fail.
 
 use super::{Kept, Solo};
+use crate::kit::group::Nodes;
+use crate::kit::load::Load;
 use crate::kit::raw::{
     HELLO, Hello, INCARNATION_REFUSED, NO_COMMON_VERSION, OK, Preamble, PreambleReply, RAFT,
     REQUEST, RESPONSE, RPC, RawConnection, SNAPSHOT, TIMING_DIFFERS, TOO_MANY_CONNECTIONS,
     WRONG_GROUP, WRONG_TARGET, frame,
 };
-use crate::kit::trio::{Load, Trio};
 use crate::kit::{CALM, HEARTBEAT, PATIENCE};
 use futures::future::join_all;
 use quorate::NodeId;
@@ -31,7 +32,7 @@ const SNAPSHOT_END: u16 = 7;
 
 /// A group of three with constant writes. The connections of the tests must not disturb it.
 struct LoadedGroup {
-    trio: Trio,
+    trio: Nodes,
     load: Load,
     leader_and_term: (NodeId, u64),
     kept: Kept,
@@ -39,7 +40,7 @@ struct LoadedGroup {
 
 impl LoadedGroup {
     async fn start() -> Self {
-        let trio = Trio::calm().await;
+        let trio = Nodes::calm().await;
         let kept = Kept::write(&trio.client(0), "k").await;
         let load = Load::start((0..3).map(|member| trio.client(member)));
         load.wait_for_writes(10).await;

@@ -11,7 +11,7 @@
 //!   This includes members that were stopped. So are the writes that were guarded by the tokens.
 
 use crate::kit::process::{COUNTER, FENCE, Group, Heard, SeenChanges, author};
-use crate::kit::until;
+use crate::kit::wait_for;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -62,7 +62,7 @@ impl fmt::Display for Tally {
 /// Checks the output of the members against the history up to revision `head`, the newest one.
 pub(crate) fn check(group: &Group, head: u64) -> Tally {
     // Watches may deliver events later than the reply to the write.
-    until("all watches have seen the newest revision", || {
+    wait_for("all watches have seen the newest revision", || {
         (0..3).all(|member| group.seen(member) == head).then_some(())
     });
     let heard = group.heard.lock().unwrap();

@@ -2,7 +2,7 @@
 
 use super::{number, one_at_a_time};
 use crate::kit::process::Group;
-use crate::kit::{Dice, until};
+use crate::kit::{Dice, wait_for};
 use futures::future::join_all;
 use quorate::{Client, Consistency, KeyRange, Revision};
 use std::sync::Arc;
@@ -110,6 +110,6 @@ fn all_write(done: &[Done], times: u64) {
     let before: Vec<u64> = done.iter().map(|it| it.writes.load(Ordering::Relaxed)).collect();
     for (n, (writer, before)) in done.iter().zip(before).enumerate() {
         let has_written = || writer.writes.load(Ordering::Relaxed) >= before + times;
-        until(&format!("writer {n} writes {times} times"), || has_written().then_some(()));
+        wait_for(&format!("writer {n} writes {times} times"), || has_written().then_some(()));
     }
 }

@@ -307,15 +307,10 @@ impl Run {
 
     /// Polls until there is an answer, and restarts members that were killed meanwhile.
     fn until<T>(&mut self, what: &str, mut answer: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let started = Instant::now();
-        loop {
+        crate::kit::wait_for(what, || {
             self.supervise();
-            if let Some(answer) = answer(self) {
-                return answer;
-            }
-            assert!(started.elapsed() < PATIENCE, "still waiting: {what}, left {:?}", self.left);
-            sleep(Duration::from_millis(5));
-        }
+            answer(self).ok_or_else(|| format!("left {:?}", self.left))
+        })
     }
 
     fn supervise(&mut self) {

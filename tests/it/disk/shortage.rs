@@ -4,7 +4,7 @@ use crate::bad_input::builder;
 use crate::kit::alone::is_alone;
 use crate::kit::os::{forbid_new_threads, limit_open_files};
 use crate::kit::process::Group;
-use crate::kit::{PATIENCE, addresses, until};
+use crate::kit::{PATIENCE, addresses, wait_for};
 use quorate::{Client, Error, ErrorKind, KeyRange, Node, Problem};
 use std::fmt::Debug;
 use std::fs;
@@ -62,7 +62,7 @@ fn three_processes() -> Group {
     let mut group = Group::new(3);
     group.snapshot_every = 20;
     (0..3).for_each(|member| group.spawn(member));
-    until("all are ready", || (0..3).all(|member| group.is_ready(member)).then_some(()));
+    wait_for("all are ready", || (0..3).all(|member| group.is_ready(member)).then_some(()));
     group
 }
 
@@ -73,7 +73,7 @@ fn order(group: &mut Group, member: usize, what: &str) {
 }
 
 fn lead(group: &mut Group, member: usize) {
-    until("the member leads", || {
+    wait_for("the member leads", || {
         group.tell(member, "lead");
         group.status(member).is_leader.then_some(())
     });
@@ -117,7 +117,7 @@ async fn near_its_open_file_limit_a_member_refuses_new_clients_but_accepts_peers
     lead(&mut group, 0);
     write_much(&clients[0]).await;
     group.spawn(1);
-    until("it is ready", || group.is_ready(1).then_some(()));
+    wait_for("it is ready", || group.is_ready(1).then_some(()));
     group.settle();
 
     drop(clients);
@@ -132,7 +132,9 @@ async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_sna
     let client = Client::connect([&group.addresses[0]]).await.unwrap();
     let data = group.data(2);
     // Without descriptors the follower would wait at the entry that raises the level, which needs a new file.
-    until("the format level has risen", || data.join("raft/log-00000002").exists().then_some(()));
+    wait_for("the format level has risen", || {
+        data.join("raft/log-00000002").exists().then_some(())
+    });
     let changed = || fs::metadata(&data).unwrap().modified().unwrap();
     let before = changed();
     order(&mut group, 2, "take-descriptors");
@@ -145,8 +147,8 @@ async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_sna
     write_much(&client).await;
     lead(&mut group, 0);
     group.resume(2);
-    until("the follower has tried to create a state", || (changed() > before).then_some(()));
-    until("it has removed that state", || (states(&data) == 1).then_some(()));
+    wait_for("the follower has tried to create a state", || (changed() > before).then_some(()));
+    wait_for("it has removed that state", || (states(&data) == 1).then_some(()));
 
     order(&mut group, 2, "free-descriptors");
     // A new leader sends the snapshot at once. The old one would pause for ten seconds.
@@ -230,7 +232,7 @@ async fn the_installation_of_a_snapshot_waits_for_descriptors() {
     let second = builder(&folder.path().join("b")).listen(&at[1]).join([&at[0]]).await.unwrap();
     let draft = folder.path().join("b/state-000002/data.mdb");
     let has_rows = || fs::metadata(&draft).is_ok_and(|file| file.len() > 100_000);
-    until("the snapshot arrives", || has_rows().then_some(()));
+    wait_for("the snapshot arrives", || has_rows().then_some(()));
     limit_open_files(0);
     warnings.wait_for(WAITS, 1).await;
 

@@ -1,8 +1,9 @@
 //! A group of nodes in this process, of any size.
 
-use super::{HEARTBEAT, PATIENCE, addresses};
+use super::{CALM, HEARTBEAT, addresses};
 use futures::future::join_all;
-use quorate::{Client, Node, NodeBuilder, Status};
+use quorate::{Client, Node, NodeBuilder, NodeId, Result, Status};
+use quorate_test_kit::{eventually, until};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,9 +11,10 @@ use std::time::Duration;
 pub(crate) struct Nodes {
     folder: tempfile::TempDir,
     pub(crate) addresses: Vec<String>,
-    nodes: Vec<Option<Node>>,
+    pub(crate) nodes: Vec<Option<Node>>,
     snapshot_every: u64,
     heartbeat: Duration,
+    detects_exits: bool,
 }
 
 impl Nodes {
@@ -31,20 +33,54 @@ impl Nodes {
     }
 
     pub(crate) async fn with(count: usize, snapshot_every: u64, heartbeat: Duration) -> Self {
+        Self { snapshot_every, ..Self::at(sorted(count), heartbeat) }.started().await
+    }
+
+    /// Starts a group of three with the heartbeat [`CALM`].
+    pub(crate) async fn calm() -> Self {
+        Self::at(sorted(3), CALM).started().await
+    }
+
+    /// Like [`Self::calm`], with `detect_exits(true)`.
+    pub(crate) async fn detecting_exits() -> Self {
+        Self { detects_exits: true, ..Self::at(sorted(3), CALM) }.started().await
+    }
+
+    pub(crate) async fn start_at(addresses: Vec<String>, heartbeat: Duration) -> Self {
+        Self::at(addresses, heartbeat).started().await
+    }
+
+    fn at(addresses: Vec<String>, heartbeat: Duration) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let nodes = (0..count).map(|_| None).collect();
-        let addresses = addresses(count);
-        let mut group = Self { folder, addresses, nodes, snapshot_every, heartbeat };
-        let started =
-            join_all((0..count).map(|node| group.builder(node).form(group.addresses.clone())));
-        let started = started.await;
-        for (node, started) in started.into_iter().enumerate() {
-            group.nodes[node] = Some(started.unwrap());
+        let nodes = addresses.iter().map(|_| None).collect();
+        Self { folder, addresses, nodes, snapshot_every: 20_000, heartbeat, detects_exits: false }
+    }
+
+    async fn started(mut self) -> Self {
+        self.start_all().await;
+        self
+    }
+
+    /// Starts all members that are down, and waits until all are ready.
+    pub(crate) async fn start_all(&mut self) {
+        let down = (0..self.nodes.len()).filter(|member| self.nodes[*member].is_none()).collect();
+        self.start_these(down).await;
+    }
+
+    /// The same, except for a member that was replaced.
+    pub(crate) async fn start_all_but(&mut self, gone: usize) {
+        let down = |member: &usize| self.nodes[*member].is_none() && *member != gone;
+        self.start_these((0..self.nodes.len()).filter(down).collect()).await;
+    }
+
+    async fn start_these(&mut self, down: Vec<usize>) {
+        let started = join_all(down.iter().map(|member| self.try_start(*member))).await;
+        for (member, node) in down.into_iter().zip(started) {
+            self.nodes[member] = Some(node.unwrap());
         }
-        for node in 0..count {
-            group.node(node).ready().await.unwrap();
+        for node in self.nodes.iter().flatten() {
+            node.ready().await.unwrap();
         }
-        group
     }
 
     pub(crate) fn data(&self, node: usize) -> PathBuf {
@@ -52,7 +88,9 @@ impl Nodes {
     }
 
     pub(crate) fn builder(&self, node: usize) -> NodeBuilder {
-        Node::builder(self.data(node))
+        let builder = Node::builder(self.data(node));
+        let builder = if self.detects_exits { builder.detect_exits(true) } else { builder };
+        builder
             .listen(&self.addresses[node])
             .heartbeat(self.heartbeat)
             .snapshot_every(self.snapshot_every)
@@ -69,7 +107,7 @@ impl Nodes {
     /// Waits for a node that leads in the highest term that a running node knows, and returns its index. A deposed
     /// leader may not have heard of that term yet.
     pub(crate) async fn leader(&self) -> usize {
-        self.until("there is a leader", || {
+        until("there is a leader", || {
             let all: Vec<_> = self.nodes.iter().map(|it| it.as_ref().map(Node::status)).collect();
             let term = all.iter().flatten().map(|status| status.term).max()?;
             let leads = |it: &Status| it.leader == Some(it.id) && it.term == term;
@@ -89,34 +127,41 @@ impl Nodes {
 
     /// Restarts a node as soon as its folder and port are free.
     pub(crate) async fn restart(&mut self, node: usize) {
-        let started = tokio::time::Instant::now();
-        loop {
-            match self.builder(node).form(self.addresses.clone()).await {
-                Ok(started) => {
-                    self.nodes[node] = Some(started);
-                    return;
-                }
-                Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        self.nodes[node] =
+            Some(eventually("the restart", async || self.try_start(node).await).await);
     }
 
-    /// Polls until there is an answer.
-    pub(crate) async fn until<T>(&self, what: &str, mut answer: impl FnMut() -> Option<T>) -> T {
-        let started = tokio::time::Instant::now();
-        loop {
-            if let Some(answer) = answer() {
-                return answer;
-            }
-            assert!(started.elapsed() < PATIENCE, "still waiting: {what}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+    pub(crate) async fn try_start(&self, member: usize) -> Result<Node> {
+        self.builder(member).form(self.addresses.clone()).await
+    }
+
+    /// The group id. Checks that all running members have the same one.
+    pub(crate) fn group(&self) -> u128 {
+        let mut groups = self.nodes.iter().flatten().map(|node| node.status().group);
+        let first = groups.next().expect("a member runs");
+        assert!(groups.all(|group| group == first), "the members are of different groups");
+        first
+    }
+
+    /// Deletes the data folder of a member that is down.
+    pub(crate) fn wipe(&self, member: usize) {
+        std::fs::remove_dir_all(self.data(member)).unwrap();
+    }
+
+    /// The leader and the term, once all running members agree on them.
+    pub(crate) async fn leader_and_term(&self) -> (NodeId, u64) {
+        until("all know one leader", || {
+            let mut views = self.nodes.iter().flatten().map(Node::status);
+            let first = views.next().expect("a member runs");
+            let is_agreed = views.all(|it| (it.leader, it.term) == (first.leader, first.term));
+            is_agreed.then_some((first.leader?, first.term))
+        })
+        .await
     }
 
     /// Waits until all running nodes have applied the same index. Returns whether their state hashes are equal.
     pub(crate) async fn are_equal(&self) -> bool {
-        self.until("all have applied the same", || {
+        until("all have applied the same", || {
             let all: Vec<_> = self.nodes.iter().flatten().map(Node::status).collect();
             let same = all.iter().all(|it| it.applied_index == all[0].applied_index);
             same.then(|| all.iter().all(|it| it.state_hash == all[0].state_hash))
@@ -131,4 +176,11 @@ impl Nodes {
             }
         }
     }
+}
+
+/// Sorted, so that member 0 is the founder that writes the founding record.
+fn sorted(count: usize) -> Vec<String> {
+    let mut addresses = addresses(count);
+    addresses.sort();
+    addresses
 }

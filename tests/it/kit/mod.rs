@@ -1,23 +1,20 @@
-//! Shared test helpers: groups in this process, groups of processes, and polling for a condition.
+//! Shared test helpers: groups in this process, and groups of processes.
 
 pub(crate) mod alone;
 pub(crate) mod damage;
 pub(crate) mod group;
+pub(crate) mod load;
 pub(crate) mod opener;
 pub(crate) mod os;
-#[path = "../../../src/tooling/ports.rs"]
-mod ports;
 pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod small_disk;
-pub(crate) mod trio;
 
-pub(crate) use ports::{free_address, free_addresses as addresses, free_port};
-use std::time::{Duration, Instant};
-
-/// How long a test waits for a condition. Much longer than normal, for busy machines.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) use quorate_test_kit::{
+    PATIENCE, free_address, free_addresses as addresses, free_port, until, wait_for,
+};
+use std::time::Duration;
 
 /// The heartbeat of most test groups: short, so that failures are detected fast.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -29,18 +26,6 @@ pub(crate) const CALM: Duration = Duration::from_millis(200);
 /// Whether `make thorough` runs the tests. The expensive ones then do more.
 pub(crate) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
-}
-
-/// Polls until there is an answer.
-pub(crate) fn until<T>(what: &str, mut answer: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(answer) = answer() {
-            return answer;
-        }
-        assert!(started.elapsed() < PATIENCE, "still waiting: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 /// Random numbers from a seed.

@@ -1,33 +1,10 @@
-//! System calls that the standard library does not offer: sending signals, forking, and a clock that all processes of a
+//! System calls that the standard library does not offer: forking, limits, and a clock that all processes of a
 //! machine share.
 
 #![expect(unsafe_code, reason = "functions of the C library, which take nothing but numbers")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
-
-/// The signals that tests send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Signal {
-    #[cfg(feature = "sim")]
-    Kill,
-    Stop,
-    Continue,
-}
-
-/// Sends a signal to this process or to a child of it.
-pub(crate) fn signal(process: u32, signal: Signal) {
-    let number = match signal {
-        #[cfg(feature = "sim")]
-        Signal::Kill => libc::SIGKILL,
-        Signal::Stop => libc::SIGSTOP,
-        Signal::Continue => libc::SIGCONT,
-    };
-    let process = libc::pid_t::try_from(process).unwrap();
-    // SAFETY: no memory is handed over.
-    let sent = unsafe { libc::kill(process, number) };
-    assert_eq!(sent, 0, "{}", std::io::Error::last_os_error());
-}
 
 /// A forked child that does not call `exec`. It keeps all file descriptors of its parent and does nothing. It ends when
 /// this is dropped, or after a minute.

@@ -28,10 +28,10 @@ pub(crate) mod points;
 pub(crate) use heard::{Heard, SeenChanges, author};
 
 use super::HEARTBEAT;
-use super::os::{Signal, signal};
+use quorate_test_kit::{ChildProcess, Signal};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -54,7 +54,7 @@ pub(crate) struct Status {
 
 /// A member's process.
 pub(crate) struct Process {
-    child: Child,
+    child: ChildProcess,
     life: String,
     input: ChildStdin,
     lines: Arc<Lines>,
@@ -127,7 +127,9 @@ impl Group {
 
     /// Waits until a member is ready, then starts its work and its watch.
     pub(crate) fn begin(&mut self, member: usize) {
-        super::until(&format!("member {member} is ready"), || self.is_ready(member).then_some(()));
+        super::wait_for(&format!("member {member} is ready"), || {
+            self.is_ready(member).then_some(())
+        });
         self.work(member);
     }
 
@@ -182,13 +184,13 @@ impl Group {
     /// Stops a member with SIGSTOP until it is resumed.
     pub(crate) fn stop(&mut self, member: usize) {
         let process = self.members[member].as_mut().unwrap();
-        signal(process.child.id(), Signal::Stop);
+        process.child.signal(Signal::STOP);
         process.is_stopped = true;
     }
 
     pub(crate) fn resume(&mut self, member: usize) {
         let process = self.members[member].as_mut().unwrap();
-        signal(process.child.id(), Signal::Continue);
+        process.child.signal(Signal::CONT);
         process.is_stopped = false;
     }
 
@@ -207,7 +209,7 @@ impl Group {
         *process.lines.status.lock().unwrap() = None;
         process.tell("status");
         let lines = Arc::clone(&process.lines);
-        super::until("a status", || lines.status.lock().unwrap().take())
+        super::wait_for("a status", || lines.status.lock().unwrap().take())
     }
 
     fn leases(&mut self, member: usize) -> usize {
@@ -215,7 +217,7 @@ impl Group {
         *process.lines.leases.lock().unwrap() = None;
         process.tell("leases");
         let lines = Arc::clone(&process.lines);
-        super::until("leases", || lines.leases.lock().unwrap().take())
+        super::wait_for("leases", || lines.leases.lock().unwrap().take())
     }
 
     /// The leader, if a member that is ready reports within two seconds that it leads.
@@ -242,7 +244,7 @@ impl Group {
     pub(crate) fn wait_act(&self, without: &[usize]) -> usize {
         let acts = || self.heard.lock().unwrap().acts.len();
         let before = acts();
-        super::until("the lock goes round", || {
+        super::wait_for("the lock goes round", || {
             let heard = self.heard.lock().unwrap();
             let mut actors = heard.acts[before..].iter().map(|act| act.member);
             actors.find(|actor| !without.contains(actor))
@@ -258,7 +260,7 @@ impl Group {
     /// Waits for `more` acknowledged writes, not counting the members in `without`.
     pub(crate) fn wait_acks(&self, more: usize, without: &[usize]) {
         let target = self.acks(without) + more;
-        super::until("writes go on", || (self.acks(without) >= target).then_some(()));
+        super::wait_for("writes go on", || (self.acks(without) >= target).then_some(()));
     }
 
     /// Pauses all members, waits until no lease is left and all have applied the same index, and returns their status.
@@ -266,9 +268,9 @@ impl Group {
         let running: Vec<usize> =
             (0..self.members.len()).filter(|member| self.members[*member].is_some()).collect();
         running.iter().for_each(|member| self.tell(*member, "pause"));
-        super::until("no lease is left", || (self.leases(running[0]) == 0).then_some(()));
+        super::wait_for("no lease is left", || (self.leases(running[0]) == 0).then_some(()));
         let mut last = None;
-        super::until("all members are equal and at rest", || {
+        super::wait_for("all members are equal and at rest", || {
             let all: Vec<Status> = running.iter().map(|member| self.status(*member)).collect();
             let first = (all[0].applied, all[0].revision);
             let is_equal = all.iter().all(|it| (it.applied, it.revision) == first);
@@ -312,7 +314,8 @@ impl Drop for Group {
 impl Process {
     fn spawn(group: &Group, member: usize, points: &str) -> Self {
         let life = group.lives.to_string();
-        let mut child = Command::new(std::env::current_exe().unwrap())
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
             .args(["--exact", "kit::process::member::member_process", "--nocapture", "--quiet"])
             .env(member::MEMBER, member.to_string())
             .env(member::LIFE, &life)
@@ -323,9 +326,8 @@ impl Process {
             .env(member::SHRINKS, group.shrinks_early.to_string())
             .env(member::EXITS, group.detects_exits.to_string())
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+            .stdout(Stdio::piped());
+        let mut child = ChildProcess::spawn(&mut command);
         let input = child.stdin.take().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let lines = Arc::new(Lines::default());
@@ -363,13 +365,5 @@ impl Process {
     /// The error with which the member failed, or could not start.
     fn fatal(&self) -> Option<String> {
         self.lines.fatal.lock().unwrap().clone()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Do not leave a process behind if the test has failed.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -29,7 +29,7 @@ async fn a_remote_client_learns_of_a_refounding_although_an_endpoint_is_a_client
     until_majority_is_lost(&pods[0]).await;
     let places = lost.into_iter().map(|(at, it)| service.place_in(it.join("new"), at));
     pods.extend(join_all(places.map(|place| service.run(place))).await);
-    until("GroupMismatch", async || {
+    eventually("GroupMismatch", async || {
         *remote.get("key/1").await.unwrap_err().reason() == Reason::GroupMismatch
     })
     .await;
@@ -73,7 +73,7 @@ async fn a_member_of_a_lost_group_says_why_it_cannot_refound_and_then_joins_the_
 
     let mut events = late.replica.events();
     service.list.lock().unwrap().retain(|address| *address != silent);
-    until("the new group", async || late.replica.health().is_ready).await;
+    eventually("the new group", async || late.replica.health().is_ready).await;
     while !matches!(events.recv().await.unwrap(), GroupEvent::Refounded { .. }) {}
     assert_eq!(count(&late.replica.client()).await, 0);
 }
@@ -84,7 +84,7 @@ async fn client_replicas_on_other_hosts_get_the_votes_of_a_crowded_host() {
     let start = |host| service.place().0.autopilot(service.autopilot(3).host_id(host));
     let crowded = try_join_all(["a", " A", "a\r\n"].map(start)).await.unwrap();
     let others = try_join_all(["b", "c"].map(start)).await.unwrap();
-    until("one member on each host", async || {
+    eventually("one member on each host", async || {
         let voters = others[0].client().status().await.unwrap().voters;
         others.iter().all(|it| it.member_id().is_some_and(|id| voters.contains(&id)))
             && crowded.iter().filter_map(Replica::member_id).count() == 1

@@ -4,7 +4,7 @@ use super::*;
 use quorate::SessionOwner;
 
 async fn until_released(pod: &Pod) {
-    until("the rollout goes on", async || pod.replica.rollout_waits_for().is_none()).await;
+    eventually("the rollout goes on", async || pod.replica.rollout_waits_for().is_none()).await;
 }
 
 /// Opens a port and fills its backlog, so that the kernel drops further attempts to connect.

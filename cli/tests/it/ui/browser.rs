@@ -5,10 +5,11 @@
 
 use crate::kit::{PATIENCE, wait_for};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_test_kit::ChildProcess;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::{env, fs, thread};
 use tempfile::TempDir;
@@ -28,7 +29,7 @@ const FLAGS: [&str; 9] = [
 
 /// A browser with one tab.
 pub struct Browser {
-    process: Child,
+    process: ChildProcess,
     messages: Receiver<Value>,
     last_id: u64,
     session: Option<Value>,
@@ -56,7 +57,7 @@ impl Browser {
         }
         let log = fs::File::create(folder.path().join("log")).unwrap();
         let mut process =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn().unwrap();
+            ChildProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
         // The length of the channel is limited by the events of one test.
         let (sender, messages) = mpsc::channel();
         let output = BufReader::new(process.stdout.take().unwrap()).split(0).map_while(Result::ok);
@@ -163,8 +164,6 @@ impl Drop for Browser {
         // is removed.
         self.process.stdin = None;
         while self.messages.recv_timeout(PATIENCE).is_ok() {}
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -81,6 +81,6 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
     assert!(is_served(folder, &url, "--cert usual.pem --key usual.key").await);
     for (name, cause) in [("old", "X.509 version 1"), ("large", "P-521")] {
         assert!(!is_served(folder, &url, &format!("--cert {name}.pem --key {name}.key")).await);
-        until(cause, async || member.log().contains(cause)).await;
+        eventually(cause, async || member.log().contains(cause)).await;
     }
 }

@@ -78,7 +78,7 @@ async fn listed(etcd: &Etcd) -> Vec<Member> {
 /// Waits until each admitted member has started, has its role, and has removed its admission.
 async fn settled(etcd: &Etcd) {
     let roles = async || etcd.roles(AuthRoleListRequest {}).await;
-    until("no admission is left", async || {
+    eventually("no admission is left", async || {
         roles().await.is_ok_and(|it| !it.roles.iter().any(|role| role.starts_with("etcd-member-")))
     })
     .await;
@@ -193,7 +193,7 @@ async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile()
     // The founder's flags name no other host, and it needs one to repair its state.
     let data = folder.path().join("127.0.0.2.etcd");
     let saved = || std::fs::read_to_string(data.join("PEERS")).unwrap_or_default();
-    until("the founder has saved its peers", async || saved().lines().count() == 3).await;
+    eventually("the founder has saved its peers", async || saved().lines().count() == 3).await;
     etcd.promote(MemberPromoteRequest { id: learner }).await.unwrap();
     drop(first);
     std::fs::write(data.join("UNTRUSTED"), "").unwrap();
@@ -215,12 +215,13 @@ async fn only_root_adds_a_voter_to_embedded_members_under_authentication() {
     let id = add(&etcd, &format!("http://{address}"), false).await.unwrap();
     let joined = Node::builder(&other).listen(&address).join([seed]).await.unwrap();
     let _second = Embedded::serve(joined, other).await;
-    until("it votes", async || first.node.status().voters.contains(&id.into())).await;
+    eventually("it votes", async || first.node.status().voters.contains(&id.into())).await;
 }
 
 /// Waits until a node that tries to join has logged that the group refuses its certificate.
 async fn distrusted(node: &Process) {
-    until("it is refused", async || node.log().contains("with the certificate of a member")).await;
+    eventually("it is refused", async || node.log().contains("with the certificate of a member"))
+        .await;
 }
 
 #[tokio::test]

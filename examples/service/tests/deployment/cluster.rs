@@ -9,12 +9,12 @@ use crate::manifest::{Workload, text};
 use crate::pod::Pod;
 use crate::{PATIENCE, eventually};
 use quorate::{Client, Member};
+use quorate_test_kit::free_port;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 
 pub struct Cluster {
@@ -23,32 +23,16 @@ pub struct Cluster {
     pub client: Pod,
     /// A free address for another program.
     pub spare_address: SocketAddr,
-    _reserved: Vec<TcpSocket>,
     /// Declared last, so that it is removed after the processes have ended.
     pub folder: TempDir,
-}
-
-/// Keeps a free port from other tests, also while its pod is down. The socket does not listen, so the port refuses
-/// connections then, and the pod can bind it again.
-pub fn reserve_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().expect("a socket is made");
-    socket.set_reuseaddr(true).expect("the option exists");
-    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a port is free");
-    socket
 }
 
 impl Cluster {
     /// Prepares the pods, and starts none.
     pub fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder is made");
-        let mut reserved = Vec::new();
-        let mut free_address = || {
-            let socket = reserve_port();
-            let address = socket.local_addr().expect("it is bound");
-            reserved.push(socket);
-            address
-        };
-        let mut pod = |name: String, workload: &Workload| {
+        let free_address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let pod = |name: String, workload: &Workload| {
             let mut pod = Pod::new(name, workload.clone(), folder.path());
             pod.addresses = workload.ports().into_iter().map(|it| (it, free_address())).collect();
             pod
@@ -65,7 +49,7 @@ impl Cluster {
         for pod in members.iter_mut().chain([&mut client]) {
             set_variables(pod, &names);
         }
-        Self { members, client, spare_address: free_address(), _reserved: reserved, folder }
+        Self { members, client, spare_address: free_address(), folder }
     }
 
     /// Starts all members, and waits until they are ready.

@@ -3,7 +3,8 @@
 use crate::cluster::Cluster;
 use crate::eventually;
 use crate::manifest::{self, items, text};
-use crate::pod::{Process, http_get};
+use crate::pod::http_get;
+use quorate_test_kit::ChildProcess;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
@@ -76,7 +77,7 @@ fn the_compose_file_names_one_service_as_peers_and_as_targets() {
 }
 
 struct Prometheus {
-    _process: Process,
+    _process: ChildProcess,
     address: SocketAddr,
 }
 
@@ -104,7 +105,10 @@ impl Prometheus {
             .current_dir(folder)
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=samples"]);
         command.arg(format!("--web.listen-address={address}"));
-        Self { _process: Process::spawn(&mut command, &folder.join("prometheus.log")), address }
+        Self {
+            _process: ChildProcess::with_log(&mut command, &folder.join("prometheus.log")),
+            address,
+        }
     }
 
     /// The present value of `expression` for each instance.

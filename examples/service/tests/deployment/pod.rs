@@ -2,40 +2,15 @@
 
 use crate::manifest::Workload;
 use crate::{PATIENCE, eventually};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_test_kit::{ChildProcess, Signal};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
-
-/// A child process that is killed when it is dropped. If the test has failed, its log is printed.
-pub struct Process {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Process {
-    pub fn spawn(command: &mut Command, log: &Path) -> Self {
-        let output = File::options().create(true).append(true).open(log).expect("the log opens");
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).spawn();
-        Self { child: child.expect("the program starts"), log: log.to_owned() }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            let log = fs::read_to_string(&self.log).unwrap_or_default();
-            eprintln!("---- {}\n{log}", self.log.display());
-        }
-    }
-}
 
 /// An answer of an HTTP server.
 #[derive(Debug)]
@@ -60,7 +35,7 @@ pub async fn http_get(address: SocketAddr, path: &str) -> Result<Answer, String>
 
 pub struct Pod {
     /// Declared first, so that the process ends before anything else is dropped.
-    process: Option<Process>,
+    process: Option<ChildProcess>,
     pub name: String,
     pub workload: Workload,
     /// The local address of each `containerPort`.
@@ -91,7 +66,7 @@ impl Pod {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-service"));
         command.env_clear().env("HOSTNAME", &self.name).envs(&self.variables);
-        self.process = Some(Process::spawn(&mut command, &self.log));
+        self.process = Some(ChildProcess::with_log(command.stdout(Stdio::null()), &self.log));
     }
 
     /// Starts the process, and waits until its HTTP port is open. From then on each probe has to be answered in time.
@@ -115,16 +90,14 @@ impl Pod {
     /// Sends SIGTERM. The process has to end within its grace period.
     pub async fn stop(&mut self) -> ExitStatus {
         let process = self.process.as_ref().expect("the process runs");
-        kill_process(Pid::from_child(&process.child), Signal::TERM).expect("the signal is sent");
+        process.signal(Signal::TERM);
         let status = timeout(self.workload.grace_period(), self.exit()).await;
         status.expect("the process ends within its grace period")
     }
 
     /// Waits until the process has ended.
     pub async fn exit(&mut self) -> ExitStatus {
-        let child = &mut self.process.as_mut().expect("the process was started").child;
-        let ended = async || child.try_wait().expect("it is a child").ok_or("it runs".to_owned());
-        let status = eventually("the process ends", ended).await;
+        let status = self.process.as_mut().expect("the process was started").ended().await;
         self.process = None;
         status
     }

@@ -1,10 +1,11 @@
 //! The pods of `replicas.yaml`. A list of loopback addresses stands for the name of the headless service.
 
-use crate::cluster::reserve_port;
 use crate::eventually;
 use crate::manifest::{self, Workload, text};
 use crate::pod::{Pod, http_get};
 use quorate::Client;
+use quorate_test_kit::free_addresses;
+use std::net::SocketAddr;
 use yaml_rust2::Yaml;
 
 #[test]
@@ -21,8 +22,8 @@ fn the_name_of_the_peers_lists_every_replica() {
 #[tokio::test]
 async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty_folders() {
     let (folder, workload) = (tempfile::tempdir().unwrap(), Workload::replicas());
-    let ports: Vec<_> = (0..12).map(|_| reserve_port()).collect();
-    let address = |at: usize| ports[at].local_addr().unwrap();
+    let addresses = free_addresses(12);
+    let address = |at: usize| addresses[at].parse::<SocketAddr>().unwrap();
     let peers: Vec<_> = (0..6).map(|at| address(at).to_string()).collect();
     let pod = |at: usize| {
         let mut pod = Pod::new(format!("counter-{at}"), workload.clone(), folder.path());

@@ -9,7 +9,6 @@
 //! depend on timing or on a power loss are only found reliably by the simulation.
 
 use super::member::say;
-use crate::kit::os::{Signal, signal};
 use quorate::sim::{Bug, Hook, Point, install_hook};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl Hook for Points {
         let Some(how) = self.pass(point) else { return };
         say(&format!("fired {point:?} {how}"));
         if how == KILL {
-            signal(std::process::id(), Signal::Kill);
+            signal_hook::low_level::raise(libc::SIGKILL).unwrap();
         }
         std::thread::sleep(Duration::from_millis(how.parse().unwrap()));
     }

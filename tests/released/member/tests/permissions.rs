@@ -4,7 +4,8 @@
 
 mod process;
 
-use process::{NEW, PATIENCE, Process, form, newest_level, old};
+use process::{NEW, Process, form, newest_level, old};
+use quorate_test_kit::PATIENCE;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};

@@ -5,7 +5,8 @@
 
 mod process;
 
-use process::{NEW, Process, form, leaders, old, until};
+use process::{NEW, Process, form, leaders, old};
+use quorate_test_kit::wait_for;
 
 const OLD: usize = 0;
 const LOW: usize = 1;
@@ -31,7 +32,7 @@ impl Mixed {
     /// Waits until each of these members gives this answer.
     fn expect(&mut self, members: &[usize], question: &str, expected: &str) {
         for member in members {
-            until(|| match self.members[*member].ask(question) {
+            wait_for(question, || match self.members[*member].ask(question) {
                 answer if answer == expected => Ok(()),
                 answer => Err(format!("{question} of {member}: {answer:?}, not {expected:?}")),
             });
@@ -40,7 +41,7 @@ impl Mixed {
 
     /// Waits until `name` works as the leader, and checks that all members name that leader with its token.
     fn expect_leader(&mut self, name: &str) {
-        let line = until(|| match leaders(self.folder.path()).pop() {
+        let line = wait_for("a leader", || match leaders(self.folder.path()).pop() {
             Some(line) if line.split(' ').next() == Some(name) => Ok(line),
             other => Err(format!("the last leader is {other:?}, not {name}")),
         });

@@ -8,7 +8,8 @@
 
 mod process;
 
-use process::{NEW, Process, addresses, leaders, newest_level, old, until};
+use process::{NEW, Process, addresses, leaders, newest_level, old};
+use quorate_test_kit::wait_for;
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
@@ -138,7 +139,7 @@ impl Service {
     fn check(&mut self) {
         self.expect("members", &self.listed().join(" "));
         self.all_write();
-        until(|| match leaders(self.folder.path()).pop() {
+        wait_for("a leader", || match leaders(self.folder.path()).pop() {
             Some(line) if self.processes.keys().any(|name| line.starts_with(name)) => Ok(()),
             last => Err(format!("no running replica leads the election after {last:?}")),
         });
@@ -154,7 +155,7 @@ impl Service {
     /// Waits until each process gives this answer.
     fn expect(&mut self, question: &str, expected: &str) {
         for (name, process) in &mut self.processes {
-            until(|| match process.ask(question) {
+            wait_for(question, || match process.ask(question) {
                 answer if answer == expected => Ok(()),
                 answer => Err(format!("{question} of {name}: {answer:?}, not {expected:?}")),
             });
@@ -166,7 +167,7 @@ impl Service {
         let written = |process: &mut Process| process.ask("written").parse::<u64>().unwrap();
         let before: Vec<u64> = self.processes.values_mut().map(written).collect();
         for ((name, process), before) in self.processes.iter_mut().zip(before) {
-            until(|| match written(process) - before {
+            wait_for("more writes", || match written(process) - before {
                 WRITES.. => Ok(()),
                 few => Err(format!("{name} has written only {few} times")),
             });

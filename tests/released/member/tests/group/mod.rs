@@ -1,9 +1,10 @@
 //! The processes of the test, and the check of what they report.
 
 use crate::process::{NEW, addresses, newest_level, old};
+use quorate_test_kit::{ChildProcess, PATIENCE};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
@@ -13,8 +14,6 @@ use std::time::{Duration, Instant};
 const NAMES: [&str; 5] = ["member-0", "member-1", "member-2", "old-client", "new-client"];
 /// How often each process writes before the next member is stopped or started.
 const WRITES: u64 = 20;
-/// How long the test waits for a condition. Much longer than normal, for busy machines.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The newest format level of the old version.
 pub static OLD_LEVEL: LazyLock<u64> = LazyLock::new(|| newest_level(&old()));
@@ -52,7 +51,7 @@ pub struct Group {
 /// A process, over all its restarts.
 #[derive(Default)]
 struct Process {
-    child: Option<Child>,
+    child: Option<ChildProcess>,
     /// The newest revision that it has seen.
     seen: u64,
     /// The version of its key. It counts its writes.
@@ -114,7 +113,7 @@ impl Group {
     }
 
     fn spawn(&mut self, number: usize, command: &mut Command) {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = ChildProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let (output, lines) = (BufReader::new(child.stdout.take().unwrap()), self.sender.clone());
         thread::spawn(move || {
             let all = output.lines().map_while(Result::ok).chain(["exited".to_owned()]);
@@ -278,15 +277,5 @@ impl Process {
             state => state.starts_with("failed"),
         };
         assert!(is_expected, "{name} has ended with {status}, while {}", self.state);
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Do not leave a process behind if the test has failed.
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }

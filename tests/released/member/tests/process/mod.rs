@@ -2,16 +2,14 @@
 
 #![allow(dead_code, reason = "each test program uses a part of this module")]
 
+use quorate_test_kit::{ChildProcess, PATIENCE, free_address};
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
 
 pub const NEW: &str = env!("CARGO_BIN_EXE_released-member");
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub fn old() -> String {
     std::env::var("OLD_MEMBER").expect("`make upgrade` runs this")
@@ -30,36 +28,19 @@ pub fn leaders(folder: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-pub fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(state) => assert!(began.elapsed() < PATIENCE, "{state}"),
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// Loopback addresses with ports that were free a moment ago.
-///
-/// On Linux they have another host than outgoing connections, which could otherwise take the port
-/// of a member that is down.
 pub fn addresses<const COUNT: usize>() -> [String; COUNT] {
-    let host = if cfg!(target_os = "linux") { "127.0.7.2" } else { "127.0.0.1" };
-    let ports = [0; COUNT].map(|port| TcpListener::bind((host, port)).unwrap());
-    ports.map(|port| port.local_addr().unwrap().to_string())
+    [(); COUNT].map(|()| free_address())
 }
 
 /// A running program. Dropping it kills the process.
 pub struct Process {
-    child: Child,
+    child: ChildProcess,
     lines: Receiver<String>,
 }
 
 impl Process {
     pub fn start(command: &mut Command) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = ChildProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), channel());
         thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -92,13 +73,6 @@ impl Process {
         let line = self.line();
         sent.expect(&line);
         line
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

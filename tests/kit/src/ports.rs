@@ -5,10 +5,6 @@
 //!
 //! Test processes on one machine divide the ports into blocks. A process locks a block by binding a UDP socket to the
 //! block's first port. It hands out each TCP port of the block once, and keeps its blocks until it exits.
-//!
-//! The tests of all crates, and the benchmarks, include this file with `#[path]`.
-
-#![allow(dead_code, reason = "each crate uses other functions")]
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
@@ -20,17 +16,17 @@ const PORTS: Range<u16> = 12_000..32_000;
 const BLOCK_PORTS: u16 = 100;
 
 /// The blocks of ports that this process has locked.
-pub(crate) struct Blocks {
+struct Blocks {
     locks: Vec<UdpSocket>,
     unused: Range<u16>,
 }
 
 impl Blocks {
-    pub(crate) const fn new() -> Self {
+    const fn new() -> Self {
         Self { locks: Vec::new(), unused: 0..0 }
     }
 
-    pub(crate) fn take_port(&mut self) -> u16 {
+    fn take_port(&mut self) -> u16 {
         loop {
             match self.unused.find(|port| is_free(*port)) {
                 Some(port) => return port,
@@ -60,16 +56,42 @@ fn is_free(port: u16) -> bool {
 }
 
 /// Returns a port of 127.0.0.1 that no other test and no outgoing connection will use.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static OWNED: Mutex<Blocks> = Mutex::new(Blocks::new());
     OWNED.lock().unwrap_or_else(PoisonError::into_inner).take_port()
 }
 
 /// Returns `127.0.0.1:<port>` with a new [`free_port`].
-pub(crate) fn free_address() -> String {
+pub fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
-pub(crate) fn free_addresses(count: usize) -> Vec<String> {
+pub fn free_addresses(count: usize) -> Vec<String> {
     (0..count).map(|_| free_address()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+    use std::net::TcpListener;
+
+    #[test]
+    fn two_test_processes_never_get_the_same_port() {
+        let (mut one, mut other, mut seen) = (Blocks::new(), Blocks::new(), BTreeSet::new());
+        for _ in 0..150 {
+            for port in [one.take_port(), other.take_port(), free_port()] {
+                assert!(seen.insert(port), "{port} was handed out twice");
+                assert!(port < 32768, "the system may give {port} to an outgoing connection");
+            }
+        }
+    }
+
+    #[test]
+    fn a_port_on_which_another_program_listens_is_skipped() {
+        let mut blocks = Blocks::new();
+        let next = blocks.take_port() + 1;
+        let _listener = TcpListener::bind(("127.0.0.1", next));
+        assert_ne!(blocks.take_port(), next);
+    }
 }

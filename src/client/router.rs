@@ -11,12 +11,13 @@
 //! | a check finds that the watches' endpoint works again | that one | [`check`] |
 //! | a check finds the member crowded | one with fewer clients | [`spreading`] |
 //!
-//! A call that is dropped, or fails within a short timeout, only causes an early check. So does a
-//! lost connection to a load balancer. Otherwise a check runs about every ten seconds.
+//! A renewal is *late* after about half of its timeout. A member is *gone* if its connection fails,
+//! or if it refuses for good. A check runs every 5 to 11 s, and at once after a weaker sign: a call
+//! that is dropped or had a short timeout, or a lost connection to a load balancer.
 //!
-//! Watches move with the requests, except in the first row: the random endpoint may not work
-//! either, and all watches would have to be registered twice. They follow when their own call
-//! fails, or when a check finds a quorum at the new endpoint and none at theirs.
+//! Watches move with the requests, but the first row leaves them behind: the random endpoint may
+//! not work either, and all watches would be registered twice. They then follow only when their
+//! own call fails, or when a check finds a quorum at another endpoint and none at theirs.
 //!
 //! ```text
 //! Router::send ─ a call begins or ends ─▶ Driver ─ event, time ─▶ Routing

@@ -209,6 +209,7 @@ impl RangeWatch {
                 }
             }
             self.watch_from(revision.next()).await?;
+            self.pauses.reset();
             return Ok((entries, revision));
         }
     }

@@ -7,8 +7,8 @@
 //! ```text
 //! Load ─ as before ─▶ spreading
 //!   ▼
-//! Status ─▶ Quorum ─ yes ─────────────────────────────────────▶ Members ─▶ QuorumOfWatches
-//!             └ no ─▶ a race of the others ─▶ QuorumBeforeLeaving ─┘
+//! Status ─▶ Quorum ─ yes ─▶ Members ─▶ QuorumOfWatches
+//!             └ no ─▶ a race of the others ─▶ QuorumBeforeLeaving
 //! ```
 
 use super::events::{AskPurpose, EndpointLink, Question};
@@ -119,7 +119,7 @@ impl Routing {
             (Step::QuorumBeforeLeaving(other), Err(error)) if lacks_quorum => {
                 self.endpoints.entry(link.address()).failed = Some((self.cx.now, error));
                 self.switch(other, SwitchCause::NoQuorum);
-                self.check(Step::Members, self.current.clone());
+                self.move_watches();
             }
             (Step::Members, answer) => {
                 if let Ok(Response::Status(status)) = answer {

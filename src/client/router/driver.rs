@@ -103,12 +103,13 @@ impl RouterDriver {
                     });
                 });
             }
-            RouterAction::LookUp => {
+            RouterAction::LookUp(phase) => {
                 let lookup = self.connector.lookup.clone();
                 self.spawn(async move {
                     let found = OptionFuture::from(lookup.map(|it| timeout(ASK_TIMEOUT, it())));
                     let found = found.await.and_then(Result::ok).unwrap_or_default();
-                    driver.upgrade().inspect(|driver| driver.handle(|it| it.take_addresses(found)));
+                    let Some(driver) = driver.upgrade() else { return };
+                    driver.handle(|it| it.take_addresses(phase, found));
                 });
             }
             RouterAction::ReviewCalls => self.review.notify_waiters(),
@@ -143,7 +144,7 @@ impl RouterDriver {
     /// Completes when the state machine gives up the call on `route`, with the call's error.
     pub(super) async fn abandoned(&self, route: &Route) -> Reason {
         let is_direct = matches!(route.kind, CallKind::Direct { .. });
-        if !(route.is_tentative || is_direct || matches!(route.kind, CallKind::Watch)) {
+        if !(route.search.is_some() || is_direct || matches!(route.kind, CallKind::Watch)) {
             return pending().await;
         }
         let mut review = self.review.notified();

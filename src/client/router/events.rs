@@ -49,8 +49,8 @@ pub(super) struct Route {
     pub(super) link: EndpointLink,
     pub(super) kind: CallKind,
     pub(super) timeout: Duration,
-    /// The call has begun during a search, and is abandoned if that finds another endpoint.
-    pub(super) is_tentative: bool,
+    /// If the call has begun while a member was searched: the number of the phase at that time.
+    pub(super) search: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +76,8 @@ pub(super) enum CallEnd<'a> {
 pub(super) enum RouterAction {
     /// Send this request, and pass its result to `take_answer`.
     Ask(Ask),
-    /// Look up further addresses of members, and pass them to `take_addresses`.
-    LookUp,
+    /// Look up further addresses of members, and pass them to `take_addresses` with this number.
+    LookUp(u64),
     /// Ask `abandons` about each call in flight.
     ReviewCalls,
     /// Replace the connection that carries the watches and renewals.
@@ -96,7 +96,7 @@ pub(super) struct Ask {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum AskPurpose {
-    /// The check or the race in the phase with this number.
+    /// The answer counts only while the state machine is in the phase with this number.
     Phase(u64),
     DirectWrites,
     /// Finds out whether the client can reach the addresses that the members advertise.

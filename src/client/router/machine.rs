@@ -39,11 +39,13 @@ pub(crate) struct Routing {
     pub(super) is_in_doubt: bool,
     pub(super) earliest_check: Uptime,
     pub(super) next_check: Uptime,
-    /// The members at the latest full check, if that check has succeeded.
+    /// The members that the endpoint has listed after it has last shown a quorum.
     pub(super) checked_members: Option<Vec<(NodeId, String)>>,
     pub(super) wants_search: bool,
     /// True from the start of a search until a search has found a member.
     pub(super) lacks_member: bool,
+    /// The number of the phase in which a search has last found a member, and its address.
+    pub(super) found: (u64, String),
     pub(super) searches: Pacing,
     pub(super) spreading: Pacing,
     /// For how long the clients of the fullest member would keep the others busy if it failed.
@@ -144,7 +146,7 @@ impl Routing {
 
     /// Chooses the link for a call that begins.
     pub(super) fn route(&mut self, call: &Call) -> Route {
-        let route = |link, kind| Route { link, kind, timeout: call.timeout, is_tentative: false };
+        let route = |link, kind| Route { link, kind, timeout: call.timeout, search: None };
         let kind = match call.request {
             Request::Watch(_) => return route(self.watches.clone(), CallKind::Watch),
             Request::KeepAlive { .. } | Request::RenewSessions(_) => self.begin_renewal(call),
@@ -157,7 +159,8 @@ impl Routing {
         {
             return route(leader, CallKind::Direct { term });
         }
-        Route { is_tentative: self.is_unsettled(), ..route(self.current.clone(), kind) }
+        let search = (self.wants_search || self.lacks_member).then_some(self.phase_number);
+        Route { search, ..route(self.current.clone(), kind) }
     }
 
     /// Whether the client should stop waiting for a call, whose endpoint may be silent.
@@ -165,16 +168,16 @@ impl Routing {
         match route.kind {
             CallKind::Watch => route.link != self.watches,
             CallKind::Direct { term } => term < self.direct.term,
-            _ if !route.is_tentative => false,
-            _ => !self.is_unsettled() && route.link.address() != self.current.address(),
+            _ if route.link.address() == self.found.1 => false,
+            _ => route.search.is_some_and(|began| began <= self.found.0),
         }
     }
 
     /// The keep-alive task repeats a renewal after half of its timeout. The router has no timer for
-    /// that: it leaves the endpoint when a renewal begins while an earlier one is nearly that old.
-    fn begin_renewal(&mut self, call: &Call) -> CallKind {
+    /// that: when a renewal begins or fails, it leaves the endpoint if one is nearly that old.
+    fn leave_if_late(&mut self, timeout: Duration) {
         if self.renewals.first().is_some_and(|(late_at, _)| *late_at <= self.cx.now) {
-            let error = Reason::DeadlinePassed { waited: call.timeout }.into();
+            let error = Reason::DeadlinePassed { waited: timeout }.into();
             let link = self.current.clone();
             self.renewals.clear();
             self.fail(link.address(), &error);
@@ -183,6 +186,10 @@ impl Routing {
                 self.cx.actions.push(RouterAction::Reconnect(link));
             }
         }
+    }
+
+    fn begin_renewal(&mut self, call: &Call) -> CallKind {
+        self.leave_if_late(call.timeout);
         self.renewals_sent += 1;
         let late_at = self.cx.now + call.timeout / 16 * 7;
         self.renewals.insert((late_at, self.renewals_sent));
@@ -193,6 +200,9 @@ impl Routing {
         let address = route.link.address();
         let mut is_fair = route.timeout >= FAIR_TIMEOUT;
         if let CallKind::Renewal { late_at, number } = route.kind {
+            if !matches!(end, CallEnd::Renewed) {
+                self.leave_if_late(route.timeout);
+            }
             self.renewals.remove(&(late_at, number));
             // A client that stayed at a member that hangs would lose its short sessions.
             is_fair = true;
@@ -254,7 +264,7 @@ impl Routing {
             // The connections to the old member close when their calls have ended.
             left.link = EndpointLink::new(from.address());
         }
-        // Use the connection that is open, unless watches or sessions depend on an earlier one.
+        // `to` replaces the endpoint's old link, unless watches or sessions may depend on that.
         let endpoint = self.endpoints.entry(to.address());
         if endpoint.link != self.watches && !self.detects_exits {
             endpoint.link = to;

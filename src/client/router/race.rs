@@ -1,8 +1,8 @@
 //! Asks endpoints one question, until one of them gives the wanted answer.
 //!
 //! The addresses of former members may drop all packets, so a race does not wait for timeouts.
-//! But connections of all clients to all members would be expensive. So each endpoint gets a short
-//! head start, and most races need one connection.
+//! But connections of all clients to all members would be expensive. So a search gives each
+//! endpoint a short head start, and usually needs one connection.
 
 use super::endpoints::Endpoints;
 use super::events::{EndpointLink, Uptime};
@@ -75,7 +75,8 @@ impl Race {
             (Some(address), _) => {
                 self.asked.push(address.clone());
                 self.in_flight += 1;
-                self.head_start_end = Some(now + HEAD_START + std::mem::take(&mut self.delay));
+                let head_start = if self.is_search { HEAD_START } else { Duration::ZERO };
+                self.head_start_end = Some(now + head_start + std::mem::take(&mut self.delay));
                 RaceStep::Ask(address)
             }
             (None, None) if !std::mem::replace(&mut self.has_begun_lookup, true) => {

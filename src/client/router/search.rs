@@ -20,11 +20,6 @@ const READY_PATIENCE: Duration = Duration::from_millis(200);
 const OUTAGE_PAUSE: Duration = Duration::from_secs(6);
 
 impl Routing {
-    /// Whether the current endpoint is a guess, which a search may correct.
-    pub(super) fn is_unsettled(&self) -> bool {
-        self.wants_search || self.lacks_member
-    }
-
     pub(super) fn is_searching(&self) -> bool {
         matches!(&self.phase, RouterPhase::Race(race) if race.is_search)
     }
@@ -33,9 +28,11 @@ impl Routing {
         (self.wants_search && !self.is_searching()).then(|| self.searches.next_attempt())
     }
 
-    pub(super) fn take_addresses(&mut self, looked_up: Vec<String>) {
+    pub(super) fn take_addresses(&mut self, phase: u64, looked_up: Vec<String>) {
         let RouterPhase::Race(race) = &mut self.phase else { return };
-        race.looked_up = Some(looked_up);
+        if phase == self.phase_number {
+            race.looked_up = Some(looked_up);
+        }
     }
 
     /// Begins a search that is due, and takes the next step of the race that is under way.
@@ -50,7 +47,7 @@ impl Routing {
         let question = if race.is_search { Question::Status } else { Question::Quorum };
         match race.next(self.cx.now, self.current.address(), &self.endpoints) {
             RaceStep::Wait => {}
-            RaceStep::LookUp => self.cx.actions.push(RouterAction::LookUp),
+            RaceStep::LookUp => self.cx.actions.push(RouterAction::LookUp(self.phase_number)),
             RaceStep::Ask(address) => {
                 // Share the connection of the requests if they have just switched here. Any other
                 // endpoint gets a new link, which closes unless it wins.
@@ -92,6 +89,7 @@ impl Routing {
 
     fn end_search(&mut self, found: EndpointLink, status: &Status) {
         self.lacks_member = false;
+        self.found = (self.phase_number, found.address().to_owned());
         self.searches.reset();
         self.switch(found, SwitchCause::Search);
         self.update_members(status, false);

@@ -62,7 +62,7 @@ fn a_client_that_drops_its_calls_leaves_a_member_without_a_quorum() {
         6 * SECOND,
         "status of a?, quorum of a?
          quorum of b?, quorum of c?
-         quorum of a?, requests go to c, watches go to c, status of c?",
+         quorum of a?, requests go to c, watches go to c",
     );
 }
 
@@ -201,4 +201,12 @@ fn only_a_list_of_members_that_is_up_to_date_removes_endpoints() {
         let known: String = rig.routing.endpoints.usable().map(|it| it.address()).collect();
         assert_eq!(known, expected);
     }
+}
+
+#[test]
+fn a_late_renewal_that_is_not_repeated_makes_the_client_reconnect_to_its_load_balancer() {
+    let mut rig = Rig::new(0, "p", "");
+    rig.set("p", Hangs);
+    rig.send(&renewal(400 * MS));
+    rig.expect(400 * MS, "reconnect to p");
 }

@@ -31,7 +31,7 @@ pub(super) enum Behaviour {
 
 enum Pending {
     Answer(Ask, Result<Response>),
-    Lookup,
+    Lookup(u64),
     Call(Route, Option<Error>),
 }
 
@@ -183,9 +183,9 @@ impl Rig {
                 let (end, answer) = self.answer(at, ask.question, ask.timeout);
                 self.pending.push((end, Pending::Answer(ask, answer)));
             }
-            RouterAction::LookUp => {
+            RouterAction::LookUp(phase) => {
                 self.transcript.push("look up".to_owned());
-                self.pending.push((self.now + MS, Pending::Lookup));
+                self.pending.push((self.now + MS, Pending::Lookup(phase)));
             }
             RouterAction::ReviewCalls => self.pending.retain(|(_, pending)| match pending {
                 Pending::Call(route, _) if self.routing.abandons(route) => {
@@ -232,7 +232,7 @@ impl Rig {
             let looked_up = addresses(&self.looked_up);
             self.handle(|it| match due {
                 Some(Pending::Answer(ask, answer)) => it.take_answer(ask, answer, is_quiet),
-                Some(Pending::Lookup) => it.take_addresses(looked_up),
+                Some(Pending::Lookup(phase)) => it.take_addresses(phase, looked_up),
                 Some(Pending::Call(route, Some(error))) => {
                     it.end_call(&route, CallEnd::Failed(&error))
                 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! application's subscriber ◀── quorate's records
-//!         ▲ only if it enables DEBUG for the library
+//!         ▲ only if it asks for the records of the library
 //!         └──────────── openraft, tarpc: polled by `quietly`
 //!                          └─ calls back into quorate (storage, network): polled by `audible`
 //! ```
@@ -28,7 +28,7 @@ use tracing::dispatcher::{self, DefaultGuard, Dispatch};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{Interest, NoSubscriber};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber, event_enabled};
 
 /// A dependency whose log records are discarded by default, because most applications do not want them.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,8 @@ pub(crate) enum Library {
 }
 
 impl Library {
-    /// Whether the application's subscriber enables DEBUG for the library.
+    /// Whether the application's subscriber enables TRACE for the library, or singles it out for
+    /// DEBUG. A service that sets DEBUG for everything would get thousands of records a second.
     fn is_wanted(self) -> bool {
         // Register `SILENCE` first, or the `event_enabled!` query below could make the application lose a record:
         // - A layer with its own filter (`tracing_subscriber::Layer::with_filter`) remembers a "no" that it gave to the
@@ -46,10 +47,17 @@ impl Library {
         // - tracing does not run the filter for a callsite that all registered subscribers always enable.
         // - `SILENCE` enables no callsite. So once it is registered, the filter runs for every record.
         LazyLock::force(&SILENCE);
-        match self {
-            Self::Openraft => tracing::event_enabled!(target: "openraft", Level::DEBUG),
-            Self::Tarpc => tracing::event_enabled!(target: "tarpc", Level::DEBUG),
-        }
+        let (has_debug, has_trace) = match self {
+            Self::Openraft => (
+                event_enabled!(target: "openraft", Level::DEBUG),
+                event_enabled!(target: "openraft", Level::TRACE),
+            ),
+            Self::Tarpc => (
+                event_enabled!(target: "tarpc", Level::DEBUG),
+                event_enabled!(target: "tarpc", Level::TRACE),
+            ),
+        };
+        has_trace || (has_debug && !event_enabled!(target: "any_other_crate", Level::DEBUG))
     }
 }
 
@@ -131,13 +139,13 @@ impl Drop for Scope {
     }
 }
 
-/// Runs `work` and discards its log records, unless the application has enabled DEBUG for `library`.
+/// Runs `work` and discards its log records, unless the application asks for those of `library`.
 pub(crate) fn quiet<T>(library: Library, work: impl FnOnce() -> T) -> T {
     let _scope = Scope::silent(library);
     work()
 }
 
-/// Polls a future of `library` and discards its log records, unless the application has enabled DEBUG for `library`.
+/// Polls a future of `library` and discards its log records, unless the application asks for those of `library`.
 #[inline(always)] // see `Tasks::spawn`
 pub(crate) fn quietly<'a, T>(
     library: Library,

@@ -96,8 +96,8 @@ fn work() {
 }
 
 #[test]
-fn a_subscriber_at_info_level_gets_no_records_of_openraft_or_tarpc() {
-    let records = Records::up_to(Level::INFO);
+fn a_subscriber_at_debug_level_gets_no_records_of_openraft_or_tarpc() {
+    let records = Records::up_to(Level::DEBUG);
     with_default(records.clone(), work);
     let target = "WARN quorate::logging::tests:";
     let own = ["from quorate", "from quorate", "after it"].map(|it| format!("{target} {it}"));
@@ -105,8 +105,17 @@ fn a_subscriber_at_info_level_gets_no_records_of_openraft_or_tarpc() {
 }
 
 #[test]
-fn a_subscriber_at_debug_level_gets_the_records_of_openraft_and_tarpc() {
-    let records = Records::up_to(Level::DEBUG);
+fn a_subscriber_that_names_openraft_for_debug_gets_its_records() {
+    let records = Records::up_to(Level::TRACE);
+    let filter: tracing_subscriber::filter::Targets = "info,openraft=debug".parse().unwrap();
+    with_default(records.clone().with(filter), work);
+    assert_eq!(records.containing(&["a message"]).len(), 2);
+    assert_eq!(records.containing(&["a call"]).len(), 0);
+}
+
+#[test]
+fn a_subscriber_at_trace_level_gets_the_records_of_openraft_and_tarpc() {
+    let records = Records::up_to(Level::TRACE);
     with_default(records.clone(), work);
     assert_eq!(records.containing(&["a message"]).len(), 2);
     assert_eq!(records.containing(&["tarpc", "a call"]).len(), 1);

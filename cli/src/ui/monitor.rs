@@ -87,7 +87,7 @@ pub(super) struct Monitor {
     queues: Reading<Queues>,
     leases: Reading<Leases>,
     /// One for each kind of [`Work`].
-    work: [Reading<Value>; 2],
+    work: [Reading<Value>; 3],
     /// The group and the term whose leader is not a replica, and so is not asked again.
     unmanaged: Option<(u128, u64)>,
 }
@@ -138,7 +138,7 @@ impl Monitor {
             history: History::new(),
             queues: Reading::new(),
             leases: Reading::new(),
-            work: [Reading::new(), Reading::new()],
+            work: std::array::from_fn(|_| Reading::new()),
             unmanaged: None,
         };
         (monitor, Feed { asked: asked.0, view: view.1 })
@@ -245,7 +245,7 @@ impl Monitor {
                 Answer::Members(group, client.members().await, Instant::now())
             });
         }
-        for kind in [Work::Shards, Work::Jobs] {
+        for kind in [Work::Shards, Work::Jobs, Work::Configs] {
             if self.work[kind as usize].start(now) {
                 let client = client.clone();
                 self.requests.spawn(async move {
@@ -340,7 +340,7 @@ impl Monitor {
                 // Ids, terms and leases of another group mean something else.
                 (self.history, self.survey.has_auth) = (History::new(), None);
                 (self.queues, self.leases) = (Reading::new(), Reading::new());
-                self.work = [Reading::new(), Reading::new()];
+                self.work = std::array::from_fn(|_| Reading::new());
             }
             self.history.add(member, &events.0, events.1);
         }

@@ -191,7 +191,7 @@ function queues({ queues }) {
   ];
 }
 
-// A group that has no shards, or no jobs, gets no card for them.
+// A group that has no configurations, shards or jobs gets no card for them.
 function workList(reading, command, columns, rowsOf) {
   if (!reading.last) return reading.error && freshness(reading);
   const { listed, is_complete } = reading.last;
@@ -213,6 +213,15 @@ function shards({ shards }) {
     if (set.unowned.count > 0) rows.unshift(row(element("span", "dot warning", "no owner"), set.unowned));
     return rows.map((cells, at) => [at === 0 && [isolated(set.name), quiet(` · ${count(set.count)}`)], ...cells]);
   });
+}
+
+function configs({ configs }) {
+  const columns = [["Key"], ["Stored value"], ["Revision", "number"]];
+  return workList(configs, "get --prefix quorate/config/", columns, ({ name, is_accepted, revision }) => [[
+    isolated(name),
+    element("span", `dot ${is_accepted ? "good" : "warning"}`, is_accepted ? "accepted" : "not accepted by any process"),
+    revision,
+  ]]);
 }
 
 function jobs({ jobs }) {
@@ -327,7 +336,7 @@ byId("keys").addEventListener("click", ({ target }) => {
 
 // ---------------------------------------------------------------------------------------------------- polling
 
-const SECTIONS = { alarms, leader, room, requests, members, queues, shards, jobs, leases, events };
+const SECTIONS = { alarms, leader, room, requests, members, queues, configs, shards, jobs, leases, events };
 const main = document.querySelector("main");
 let shownAt = null;
 let isFetching = false;

@@ -123,10 +123,12 @@ fn without_findings(leader: NodeId, members: &[MemberState<'_>]) -> String {
     match (unreached.clone().count(), members.len()) {
         (0, 1) => "The group is healthy: its only member is ready.".to_owned(),
         (0, all) => {
-            format!("The group is healthy: all {all} members are ready, and member {leader} leads.")
+            format!(
+                "The group is healthy: all {all} members are ready, and member {leader} is Raft's leader."
+            )
         }
         _ => format!(
-            "The group works, and member {leader} leads. This machine cannot reach {}.",
+            "The group works, and member {leader} is Raft's leader. This machine cannot reach {}.",
             text::members(unreached)
         ),
     }

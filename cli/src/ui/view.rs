@@ -21,7 +21,7 @@ pub(super) fn view(
     history: &History,
     queues: &Reading<Queues>,
     leases: &Reading<Leases>,
-    [shards, jobs]: &[Reading<Value>; 2],
+    [shards, jobs, configs]: &[Reading<Value>; 3],
     now: Instant,
 ) -> Value {
     let (members, leader, roster) = (survey.members(now), survey.leader(), survey.roster.as_ref());
@@ -59,6 +59,7 @@ pub(super) fn view(
         "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster, &names)),
         "shards": reading(shards, no_leader, now, Value::clone),
         "jobs": reading(jobs, no_leader, now, Value::clone),
+        "configs": reading(configs, no_leader, now, Value::clone),
         "events": list(history.entries(now).map(|(age_ms, entry)| event(age_ms, entry))),
     })
 }

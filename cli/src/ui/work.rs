@@ -1,4 +1,4 @@
-//! Reads the shards and the jobs of a group, and makes their rows for the page.
+//! Reads the shards, jobs and configurations of a group, and makes their rows for the page.
 //!
 //! Each read reports its cost, as those of `holdings.rs` do. The times of jobs count from 1970, because schedules follow
 //! the wall clock.
@@ -7,9 +7,10 @@ use super::holdings::{Costed, ROWS_MAX};
 use super::text::printable;
 use crate::output::millis;
 use crate::{jobs, scan, shards};
+use quorate::auth::recipe_prefix;
 use quorate::recipes::job::JobStatus;
 use quorate::recipes::shards::ShardStatus;
-use quorate::{Client, Reason};
+use quorate::{Client, ErrorKind, KeyRange, Reason};
 use serde_json::{Value, json};
 
 /// The cost of the request for one name, without its keys.
@@ -23,26 +24,36 @@ const SPANS_MAX: usize = 8;
 pub(super) enum Work {
     Shards,
     Jobs,
+    Configs,
 }
 
-/// Reads the first sets of shards, or the first jobs. That needs a majority.
+/// Reads the first sets of shards, jobs or configurations. That needs a majority.
 pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
     let kind = match work {
         Work::Shards => "shards",
         Work::Jobs => "job",
+        Work::Configs => "config",
     };
-    let mut names = scan::recipe_names(client, kind, ROWS_MAX + 1).await?.into_iter();
+    let mut names = match (scan::recipe_names(client, kind, ROWS_MAX + 1).await, work) {
+        // The user may lack the right. A high cost makes reads rare, since each denial is audited.
+        (Err(error), Work::Configs) if error.kind() == ErrorKind::PermissionDenied => {
+            return Ok((json!({ "listed": [], "is_complete": true }), COST_MAX));
+        }
+        (names, _) => names?.into_iter(),
+    };
     let (mut listed, mut cost) = (Vec::new(), 0);
     for name in names.by_ref().take(ROWS_MAX) {
         let row = match work {
             Work::Shards => client.shard_status(&name).await.map(|it| it.as_ref().map(set_row)),
             Work::Jobs => client.job_status(&name).await.map(|it| it.as_ref().map(job_row)),
+            Work::Configs => config_row(client, &name).await,
         };
         let row = match row {
             // One overwritten key must not hide the other names.
             Err(error) if matches!(error.reason(), Reason::WrongType { .. }) => {
                 Some((json!({ "error": printable(error.to_string().as_bytes()) }), 0))
             }
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
             row => row?,
         };
         cost += COST_PER_NAME;
@@ -100,4 +111,17 @@ fn job_row(job: &JobStatus) -> (Value, usize) {
     });
     let (schedule, next) = (printable(job.schedule.as_bytes()), job.next.map(jobs::unix_ms));
     (json!({ "schedule": schedule, "next_ms": next, "last": last }), job.runs.len())
+}
+
+/// The row has no value, which may be a secret. A value is in the history once a process has
+/// accepted it.
+async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value, usize)>> {
+    let first = async |key: &str| {
+        client.range(KeyRange::key(key)).keys_only().await.map(|mut page| page.entries.pop())
+    };
+    let Some(stored) = first(key).await? else { return Ok(None) };
+    let copy = format!("{}{:020}", recipe_prefix("config", key), stored.mod_revision.get());
+    let is_accepted = first(&copy).await?.is_some();
+    let revision = stored.mod_revision.to_string();
+    Ok(Some((json!({ "revision": revision, "is_accepted": is_accepted }), 2)))
 }

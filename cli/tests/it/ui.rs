@@ -402,6 +402,19 @@ fn the_page_shows_the_names_of_the_group_and_its_members() {
     browser.wait_for_text("#leader", "Member 1 north");
 }
 
+#[test]
+fn a_configuration_shows_whether_a_process_has_accepted_its_value() {
+    let runtime = Runtime::new().unwrap();
+    let group = Group::start(1);
+    let client = runtime.block_on(group.client());
+    let _limit = runtime.block_on(client.config_with("limit", 1u32).into_future()).unwrap();
+    let ui = Ui::start(&group);
+    for (value, is_accepted) in [("2", true), ("many", false)] {
+        group.run(&["put", "limit", value]).ok();
+        ui.state_with(value, |it| it["configs"]["last"]["listed"][0]["is_accepted"] == is_accepted);
+    }
+}
+
 /// Writes `docs/ui.png`. The dark and the narrow page go to cargo's folder for temporary files of tests.
 #[test]
 #[ignore = "not a test: it makes the picture in the documentation"]
@@ -418,6 +431,8 @@ fn picture() {
         owners.push(shards);
         tasks.spawn_on(work(client, worker), runtime.handle());
     }
+    let client = runtime.block_on(group.client());
+    let _limits = runtime.block_on(client.config_with("config/limits", Value::Null).into_future());
     let after_seconds = |seconds| {
         ui.state_with("the chart", |it| items(&it["requests"]["points"]).len() >= seconds)
     };

@@ -14,7 +14,7 @@ TIMED ?=
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
-	-p quorate-network-faults -p quorate-test-kit
+	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
@@ -30,6 +30,8 @@ verify:
 			transactions typed_map replicas shards jobs semaphore; do \
 		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
 	done
+	cargo build --locked --quiet --example first_program
+	tests/first-program $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/examples/first_program
 	cargo run --locked --quiet --example takeover -- 1 > target/takeover.log
 	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
 	$(or $(CARGO_TARGET_DIR),target)/debug/quorate-example-balance > target/balance.log
@@ -56,6 +58,7 @@ shards:
 ## Build and run a small service that depends on the packaged crate, and on its git repository
 package:
 	.ci/package
+	tests/first-program
 
 ## Measure what quorate adds to the size and the build time of a program; with BESIDE, also at that commit
 size:

@@ -15,7 +15,7 @@ mod work;
 pub use auth::{LoginRefusal, MissingRight, PolicyRefusal};
 pub(crate) use fault::Fault;
 pub use reason::{ErrorKind, Reason};
-pub(crate) use work::AnyError;
+pub(crate) use work::{AnyError, causes, with_causes};
 pub use work::{DefaultsTo, Work};
 
 use std::fmt;
@@ -197,6 +197,13 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         self.0.source.as_ref().map(|source| source.as_ref() as &(dyn std::error::Error + 'static))
+    }
+}
+
+/// Lets `?` work in a function that returns `io::Result`, as the `main` of many servers does.
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(error)
     }
 }
 

@@ -1,6 +1,7 @@
 //! quorate is *etcd as a crate*. Your own processes form a Raft group and share a strongly consistent, watchable
 //! key-value state, with leases, locks, leader election and live configuration. There is no server to run.
 //!
+//! - [`App`] runs a service in a group with one call. Begin here.
 //! - [`Replica`] is one of the identical processes of a service. The replicas find each other, and run a group by
 //!   themselves, with the options in [`Autopilot`].
 //! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or with [`NodeOptions`]
@@ -20,7 +21,7 @@
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
 //!
 //! The [README](_docs::readme) has a first program, and lists all pages of the manual. Continue with
-//! [Getting started](_docs::getting_started) and the [guide to the API](_docs::api). [Building](_docs::building) lists
+//! [A service](_docs::service) and the [guide to the API](_docs::api). [Building](_docs::building) lists
 //! the cargo features.
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 // A build without the feature `node` uses only the client's half of the shared modules.
@@ -41,6 +42,8 @@ compile_error!(
 #[path = "manual.rs"]
 pub mod _docs;
 mod api;
+#[cfg(all(feature = "node", unix))]
+mod app;
 pub mod auth;
 mod backoff;
 #[cfg(feature = "bench")]
@@ -81,6 +84,8 @@ mod types;
 mod wire;
 mod world;
 
+#[cfg(all(feature = "node", unix))]
+pub use app::{App, AppBuilder, Owner};
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(feature = "sim")]

@@ -46,6 +46,7 @@ documents! {
     recipes: "docs/recipes.md",
     recovery: "docs/recovery.md",
     replicas: "docs/replicas.md",
+    service: "docs/service.md",
     shards: "docs/shards.md",
     speed: "docs/speed.md",
     storage: "docs/storage.md",

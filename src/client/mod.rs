@@ -316,6 +316,11 @@ impl Client {
         tasks.multiplexer.get_or_init(|| WatchMultiplexer::start(tasks.sender.clone()))
     }
 
+    /// Marks all present sessions of this client as lost, and revokes them in the background.
+    pub(crate) fn give_up_sessions(&self) {
+        self.shared.tasks.keep_alive.get().into_iter().for_each(KeepAliveTask::give_up);
+    }
+
     fn keep_alive(&self) -> &KeepAliveTask {
         let tasks = &self.shared.tasks;
         tasks

@@ -93,7 +93,7 @@ pub struct NodeBuilder {
     pub(super) snapshot_rate: u64,
     pub(super) max_client_connections: u64,
     pub(super) map_bytes: u64,
-    pub(super) patience: Duration,
+    pub(crate) patience: Duration,
     pub(super) level: LevelOption,
     pub(super) detects_exits: bool,
     pub(super) starts_at_clock: bool,

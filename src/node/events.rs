@@ -109,7 +109,7 @@ pub struct GroupEvents(Mutex<BoxStream<'static, GroupEvent>>);
 
 impl GroupEvents {
     /// Subscribes to `log`. The stream is empty if there is none, or if it is closed.
-    pub(super) fn of(log: Option<&EventLog>) -> Self {
+    pub(crate) fn of(log: Option<&EventLog>) -> Self {
         Self(Mutex::new(match log.and_then(EventLog::subscribe) {
             Some((present, later)) => {
                 stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed()

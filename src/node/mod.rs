@@ -29,11 +29,13 @@ mod start;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
+pub(crate) use autopilot::RelayClient;
 pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
 pub use options::NodeOptions;
+pub(crate) use options::mode::StartMode;
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;

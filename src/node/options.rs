@@ -20,6 +20,7 @@ mod check;
 mod fields;
 mod file;
 mod leftovers;
+pub(super) mod mode;
 mod start;
 mod values;
 mod variables;

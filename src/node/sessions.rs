@@ -24,6 +24,7 @@ use crate::member::context::MemberContext;
 use crate::member::requests::client_exits::end_client_sessions;
 use crate::raft::run_blocking;
 use crate::wire::{Endpoint, show_life};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,18 +54,23 @@ impl PrivateRuntime {
     /// For a destructor: ends the sessions of `clients`, and blocks until the group has confirmed that. The wait is needed
     /// because the process may exit right after the destructor.
     pub(super) fn end_sessions_blocking(&self, clients: &RuntimeHandle) {
-        // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
-        let Some(runtime) = self.own.as_ref().filter(|_| clients.has_sessions_or_cleanups()) else {
-            return;
-        };
+        if clients.has_sessions_or_cleanups() {
+            let clients = clients.clone();
+            self.block_on(
+                async move { clients.end_sessions(DROP_WAIT_MAX).await }.boxed(),
+                DROP_WAIT_MAX,
+            );
+        }
+    }
+
+    /// For a destructor: runs `work` on this runtime, and blocks until it ends or `limit` passes.
+    pub(super) fn block_on(&self, work: BoxFuture<'static, ()>, limit: Duration) {
+        // In a simulation the node has no threads, so nothing could run while this call blocks.
+        let Some(runtime) = &self.own else { return };
         let (done, is_done) = std::sync::mpsc::channel::<()>();
-        let (clients, mut task) = (clients.clone(), Tasks::default());
-        let end = async move {
-            clients.end_sessions(DROP_WAIT_MAX).await;
-            drop(done);
-        };
-        task.spawn_on(end, runtime.handle());
-        let _ = is_done.recv_timeout(DROP_WAIT_MAX);
+        let mut task = Tasks::default();
+        task.spawn_on(work.map(|()| drop(done)), runtime.handle());
+        let _ = is_done.recv_timeout(limit);
     }
 }
 

@@ -83,7 +83,7 @@ impl NodeBuilder {
         let mut runtime = PrivateRuntime::start()?;
         let awaited = Awaited::default();
         awaited.set(self.own_files());
-        let reporter = StartReporter::start(awaited.clone());
+        let reporter = StartReporter::start(awaited.clone(), std::time::Duration::ZERO);
         let started = runtime.run(self.clone().run(start, awaited)).await;
         drop(reporter);
         match started {

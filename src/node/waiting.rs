@@ -24,13 +24,14 @@ pub(super) struct StartReporter {
 }
 
 impl StartReporter {
-    pub(super) fn start(awaited: Awaited) -> Self {
+    /// `usual` is the time that such a start always takes. The first message comes that much later.
+    pub(super) fn start(awaited: Awaited, usual: Duration) -> Self {
         let (_running, ended) = mpsc::channel();
         if crate::world::is_simulated() {
             return Self { _running };
         }
         let report = move || {
-            let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
+            let (mut pause, mut waited) = (usual + SILENCE_MAX, Duration::ZERO);
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 waited += std::mem::replace(&mut pause, REMIND_EVERY);
                 tracing::warn!(?waited, "the start waits for {}", awaited.get());

@@ -40,14 +40,18 @@ pub(super) async fn recover(
 }
 
 /// Whether a later attempt can succeed. A full group gets space when keys are deleted or the history is compacted.
-pub(super) fn may_pass(error: &Error) -> bool {
+pub(crate) fn may_pass(error: &Error) -> bool {
     error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
 }
 
-async fn replacement(lost: &Session) -> Result<Session> {
-    // Revoke the lost session's lease to delete its keys. Otherwise the new session would wait for them until that
-    // lease expires. The delay lets other work under the lost session stop first.
+/// Revokes the lease of a lost session, or a new session would wait for its keys until it expires.
+/// A delay lets other work under the lost session stop first.
+pub(crate) fn revoke_lost(lost: &Session) {
     lost.revoke_after((lost.ttl() / 10).max(REVOKE_DELAY_MIN));
+}
+
+async fn replacement(lost: &Session) -> Result<Session> {
+    revoke_lost(lost);
     // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
     // lease before the application's work is dropped.
     let mut pauses = Backoff::outage();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
-pub(super) fn process_name() -> Bytes {
+pub(crate) fn process_name() -> Bytes {
     thread_local! {
         // Cache the host name for speed. Use a thread-local, because a fork could leave a global half initialized.
         static HOST: String = host_name();

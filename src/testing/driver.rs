@@ -11,11 +11,14 @@
 
 use super::clock::WallClock;
 use super::network::{TestNetwork, address_of};
-use super::process::{TaskStarter, TestFailure, TestProcess};
+use super::process::{ServiceStarter, TaskStarter, TestFailure, TestProcess, until_open};
+use crate::app::AppBuilder;
 use crate::client::Client;
 use crate::error::Result;
-use crate::node::{Node, NodeBuilder};
+use crate::node::{Autopilot, Node, NodeBuilder, StartMode};
 use crate::poison::IgnorePoison;
+use std::convert::Infallible;
+use std::future::ready;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,12 +44,17 @@ pub(super) struct ProcessSlot {
     pub(super) clock: WallClock,
     pub(super) running: Option<TestProcess>,
     tasks: Vec<TaskStarter>,
+    /// Set if the process is a replica.
+    pub(super) service: Option<ServiceStarter>,
+    has_run: bool,
 }
 
 pub(super) struct Driver {
     /// The members come first. Declared before `folder`, so that they end before their files are removed.
     pub(super) slots: Vec<ProcessSlot>,
     members: usize,
+    /// The addresses of the running replicas, as a name server would list them.
+    peers: Arc<Mutex<Vec<String>>>,
     folder: TempDir,
     setup: NodeSetup,
     network: TestNetwork,
@@ -71,6 +79,7 @@ impl Driver {
         let mut driver = Self {
             slots,
             members,
+            peers: Arc::default(),
             folder,
             setup,
             network,
@@ -80,13 +89,19 @@ impl Driver {
             is_real_time,
             failure: None,
         };
-        (0..members).for_each(|_| driver.add_slot());
+        (0..members).for_each(|_| driver.add_slot(None));
         driver
     }
 
-    pub(super) fn add_slot(&mut self) {
+    pub(super) fn add_slot(&mut self, service: Option<ServiceStarter>) {
         let clock = WallClock::new(self.clock.at(self.now()), self.now());
-        self.slots.push(ProcessSlot { clock, running: None, tasks: Vec::new() });
+        self.slots.push(ProcessSlot {
+            clock,
+            running: None,
+            tasks: Vec::new(),
+            service,
+            has_run: false,
+        });
     }
 
     /// Runs jobs until the group is dropped. Returns a failure that no job has reported.
@@ -122,6 +137,8 @@ impl Driver {
             )]
             std::thread::sleep(length);
         }
+        let peers = self.replicas().into_iter().map(|it| address_of(it).to_string());
+        *self.peers.lock().ignore_poison() = peers.collect();
         let end = self.now() + length;
         for ProcessSlot { running, tasks, .. } in &mut self.slots {
             if let Some(Err(failure)) = running.as_mut().map(|it| it.run(end, tasks)) {
@@ -154,11 +171,14 @@ impl Driver {
 
     /// Begins the start of a process that does not run.
     pub(super) fn launch(&mut self, index: usize) -> Result<()> {
-        let addresses = Self::addresses(self.members);
-        let member = addresses.get(index).map(|address| {
-            let builder = Node::builder(self.folder.path().join(index.to_string()));
-            (self.setup)(builder.map_size(MAP_BYTES)).listen(address)
-        });
+        if let Some(service) = self.slots[index].service.clone() {
+            return self.launch_replica(index, &service);
+        }
+        let mut addresses = self.peers.lock().ignore_poison().clone();
+        if addresses.is_empty() {
+            addresses = Self::addresses(self.members);
+        }
+        let member = (index < self.members).then(|| self.builder(index, ""));
         // After a restart the member may have no majority, until the test restarts another member.
         let waits_until_ready = self.elapsed().is_zero();
         let start = async move {
@@ -177,6 +197,42 @@ impl Driver {
         Ok(())
     }
 
+    fn builder(&self, index: usize, group_name: &str) -> NodeBuilder {
+        let builder = Node::builder(self.folder.path().join(index.to_string()));
+        let builder = (self.setup)(builder.map_size(MAP_BYTES).group_name(group_name));
+        builder.listen(address_of(index).to_string())
+    }
+
+    fn launch_replica(&mut self, index: usize, service: &ServiceStarter) -> Result<()> {
+        let peers = Arc::clone(&self.peers);
+        let list = move || ready(Ok::<_, Infallible>(peers.lock().ignore_poison().clone()));
+        let open = self.builder(index, "test").open_replica(Autopilot::from_fn(list, self.members));
+        let builder =
+            AppBuilder::new(StartMode::Replica(Box::pin(open))).address(format!("process-{index}"));
+        let now = self.now();
+        let slot = &mut self.slots[index];
+        let world = self.network.of_process(index, slot.clock.clone());
+        // After a restart the replica may have no majority, until the test restarts another one.
+        let waits_until_ready = !std::mem::replace(&mut slot.has_run, true);
+        let mut process = TestProcess::new(
+            index,
+            world,
+            now,
+            until_open(Arc::clone(&builder.opened), waits_until_ready),
+        )?;
+        process.run_service(service, builder);
+        slot.running = Some(process);
+        Ok(())
+    }
+
+    /// The indexes of the processes that run a service.
+    pub(super) fn replicas(&self) -> Vec<usize> {
+        let runs = |index: &usize| {
+            self.slots[*index].running.as_ref().is_some_and(TestProcess::has_service)
+        };
+        (0..self.slots.len()).filter(runs).collect()
+    }
+
     /// Runs a task in a process now, and after each of its restarts.
     pub(super) fn add_task(&mut self, index: usize, task: TaskStarter) {
         let slot = &mut self.slots[index];
@@ -188,16 +244,18 @@ impl Driver {
     pub(super) fn leader(&self) -> Option<usize> {
         let status = |(index, slot): (usize, &ProcessSlot)| {
             let process = slot.running.as_ref().filter(|it| !it.is_paused)?;
-            let node = process.node.as_ref()?;
-            Some((index, process.entry()?.enter(|| node.status())))
+            let status =
+                || process.node.as_ref().map(Node::status).or_else(|| process.app.get()?.status());
+            Some((index, process.entry()?.enter(status)?))
         };
         let all: Vec<_> = self.slots.iter().enumerate().filter_map(status).collect();
         let leader = all.iter().find(|(leader, own)| {
             let followers = all.iter().filter(|(index, it)| {
                 (it.leader, it.term) == (Some(own.id), own.term)
+                    && own.voters.contains(&it.id)
                     && self.network.connects(*leader, *index)
             });
-            own.leader == Some(own.id) && followers.count() > own.members.len() / 2
+            own.leader == Some(own.id) && followers.count() > own.voters.len() / 2
         });
         leader.map(|(index, _)| *index)
     }

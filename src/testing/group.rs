@@ -2,7 +2,7 @@
 
 use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup};
 use super::network::TestNetwork;
-use super::process::{ProcessEntry, TaskResult, TestFailure, TestProcess};
+use super::process::{ProcessEntry, ServiceStarter, TaskResult, TestFailure, TestProcess};
 use crate::client::Client;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::node::NodeBuilder;
@@ -93,6 +93,10 @@ impl GroupBuilder {
     /// - [`BadMembers`](Reason::BadMembers) for a group without members.
     /// - The errors of [`NodeBuilder::form`], for example for a bad option, or if the program may open no more files.
     pub async fn start(self) -> Result<Group> {
+        self.start_with(None).await
+    }
+
+    pub(super) async fn start_with(self, service: Option<ServiceStarter>) -> Result<Group> {
         let Self { members, setup, is_real_time, timeout } = self;
         if members == 0 {
             let detail = "a test group needs at least one member".to_owned();
@@ -116,7 +120,11 @@ impl GroupBuilder {
             Some((jobs, thread.map_err(cannot("cannot start the thread of a test group"))?));
         let processes = Arc::new(members.into());
         let group = Group { driver, network, elapsed, members, processes, timeout };
-        group.ask(move |driver| (0..members).try_for_each(|index| driver.launch(index))).await?;
+        let launch = move |driver: &mut Driver| {
+            driver.slots.iter_mut().for_each(|slot| slot.service = service.clone());
+            (0..members).try_for_each(|index| driver.launch(index))
+        };
+        group.ask(launch).await?;
         // One founder that fails would keep the others waiting, so look at all of them at once.
         let started = move |driver: &mut Driver| {
             let outcomes =
@@ -152,9 +160,13 @@ impl Group {
     ///
     /// The errors of [`Client::connect`].
     pub async fn add_client(&self) -> Result<usize> {
+        self.add_process(None).await
+    }
+
+    pub(super) async fn add_process(&self, service: Option<ServiceStarter>) -> Result<usize> {
         let processes = Arc::clone(&self.processes);
         let add = move |driver: &mut Driver| {
-            driver.add_slot();
+            driver.add_slot(service);
             processes.fetch_add(1, Ordering::Relaxed)
         };
         let index = self.ask(add).await;
@@ -415,7 +427,7 @@ impl Group {
     }
 
     /// Runs `job` on the driver thread. Continues a panic of the job or of a task on the test's thread.
-    async fn ask<T: Send + 'static>(
+    pub(super) async fn ask<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Driver) -> T + Send + 'static,
     ) -> T {

@@ -37,5 +37,6 @@ mod driver;
 mod group;
 mod network;
 mod process;
+mod service;
 
 pub use group::{Group, GroupBuilder};

@@ -2,14 +2,17 @@
 //!
 //! Invariant: all code of the process, including its destructors, runs with its runtime and its network entered.
 
+use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::{Error, Fault, Result};
 use crate::node::Node;
+use crate::poison::IgnorePoison;
 use crate::world::network::{self, World};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
@@ -19,6 +22,9 @@ pub(super) type TaskResult = Result<(), Box<dyn std::error::Error>>;
 /// Starts a task of the test in the process with this index.
 pub(super) type TaskStarter =
     Box<dyn Fn(usize, Client) -> LocalBoxFuture<'static, TaskResult> + Send>;
+/// Runs the service of the process with this index. The mutex only makes the closure `Sync`.
+pub(super) type ServiceStarter =
+    Arc<Mutex<dyn Fn(usize, AppBuilder) -> LocalBoxFuture<'static, Result<()>> + Send>>;
 /// The payload of a panic that has to fail the test.
 pub(super) type TestFailure = Box<dyn Any + Send>;
 
@@ -56,6 +62,8 @@ pub(super) struct TestProcess {
     parts: Option<(LocalSet, Runtime)>,
     transition: JoinSet<Transition>,
     tasks: JoinSet<TaskResult>,
+    service: JoinSet<Result<()>>,
+    pub(super) app: Arc<OnceLock<App>>,
     pub(super) node: Option<Node>,
     client: Option<Client>,
     /// The result of the latest start or shutdown, or `None` while it lasts.
@@ -82,6 +90,8 @@ impl TestProcess {
             parts: Some((local, runtime.map_err(cannot)?)),
             transition,
             tasks: JoinSet::new(),
+            service: JoinSet::new(),
+            app: Arc::default(),
             node: None,
             client: None,
             outcome: None,
@@ -117,12 +127,28 @@ impl TestProcess {
         }
     }
 
+    pub(super) fn run_service(&mut self, service: &ServiceStarter, builder: AppBuilder) {
+        let Some((local, _)) = &self.parts else { return };
+        self.app = Arc::clone(&builder.opened);
+        self.service.spawn_local_on(service.lock().ignore_poison()(self.index, builder), local);
+    }
+
+    pub(super) fn has_service(&self) -> bool {
+        !self.service.is_empty()
+    }
+
     /// Drops the test's tasks, and then ends the node or the client in order.
     pub(super) fn begin_shutdown(&mut self) {
         let (Some(client), Some((local, _))) = (self.client.take(), &self.parts) else { return };
         let (mut tasks, node) = (std::mem::take(&mut self.tasks), self.node.take());
+        let app = self.app.get().cloned();
         let shutdown = async move {
             tasks.shutdown().await;
+            if let Some(app) = app {
+                // The end of the service sets the outcome.
+                app.stop();
+                return std::future::pending().await;
+            }
             let Some(node) = node else {
                 // As at the return of `main`, an unreachable group does not keep the process from ending.
                 drop(client.clear_up().await);
@@ -151,6 +177,16 @@ impl TestProcess {
             Some(Transition::ShutDown(result)) => self.outcome = Some(result),
             None => {}
         }
+        if let Some(result) = self.service.try_join_next().transpose().map_err(failure)? {
+            self.client = None;
+            // A start or a shutdown reports the result. No call waits for it at other times.
+            if let (Some(_), Err(error)) = (self.outcome.replace(result.clone()), result) {
+                return Err(Box::new(format!(
+                    "the service of process {} has failed: {error}",
+                    self.index
+                )));
+            }
+        }
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(error) = ended.map_err(failure)? {
                 return Err(Box::new(format!(
@@ -160,6 +196,23 @@ impl TestProcess {
             }
         }
         Ok(())
+    }
+}
+
+/// The start of a service. It never completes if the service stops first.
+pub(super) async fn until_open(
+    app: Arc<OnceLock<App>>,
+    waits_until_ready: bool,
+) -> Result<(Client, Option<Node>)> {
+    loop {
+        let is_ready =
+            |app: &App| app.readiness().is_ok() && app.health().is_some_and(|it| it.is_ready);
+        if let Some(app) =
+            app.get().filter(|it| !it.is_stopping() && (!waits_until_ready || is_ready(it)))
+        {
+            return Ok((app.client().clone(), None));
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -175,7 +228,8 @@ impl Drop for TestProcess {
         {
             let _runtime = runtime.enter();
             let tasks = (std::mem::take(&mut self.tasks), std::mem::take(&mut self.transition));
-            drop((tasks, local, self.client.take(), self.node.take()));
+            let service = (std::mem::take(&mut self.service), std::mem::take(&mut self.app));
+            drop((tasks, service, local, self.client.take(), self.node.take()));
         }
         // Do not wait for blocking work of the test's tasks, which may never end.
         runtime.shutdown_background();

@@ -72,6 +72,15 @@ number! {
     FencingToken
 }
 
+/// For a column of the SQL type `bigint`. The tokens of a group have about 51 bits.
+impl TryFrom<FencingToken> for i64 {
+    type Error = std::num::TryFromIntError;
+
+    fn try_from(token: FencingToken) -> Result<Self, Self::Error> {
+        token.get().try_into()
+    }
+}
+
 impl Revision {
     /// The revision of an empty group.
     pub(crate) const FIRST: Self = Self(1);

@@ -64,7 +64,7 @@ impl Service {
 
     fn kill(&self, pod: Pod) -> PathBuf {
         self.list.lock().unwrap().retain(|address| *address != pod.address);
-        drop(pod.replica);
+        pod.replica.crash();
         pod.folder
     }
 

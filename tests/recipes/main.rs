@@ -14,6 +14,7 @@ mod numbers;
 mod permissions;
 mod queue;
 mod roles;
+mod service;
 mod shards;
 mod transact;
 mod versions;

@@ -75,8 +75,10 @@ const MAY_NAME: &[(&str, &[&str])] = &[
         ],
     ),
     ("recipes", &["types", "error", "client", "fault", "backoff"]),
+    // Of `lmdb` and `wire`, it uses only `panic_text` and `check_runtime`.
+    ("app", &["types", "error", "logging", "backoff", "lmdb", "wire", "client", "node", "recipes"]),
     ("auth", &["types", "error", "client", "node"]), // only exports
-    ("testing", &["types", "error", "client", "node"]),
+    ("testing", &["types", "error", "client", "node", "app"]),
 ];
 
 #[test]

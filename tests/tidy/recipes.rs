@@ -19,8 +19,9 @@ fn recipes_use_only_the_public_api() {
     let (mut faults, sources) = (Faults::default(), sources());
     let (recipes, others): (Vec<_>, Vec<_>) = sources.iter().partition(|it| it.module == "recipes");
     let exported = exported();
-    let is_exported =
-        |owner: &str| exported.iter().any(|(module, name)| name == owner && module != "node");
+    let is_exported = |owner: &str| {
+        exported.iter().any(|(module, name)| name == owner && module != "node" && module != "app")
+    };
     let mut members: Vec<_> = others.into_iter().flat_map(members_of).collect();
     members.retain(|it| is_exported(&it.owner) && !ALSO_IN_STD.contains(&&*it.name));
     assert!(members.iter().any(|it| it.name == "sender"), "the members are not found any more");

@@ -25,6 +25,11 @@ thread_local! {
 }
 
 impl RequestSender {
+    /// The service that takes this sender's calls.
+    pub(crate) fn service(&self) -> super::Service {
+        self.0.service.clone()
+    }
+
     /// Sends a request that is safe to repeat. If the service is remote, the client retries after transient errors
     /// until the timeout.
     pub(in crate::client) async fn call_with_retry(

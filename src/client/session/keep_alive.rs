@@ -87,6 +87,7 @@ enum Message {
     },
     Forget(LeaseId),
     RenewNow(LeaseId),
+    GiveUp,
     /// Revoke a lease or delete a key, but not before the given time.
     CleanUp(Instant, Cleanup),
 }
@@ -145,6 +146,10 @@ impl KeepAliveTask {
 
     pub(super) fn forget(&self, lease: LeaseId) {
         let _ = self.messages.send(Message::Forget(lease));
+    }
+
+    pub(crate) fn give_up(&self) {
+        let _ = self.messages.send(Message::GiveUp);
     }
 
     pub(super) fn renew_now(&self, lease: LeaseId) {
@@ -395,6 +400,13 @@ impl KeepAliveLoop {
                 self.leases.insert(kept.session.lease(), kept);
             }
             Message::Forget(lease) => self.forget(lease),
+            Message::GiveUp => {
+                let from = Instant::now() + MARGIN_MIN;
+                self.due.clear();
+                for kept in std::mem::take(&mut self.leases).into_values() {
+                    self.schedule(from, Cleanup::revocation(kept.session, from, &self.counters));
+                }
+            }
             Message::RenewNow(lease) => self.renew_at(lease, Instant::now()),
             Message::CleanUp(at, cleanup) => {
                 if matches!(cleanup.action, Action::Revoke { .. }) {

@@ -48,6 +48,8 @@ pub(crate) struct OwnState {
     pub(crate) address: Option<String>,
     /// The incarnation with which this replica would become a member.
     pub(crate) incarnation: u64,
+    /// Makes a replica that leaves report that its time is up, so the leader awaits no successor.
+    pub(crate) must_leave_now: bool,
     pub(crate) group: Option<GroupOrigin>,
     /// The revision of the restored backup in the data folder, or 0.
     pub(crate) restored: u64,
@@ -173,7 +175,10 @@ impl Roster {
             options: self.options.clone(),
             clock: wall_clock(),
             restored: own.restored,
-            leaving_for: own.leaving_since.map(|since| since.elapsed()),
+            leaving_for: own.leaving_since.map(|since| match own.must_leave_now {
+                true => self.options.leave_within,
+                false => since.elapsed(),
+            }),
             leaderless_for: own.leaderless_since.map_or(Duration::ZERO, |since| since.elapsed()),
             sees_two_groups: is_recent(own.saw_two_groups),
             is_told_to_refound: is_recent(own.told_to_refound),

@@ -28,7 +28,9 @@ mod route;
 mod vacancy;
 
 pub use options::Autopilot;
+pub(crate) use route::RelayClient;
 
+use super::authenticator::Authenticator;
 use super::builder::NodeBuilder;
 use super::events::GroupEvents;
 use super::waiting::StartReporter;
@@ -39,9 +41,10 @@ use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb;
 use crate::logging::Awaited;
+use crate::member::autopilot::manager::is_last;
 use crate::member::observation::event_log::EventLog;
 use crate::member::roster::Roster;
-use crate::types::{GroupEvent, Health, NodeId, Problem};
+use crate::types::{BackupInfo, GroupEvent, Health, NodeId, Problem, Status};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use pilot::{Pilot, PilotShared};
@@ -51,14 +54,19 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::io::AsyncWrite;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+/// The longest wait of the destructor for the removal of the member.
+const DROP_WITHIN: Duration = Duration::from_secs(2);
+
 /// One of the identical processes of a service. Returned by [`NodeBuilder::autopilot`].
 ///
-/// Call [`shutdown`](Self::shutdown) when the process is told to stop. Dropping a replica ends its sessions, and is
-/// otherwise like a crash: if a majority of the voters ends in that way at once, the group stops.
+/// Call [`shutdown`](Self::shutdown) when the process is told to stop.
+/// Dropping a replica ends its sessions, and blocks for up to two more seconds to give its vote
+/// back. Unlike `shutdown`, it does not wait for a successor to copy the data.
 ///
 /// ```no_run
 /// # async fn f() -> quorate::Result<()> {
@@ -77,6 +85,8 @@ struct ReplicaParts {
     client: Client,
     clients: RuntimeHandle,
     patience: Duration,
+    /// How long the destructor waits for the group to remove the member.
+    drop_within: Duration,
     task: JoinSet<Result<()>>,
     runtime: PrivateRuntime,
 }
@@ -173,6 +183,7 @@ impl Replica {
             roster,
             route: watch::Sender::new(CallRoute::None),
             member: watch::Sender::new(None),
+            authenticator: watch::Sender::new(None),
             has_opened: watch::Sender::new(false),
             has_started: watch::Sender::new(false),
             stops: watch::Sender::new(false),
@@ -187,10 +198,22 @@ impl Replica {
         let client =
             Client::of_replica(route::service(shared.route.subscribe()), clients.clone(), TIMEOUT);
         clients.set_group(0);
+        let drop_within = match autopilot.is_folder_durable {
+            true => Duration::ZERO,
+            false => shared.roster.options.leave_within.min(DROP_WITHIN),
+        };
         let pilot = Pilot::new(builder, autopilot, Arc::clone(&shared), clients.clone());
         let mut task = JoinSet::new();
         task.spawn_on(run(pilot, Arc::clone(&shared)), &runtime.handle());
-        Ok(Self(ForkSafe::new(ReplicaParts { shared, client, clients, patience, task, runtime })))
+        Ok(Self(ForkSafe::new(ReplicaParts {
+            shared,
+            client,
+            clients,
+            patience,
+            drop_within,
+            task,
+            runtime,
+        })))
     }
 
     async fn opened(&self) -> Result<()> {
@@ -243,6 +266,52 @@ impl Replica {
     #[must_use]
     pub fn member_id(&self) -> Option<NodeId> {
         self.0.shared.member.borrow().as_ref().map(|context| context.identity.node.into())
+    }
+
+    /// The status of this replica's member, or `None` while the replica is a client. Never waits.
+    #[must_use]
+    pub fn status(&self) -> Option<Status> {
+        let member = self.0.shared.member.borrow().clone();
+        member.map(|context| context.status())
+    }
+
+    /// The address at which others reach this replica. `None` while a replica that listens on
+    /// `0.0.0.0` has not found its address.
+    #[must_use]
+    pub fn address(&self) -> Option<String> {
+        self.0.shared.roster.own().address.clone()
+    }
+
+    /// The interval of the leader's [heartbeats](NodeBuilder::heartbeat).
+    #[must_use]
+    pub fn heartbeat(&self) -> Duration {
+        self.0.shared.roster.heartbeats(1)
+    }
+
+    /// The [authenticator](super::Node::authenticator) of this replica's member, or `None` while
+    /// the replica is a client. It ends with that [member](Self::member_id).
+    #[must_use]
+    pub fn authenticator(&self) -> Option<Authenticator> {
+        self.0.shared.authenticator.borrow().clone()
+    }
+
+    /// Writes a backup of the group, from the replica's own member or from a remote one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::backup`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves an incomplete backup.
+    pub async fn backup(&self, writer: impl AsyncWrite + Unpin + Send) -> Result<BackupInfo> {
+        self.0.client.backup(writer).await
+    }
+
+    /// For a test: ends the replica's sessions, but keeps its vote, as a crash would.
+    #[cfg(feature = "testing")]
+    pub fn crash(mut self) {
+        self.0.drop_within = Duration::ZERO;
     }
 
     /// Whether the replica's client can be served, and if not, why. Never waits. Use `is_alive` for
@@ -405,7 +474,8 @@ impl Replica {
 /// may panic.
 async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
     let report_start = async {
-        let reporter = StartReporter::start(shared.awaited.clone());
+        let founding = shared.roster.heartbeats(pilot::SETTLED_HEARTBEATS);
+        let reporter = StartReporter::start(shared.awaited.clone(), founding);
         let _ = shared.has_started.subscribe().wait_for(|it| *it).await;
         drop(reporter);
         std::future::pending().await
@@ -423,6 +493,16 @@ async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
     outcome
 }
 
+/// Makes the member leave without a successor. Returns when it has left, or when it cannot.
+async fn leave_at_once(shared: Arc<PilotShared>) {
+    shared.roster.own().must_leave_now = true;
+    shared.stops.send_replace(true);
+    let is_needed = || shared.member.borrow().as_deref().is_some_and(|it| !is_last(it));
+    while is_needed() && shared.roster.own().majority_lost.is_none() {
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
 impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("member", &self.member_id()).finish_non_exhaustive()
@@ -432,6 +512,10 @@ impl fmt::Debug for Replica {
 impl Drop for ReplicaParts {
     fn drop(&mut self) {
         self.runtime.end_sessions_blocking(&self.clients);
+        if !self.drop_within.is_zero() && self.shared.member.borrow().is_some() {
+            self.runtime
+                .block_on(leave_at_once(Arc::clone(&self.shared)).boxed(), self.drop_within);
+        }
         self.clients.end();
         self.shared.events.close();
     }

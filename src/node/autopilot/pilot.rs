@@ -32,7 +32,7 @@ use crate::member::requests::gateway::Gateway;
 use crate::member::roster::Roster;
 use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
 use crate::node::start::{Opened, lock_folder};
-use crate::node::{Node, map_size};
+use crate::node::{Authenticator, Node, map_size};
 use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{Base, BootstrapRecord, Founder, random_incarnation, wall_clock};
@@ -55,7 +55,7 @@ const URGENT_ROUNDS: u32 = 8;
 const INTERRUPTIONS_MAX: u32 = 3;
 /// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by
 /// default. A group that has a majority has elected a leader by then.
-const SETTLED_HEARTBEATS: u32 = 25;
+pub(super) const SETTLED_HEARTBEATS: u32 = 25;
 /// The time limit for joining and for connecting, in heartbeats. A later round tries again.
 const ATTEMPT_HEARTBEATS: u32 = 25;
 
@@ -65,6 +65,7 @@ pub(super) struct PilotShared {
     pub(super) roster: Arc<Roster>,
     pub(super) route: watch::Sender<CallRoute>,
     pub(super) member: watch::Sender<Option<Arc<MemberContext>>>,
+    pub(super) authenticator: watch::Sender<Option<Authenticator>>,
     /// Set when the folder and the port are open.
     pub(super) has_opened: watch::Sender<bool>,
     /// Set when the start may return.
@@ -469,6 +470,7 @@ impl Pilot {
             }
         });
         self.set_group(Some(node.shared().origin()));
+        self.shared.authenticator.send_replace(Some(node.authenticator()));
         self.shared.member.send_replace(Some(Arc::clone(node.shared())));
         (self.node, self.restored, self.searched, self.unchanged) = (Some(node), None, None, None);
         self.roster.own().leaderless_since = None;
@@ -485,6 +487,7 @@ impl Pilot {
             self.shared.route.send_replace(CallRoute::None);
         }
         self.shared.member.send_replace(None);
+        self.shared.authenticator.send_replace(None);
         // The group has usually removed the member, so its waiting requests could not succeed.
         node.shared().end_waits();
         let closed = node.shutdown().await;

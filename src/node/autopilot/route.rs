@@ -4,9 +4,13 @@
 //! watches go on when the replica becomes a member, or stops being one.
 
 use crate::api::{Call, Request, Response};
+use crate::client::Client;
+use crate::client::runtime::RuntimeHandle;
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::node::TIMEOUT;
 use crate::wire::Service;
 use futures::{FutureExt, select_biased};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tower::ServiceExt;
@@ -25,6 +29,35 @@ pub(super) enum CallRoute {
 /// The service for the replica's client.
 pub(super) fn service(routes: watch::Receiver<CallRoute>) -> Service {
     Service::new(tower::service_fn(move |call| send(routes.clone(), call)))
+}
+
+/// A client that exists before the node or the remote client that is to serve it. Its calls wait
+/// until then. Dropping this closes the client.
+pub(crate) struct RelayClient {
+    pub(crate) client: Client,
+    route: watch::Sender<CallRoute>,
+}
+
+impl RelayClient {
+    pub(crate) fn new(runtime: Handle) -> Self {
+        let route = watch::Sender::new(CallRoute::None);
+        let runtime = RuntimeHandle::of_replica(runtime);
+        runtime.set_group(0);
+        Self { client: Client::of_replica(service(route.subscribe()), runtime, TIMEOUT), route }
+    }
+
+    pub(crate) fn pass_to(&self, other: &Client, group: u128) {
+        self.client.sender().runtime().set_group(group);
+        let route = if other.sender().is_remote() { CallRoute::Remote } else { CallRoute::Member };
+        self.route.send_replace(route(other.sender().service()));
+    }
+}
+
+impl Drop for RelayClient {
+    fn drop(&mut self) {
+        self.route.send_replace(CallRoute::Ended(Reason::Closed.into()));
+        self.client.sender().runtime().end();
+    }
 }
 
 async fn send(mut routes: watch::Receiver<CallRoute>, call: Call) -> Result<Response> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
 /// The prefix of the variables that [`NodeOptions::from_env`] reads.
-const PREFIX: &str = "QUORATE_";
+pub(super) const PREFIX: &str = "QUORATE_";
 /// Words that users add to the name of an option by mistake, as in `QUORATE_TLS_CERT_FILE` or `QUORATE_HEARTBEAT_MS`.
 /// `near_miss` ignores them when it looks for the intended option.
 const ADDED_WORDS: [&str; 10] =
@@ -98,7 +98,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
 }
 
 /// Removes white space and a leading `export ` from a name. Names from a `.env` file can have both.
-fn clean_name(name: &str) -> String {
+pub(super) fn clean_name(name: &str) -> String {
     let name = trim(name);
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
 }

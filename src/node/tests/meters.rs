@@ -146,7 +146,7 @@ async fn replicas(values: &Values, folder: &std::path::Path) {
     })
     .await;
     values.becomes(id, "autopilot_clients", 0).await;
-    drop(second);
+    second.crash();
     values.becomes(id, "majority_lost", 1).await;
 }
 

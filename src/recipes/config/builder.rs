@@ -4,19 +4,28 @@ use super::handle::Config;
 use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueUpdater};
 use super::rules::{ValueCheck, ValueRules};
+use crate::backoff::Backoff;
 use crate::client::{Client, Codec};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
-use crate::types::{Event, KeyRange, KeyValue, Revision};
+use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::{self, Display};
+use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
 
 const KEPT_BY_DEFAULT: usize = 20;
 /// Each reader lists the keys of the history after each change, so the history has to be short.
 const KEPT_MAX: usize = 100;
+/// How long the group may take to answer before a configuration opens without it.
+const OUTAGE_AFTER: Duration = Duration::from_secs(2);
+/// The timeout of a read of the member's copy, and the pause before the next one.
+const COPY_TIME: Duration = Duration::from_secs(1);
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 impl Client {
     /// Opens the shared value under `key`. If the key does not exist, `default` is stored there as JSON. From then on
@@ -95,6 +104,8 @@ impl Client {
             checks: Vec::new(),
             kept: KEPT_BY_DEFAULT,
             label: None,
+            in_outage: InOutage::Fail,
+            cancel: None,
         }
     }
 }
@@ -114,6 +125,16 @@ pub struct ConfigBuilder<T> {
     checks: Vec<ValueCheck<T>>,
     kept: usize,
     label: Option<&'static str>,
+    in_outage: InOutage,
+    cancel: Option<(watch::Receiver<bool>, Error)>,
+}
+
+/// What opening does if the group does not answer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum InOutage {
+    Fail,
+    TakeCopy,
+    TakeCopyOrDefault,
 }
 
 impl<T> fmt::Debug for ConfigBuilder<T> {
@@ -158,6 +179,29 @@ impl<T> ConfigBuilder<T> {
         self.label = Some(label);
         self
     }
+
+    /// Lets the configuration open while the group has no majority. If the group has not answered
+    /// after two seconds, it takes the copy of the member that serves this client. The value
+    /// [is stale](Config::is_stale) until the group answers. Without a good copy, opening waits for
+    /// the group without a limit.
+    pub fn open_in_outage(mut self) -> Self {
+        self.in_outage = self.in_outage.max(InOutage::TakeCopy);
+        self
+    }
+
+    /// Like [`open_in_outage`](Self::open_in_outage), but without a good copy the configuration
+    /// opens with its default, after three seconds. **This process then differs from those that
+    /// have the stored value**, until it gets that value.
+    pub fn default_in_outage(mut self) -> Self {
+        self.in_outage = InOutage::TakeCopyOrDefault;
+        self
+    }
+
+    /// Makes opening fail with `error` as soon as `is_cancelled` is true.
+    pub(crate) fn unless(mut self, is_cancelled: watch::Receiver<bool>, error: Error) -> Self {
+        self.cancel = Some((is_cancelled, error));
+        self
+    }
 }
 
 impl<T> IntoFuture for ConfigBuilder<T>
@@ -167,8 +211,16 @@ where
     type Output = Result<Config<T>>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(open(self))
+    fn into_future(mut self) -> Self::IntoFuture {
+        let cancel = self.cancel.take();
+        let opening = open(self).boxed();
+        let Some((mut is_cancelled, error)) = cancel else { return opening };
+        Box::pin(async move {
+            select_biased! {
+                () = is_cancelled.wait_for(|it| *it).map(drop) => Err(error),
+                opened = opening.fuse() => opened,
+            }
+        })
     }
 }
 
@@ -176,7 +228,7 @@ async fn open<T>(options: ConfigBuilder<T>) -> Result<Config<T>>
 where
     T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    let ConfigBuilder { client, key, default, checks, kept, label } = options;
+    let ConfigBuilder { client, key, default, checks, kept, label, in_outage, .. } = options;
     if kept > KEPT_MAX {
         let detail = format!("keep({kept}): a configuration keeps at most {KEPT_MAX} values");
         return Err(Reason::BadOption { detail }.into());
@@ -184,23 +236,19 @@ where
     let history = Arc::new(ValueHistory::new(&client, &key, kept));
     let rules = Arc::new(ValueRules::new(key, checks));
     rules.run_checks(&default, "the default")?;
-    history.refuse_long_key().await?;
-    let unstored = store_default(&client, &rules, &history, &default).await?;
-
-    let (range, entries, _) = RangeWatch::open(&client, KeyRange::key(&rules.key)).await?;
     let (default, meters) = (Arc::new(default), ConfigMeters::new(label));
     let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone());
     let reload =
         Reload { client: client.clone(), rules: rules.clone(), history: history.clone(), default };
-    if let Some(entry) = entries.first() {
-        reload.begin_with(entry, &updater).await?;
-    } else if let Some(error) = unstored {
-        updater.report_unstored_default(error);
-    }
-    let (seen, own_client) = (entries.first().map(|entry| entry.mod_revision), client.clone());
+    let opened = select_biased! {
+        opened = reload.read_group(&updater, in_outage).fuse() => Some(opened?),
+        () = reload.open_without_group(&updater, in_outage).fuse() => None,
+    };
+    updater.set_provisional(opened.is_none());
+    let own_client = client.clone();
     let local = LocalValue::updated_by(&client, updater, async move |updater| {
         select_biased! {
-            () = updater.run_to_end(reload.keep_current(range, seen, &updater)).fuse() => {}
+            () = updater.run_to_end(reload.follow(opened, &updater)).fuse() => {}
             never = reload.history.copy_in_background().fuse() => match never {},
             never = updater.sample_staleness(&own_client).fuse() => match never {},
         }
@@ -243,10 +291,94 @@ struct Reload<T> {
     default: Arc<T>,
 }
 
-impl<T: Send + 'static> Reload<T> {
+/// The watch of the key, and the revision of the key's last write if it exists.
+type KeyPosition = (RangeWatch, Option<Revision>);
+
+impl<T: Serialize + Send + Sync + 'static> Reload<T> {
+    /// Stores the default if necessary, and puts the group's value into effect.
+    fn read_group<'a>(
+        &'a self,
+        updater: &'a ValueUpdater<T>,
+        in_outage: InOutage,
+    ) -> BoxFuture<'a, Result<KeyPosition>> {
+        Box::pin(async move {
+            let mut pauses = Backoff::outage();
+            loop {
+                match self.read_once(updater).await {
+                    Err(error) if in_outage != InOutage::Fail && error.is_retryable() => {}
+                    // No caller could try again, so wait as a watch does.
+                    Err(error) if updater.is_provisional() && !self.client.is_final(&error) => {
+                        tracing::warn!(%error, "a configuration cannot be read, and stays stale");
+                        self.client.sleep(REFUSAL_PAUSE).await;
+                    }
+                    read => return read,
+                }
+                self.client.sleep(pauses.next()).await;
+            }
+        })
+    }
+
+    async fn read_once(&self, updater: &ValueUpdater<T>) -> Result<KeyPosition> {
+        let Self { client, rules, history, default } = self;
+        history.refuse_long_key().await?;
+        let unstored = store_default(client, rules, history, default).await?;
+        let (range, entries, _) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
+        match entries.first() {
+            Some(entry) => self.begin_with(entry, updater).await?,
+            None => {
+                updater.take_effect(default.clone(), Revision::from(0));
+                unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
+            }
+        }
+        Ok((range, entries.first().map(|entry| entry.mod_revision)))
+    }
+
+    /// Completes when `in_outage` allows the configuration to open with its present value.
+    async fn open_without_group(&self, updater: &ValueUpdater<T>, in_outage: InOutage) {
+        if in_outage == InOutage::Fail {
+            return pending().await;
+        }
+        self.client.sleep(OUTAGE_AFTER).await;
+        while self.client.ended().is_none() {
+            let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
+            if let Ok(Some(entry)) = read.timeout(COPY_TIME).await
+                && let Ok(Ok(value)) = self.decode_in_background(&entry).await
+            {
+                return updater.take_effect(Arc::new(value), entry.mod_revision);
+            }
+            if in_outage == InOutage::TakeCopyOrDefault {
+                return;
+            }
+            self.client.sleep(COPY_TIME).await;
+        }
+        pending().await
+    }
+
+    /// Keeps the value current, and returns the error that has ended that. Without `opened`, first
+    /// waits for the group. The member's copy replaces the default meanwhile.
+    async fn follow(&self, opened: Option<KeyPosition>, updater: &ValueUpdater<T>) -> Error {
+        let opened = match opened {
+            Some(opened) => Ok(opened),
+            None => select_biased! {
+                opened = self.read_group(updater, InOutage::TakeCopy).fuse() => opened,
+                never = self.open_without_group(updater, InOutage::TakeCopy).then(|()| pending()) => never,
+            },
+        };
+        updater.set_provisional(false);
+        match opened {
+            Ok((range, seen)) => self.keep_current(range, seen, updater).await,
+            Err(error) => error,
+        }
+    }
+
     /// Puts the stored value into effect, or else the newest earlier value that is good.
     async fn begin_with(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
-        let decoded = self.rules.decode_good(&entry.value);
+        // This normally runs in the application's task. After an outage it runs on the thread
+        // that renews sessions, which a slow check must not block.
+        let decoded = match updater.is_provisional() {
+            true => self.decode_in_background(entry).await?,
+            false => self.rules.decode_good(&entry.value),
+        };
         let Err(error) = decoded.map(|value| self.adopt(entry, value, updater)) else {
             return Ok(());
         };

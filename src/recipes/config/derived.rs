@@ -64,7 +64,7 @@ impl<T: Send + Sync + 'static> Config<T> {
         let mut source = self.local.clone();
         let (value, mut seen) = source.current();
         let meters = self.meters.of_derived();
-        let updater = match build(&value) {
+        let mut updater = match build(&value) {
             Ok(derived) => ValueUpdater::new(derived, seen, meters),
             Err(error) => {
                 let Some(entry) = source.client.get(&self.rules.key).await? else {
@@ -79,6 +79,7 @@ impl<T: Send + Sync + 'static> Config<T> {
                 updater
             }
         };
+        updater.is_provisional = Arc::clone(&source.is_provisional);
         let build = Arc::new(build);
         let local = LocalValue::updated_by(&self.local.client, updater, async move |updater| {
             let updates = async {

@@ -10,6 +10,7 @@ use crate::types::Revision;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -73,13 +74,17 @@ struct State<T> {
 pub(super) struct ValueUpdater<T> {
     sender: watch::Sender<State<T>>,
     meters: ConfigMeters,
+    /// True while the group has not confirmed a value that was opened in an outage. A derived value
+    /// shares this flag with its configuration.
+    pub(super) is_provisional: Arc<AtomicBool>,
 }
 
 impl<T> ValueUpdater<T> {
     pub(super) fn new(value: Arc<T>, revision: Revision, meters: ConfigMeters) -> Self {
         let state =
             State { value, revision, last_error: None, end: None, refusing: None, stale: None };
-        let updater = Self { sender: watch::Sender::new(state), meters };
+        let updater =
+            Self { sender: watch::Sender::new(state), meters, is_provisional: Arc::default() };
         updater.meter_revision(revision);
         updater
     }
@@ -108,11 +113,19 @@ impl<T> ValueUpdater<T> {
         self.change_silently(|state| state.last_error = Some(error));
     }
 
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_provisional.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_provisional(&self, is_provisional: bool) {
+        self.is_provisional.store(is_provisional, Ordering::Release);
+    }
+
     /// Keeps the metric of staleness current.
     pub(super) async fn sample_staleness(&self, client: &Client) -> Infallible {
         // `has_stale_watches` makes the client's watches poll more often, so a program without metrics does not call it.
         while cfg!(feature = "metrics") && client.ended().is_none() {
-            self.meter_staleness(client.has_stale_watches());
+            self.meter_staleness(self.is_provisional() || client.has_stale_watches());
             client.sleep(STALE_SAMPLE).await;
         }
         pending().await
@@ -155,6 +168,7 @@ impl<T> Drop for ValueUpdater<T> {
 pub(super) struct LocalValue<T> {
     pub(super) client: Client,
     state: watch::Receiver<State<T>>,
+    pub(super) is_provisional: Arc<AtomicBool>,
     /// Owns the task that updates the state.
     _task: Arc<Task>,
 }
@@ -164,7 +178,12 @@ impl<T> Clone for LocalValue<T> {
         let mut state = self.state.clone();
         // A new clone reports only changes from now on.
         state.mark_unchanged();
-        Self { client: self.client.clone(), state, _task: self._task.clone() }
+        Self {
+            client: self.client.clone(),
+            state,
+            is_provisional: self.is_provisional.clone(),
+            _task: self._task.clone(),
+        }
     }
 }
 
@@ -179,7 +198,12 @@ impl<T> LocalValue<T> {
         F: Future<Output = ()> + Send + 'static,
     {
         let state = updater.sender.subscribe();
-        Self { client: client.clone(), state, _task: Arc::new(client.spawn(task(updater))) }
+        Self {
+            client: client.clone(),
+            state,
+            is_provisional: updater.is_provisional.clone(),
+            _task: Arc::new(client.spawn(task(updater))),
+        }
     }
 
     pub(super) fn current(&self) -> (Arc<T>, Revision) {
@@ -200,7 +224,9 @@ impl<T> LocalValue<T> {
     }
 
     pub(super) fn is_stale(&self) -> bool {
-        self.ended().is_some() || self.client.has_stale_watches()
+        self.ended().is_some()
+            || self.is_provisional.load(Ordering::Acquire)
+            || self.client.has_stale_watches()
     }
 
     pub(super) async fn changed(&mut self) -> Result<Arc<T>> {

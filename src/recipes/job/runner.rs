@@ -45,6 +45,7 @@ pub struct Job {
     schedule: Schedule,
     missed: Missed,
     retries: u32,
+    late_after_failure: Duration,
 }
 
 /// One run of a job. The work of [`Job::run`] gets it.
@@ -68,6 +69,8 @@ struct Runner<'a> {
     /// Whether this call has stored its schedule, or found it stored. It then follows the schedule of later processes.
     has_set_schedule: bool,
     warned: Option<Instant>,
+    /// By how much this process tries each slot too late.
+    delay: Duration,
 }
 
 /// A run that is due, by the keys in `copy`.
@@ -83,7 +86,15 @@ impl Session {
     /// process that has started last.
     pub fn job(&self, name: impl AsRef<str>, schedule: Schedule) -> Job {
         let (name, keys) = (name.as_ref().to_owned(), JobKeys::new(name.as_ref()));
-        Job { session: self.clone(), name, keys, schedule, missed: Missed::default(), retries: 0 }
+        Job {
+            session: self.clone(),
+            name,
+            keys,
+            schedule,
+            missed: Missed::default(),
+            retries: 0,
+            late_after_failure: Duration::ZERO,
+        }
     }
 }
 
@@ -97,6 +108,13 @@ impl Job {
     /// is 0. The work must be safe to repeat, with [`JobRun::slot`] as its idempotency key. A run that fails is not repeated.
     pub fn retry_interrupted(self, retries: u32) -> Self {
         Self { retries, ..self }
+    }
+
+    /// After a run of this process has failed, lets it try later slots this much too late, until
+    /// one of its runs succeeds. Other processes then get the slots. The default is no delay.
+    /// With [`Missed::SkipAfter`], the delay is at most half of that time.
+    pub fn late_after_failure(self, delay: Duration) -> Self {
+        Self { late_after_failure: delay, ..self }
     }
 
     /// Like [`run_until`](Self::run_until), without a signal to shut down. It returns only with an error.
@@ -140,8 +158,14 @@ impl Job {
         mut work: impl AsyncFnMut(Arc<JobRun>) -> Result<(), E>,
     ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
         let (process, session) = (name.into(), self.session.clone());
-        let mut runner =
-            Runner { job: self, process, session, has_set_schedule: false, warned: None };
+        let mut runner = Runner {
+            job: self,
+            process,
+            session,
+            has_set_schedule: false,
+            warned: None,
+            delay: Duration::ZERO,
+        };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
@@ -238,6 +262,9 @@ impl Runner<'_> {
         loop {
             let now = self.now();
             if let Some(slot) = schedule.due(done_ms, now, self.job.missed) {
+                if !self.delay.is_zero() {
+                    self.session.run(self.session.client().sleep(self.delay)).await?;
+                }
                 return Ok(slot);
             }
             if done_ms > now + AHEAD_MS_MAX {
@@ -338,6 +365,11 @@ impl Runner<'_> {
         mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
     ) -> Result<()> {
         run.key.set_lost();
+        self.delay = match (&error, self.job.missed) {
+            (None, _) => Duration::ZERO,
+            (_, Missed::SkipAfter(limit)) => self.job.late_after_failure.min(limit / 2),
+            _ => self.job.late_after_failure,
+        };
         let error: Option<String> = error.map(|text| text.chars().take(ERROR_CHARS_MAX).collect());
         error.iter().for_each(|error| self.warn(&format!("a run has failed: {error}")));
         let record =

@@ -41,7 +41,7 @@ async fn a_voter_without_a_majority_waits_for_all_of_its_time_and_reports_its_vo
     let service = Service::new(|it| it);
     let autopilot = service.autopilot(3).leave_within(LEAVE_WITHIN);
     let (last, others) = tokio::join!(service.place().0.autopilot(autopilot), service.start(2));
-    drop(others);
+    others.into_iter().for_each(|pod| pod.replica.crash());
     let error = last.unwrap().shutdown().await.unwrap_err();
     let Reason::DeadlinePassed { waited } = error.reason() else { panic!("{error}") };
     assert!(*waited >= LEAVE_WITHIN);
@@ -122,4 +122,20 @@ async fn a_refounding_from_one_of_two_voters_has_every_lock_and_waits_for_no_ses
     until_majority_is_lost(&left).await;
     let new = start().await;
     assert!(new.replica.client().txn().when(lock.held()).await.unwrap().succeeded);
+}
+
+#[tokio::test]
+async fn a_dropped_replica_gives_its_vote_back_whether_it_follows_or_leads() {
+    let service = Service::new(|it| it);
+    let start = async || service.place().0.autopilot(service.autopilot(1)).await.unwrap();
+    let old = start().await;
+    old.client().put("key/1", "").await.unwrap();
+    drop(start().await);
+    old.client().put("key/2", "").await.unwrap();
+    let new = start().await;
+    drop(old);
+    assert_eq!(count(&new.client()).await, 2);
+    let status = new.status().unwrap();
+    assert_eq!(status.members, [(status.id, new.address().unwrap())]);
+    assert_eq!(new.backup(Vec::new()).await.unwrap().revision, status.revision);
 }

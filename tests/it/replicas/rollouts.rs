@@ -73,7 +73,7 @@ async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protec
     let mut pods = service.start(3).await;
     pods[0].replica.client().put("key/1", "").await.unwrap();
     assert_eq!(count(&pods[0].replica.client()).await, 1);
-    pods.truncate(1);
+    pods.drain(1..).for_each(|pod| pod.replica.crash());
     until_majority_is_lost(&pods[0]).await;
     assert_eq!(pods[0].replica.rollout_waits_for(), None);
     assert_holds(&service, service.place()).await;

@@ -1,0 +1,79 @@
+//! A PostgreSQL server in a temporary folder.
+
+use quorate_test_kit::{ChildProcess, Signal, eventually, free_port};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use tempfile::TempDir;
+use tokio_postgres::{Client, NoTls};
+
+/// PostgreSQL refuses to run as root.
+const UNPRIVILEGED: u32 = 65534;
+
+pub struct Postgres {
+    server: Option<ChildProcess>,
+    folder: TempDir,
+    port: u16,
+}
+
+/// The folder in `POSTGRES_BIN`, or else that of Debian's package.
+fn programs() -> PathBuf {
+    let of_debian = || {
+        let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
+        versions
+            .flatten()
+            .map(|it| it.path().join("bin"))
+            .filter(|it| it.join("initdb").exists())
+            .max()
+    };
+    let found = std::env::var_os("POSTGRES_BIN").map(PathBuf::from).or_else(of_debian);
+    found.expect("install PostgreSQL, or set POSTGRES_BIN to the folder of its initdb")
+}
+
+impl Postgres {
+    pub async fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        if folder.path().metadata().unwrap().uid() == 0 {
+            chown(&folder, Some(UNPRIVILEGED), None).unwrap();
+        }
+        let mut postgres = Self { server: None, folder, port: free_port() };
+        let options = ["--auth=trust", "--username=postgres", "--no-sync", "--locale=C"];
+        let made = postgres.command("initdb").args(options).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        postgres.start().await;
+        postgres
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(programs().join(program));
+        let owner = self.folder.path().metadata().unwrap().uid();
+        command.uid(owner).current_dir(&self.folder).args(["-D", "data"]);
+        command
+    }
+
+    pub async fn start(&mut self) {
+        let mut command = self.command("postgres");
+        command.args(["-F", "-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
+        self.server = Some(ChildProcess::with_log(&mut command, &self.folder.path().join("log")));
+        self.connect().await;
+    }
+
+    pub async fn stop(&mut self) {
+        let mut server = self.server.take().unwrap();
+        server.signal(Signal::INT);
+        assert!(server.ended().await.success());
+    }
+
+    pub fn url(&self) -> String {
+        format!("postgres://postgres@127.0.0.1:{}", self.port)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the task ends when its client is dropped")]
+    pub async fn connect(&self) -> Client {
+        let connect = async || tokio_postgres::connect(&self.url(), NoTls).await;
+        let (client, connection) = eventually("PostgreSQL answers", connect).await;
+        tokio::spawn(connection);
+        client
+    }
+}

@@ -1,0 +1,112 @@
+//! The options of a service.
+
+use super::handle::{App, AppSettings};
+use crate::error::Result;
+use crate::node::StartMode;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::ffi::OsStr;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// The options of an [`App`]. Made by [`App::from_env`].
+#[must_use = "the service starts only with `run`"]
+pub struct AppBuilder {
+    pub(super) mode: StartMode,
+    pub(super) settings: AppSettings,
+    pub(super) handles_signals: bool,
+    pub(super) stops: Vec<BoxFuture<'static, ()>>,
+    /// Gives a test group the handle of the running service.
+    pub(crate) opened: Arc<OnceLock<App>>,
+}
+
+impl App {
+    /// Reads from the `QUORATE_` variables whether this process runs alone, as a replica, as a
+    /// fixed member or as a remote client. [A service](crate::_docs::service) lists them.
+    /// `service` is the default for the name of a group of replicas, and for the data folder.
+    ///
+    /// # Errors
+    ///
+    /// [`BadOption`](crate::Reason::BadOption) if a variable is wrong, or if none says how to
+    /// start. The text lists the ways to start.
+    pub fn from_env(service: &str) -> Result<AppBuilder> {
+        Self::from_vars(service, std::env::vars_os())
+    }
+
+    /// Like [`from_env`](Self::from_env), with these variables in place of the environment.
+    ///
+    /// # Errors
+    ///
+    /// As for `from_env`.
+    pub fn from_vars<N: AsRef<OsStr>, V: AsRef<OsStr>>(
+        service: &str,
+        variables: impl IntoIterator<Item = (N, V)>,
+    ) -> Result<AppBuilder> {
+        let owned = |(name, value): (N, V)| (name.as_ref().to_owned(), value.as_ref().to_owned());
+        let variables: Vec<_> = variables.into_iter().map(owned).collect();
+        StartMode::read(service, &variables).map(AppBuilder::new)
+    }
+}
+
+impl AppBuilder {
+    pub(crate) fn new(mode: StartMode) -> Self {
+        let settings = AppSettings {
+            address: OnceLock::new(),
+            time_to_live: Duration::from_secs(5),
+            stop_within: Duration::from_secs(5),
+            gives_up_when_frozen: false,
+        };
+        Self { mode, settings, handles_signals: false, stops: Vec::new(), opened: Arc::default() }
+    }
+
+    /// Stops the service at SIGTERM and SIGINT (Ctrl-C). From [`run`](Self::run) on, these signals
+    /// no longer end the process by themselves. In a test group this option has no effect.
+    pub fn stop_on_signals(mut self) -> Self {
+        self.handles_signals = true;
+        self
+    }
+
+    /// Stops the service when `stop` completes.
+    pub fn stop_on(mut self, stop: impl Future + Send + 'static) -> Self {
+        self.stops.push(stop.map(drop).boxed());
+        self
+    }
+
+    /// How long the application and its work may go on after the request to stop. They are then
+    /// dropped. The default is 5 s. The same limit applies to the work of a shard that moves.
+    pub fn stop_within(mut self, time: Duration) -> Self {
+        self.settings.stop_within = time;
+        self
+    }
+
+    /// The address at which other processes reach the application, such as that of its HTTP
+    /// server. They get it as [`Owner::At`](super::Owner::At), so it has to differ between
+    /// processes. The default is only a name: `member-<id>` for a fixed member or a process that
+    /// is alone, and otherwise `<host>:<process id>`.
+    pub fn address(mut self, address: impl Into<String>) -> Self {
+        self.settings.address = address.into().into();
+        self
+    }
+
+    /// The time after which the locks and the work of a killed process pass on. The default is 5 s.
+    /// A time below five heartbeats of the group is raised to that.
+    pub fn time_to_live(mut self, time: Duration) -> Self {
+        self.settings.time_to_live = time;
+        self
+    }
+
+    /// Ends all sessions of this process when the application is [frozen](App::liveness), so that
+    /// its locks and its work pass on. **Work that blocks its thread then runs beside its
+    /// successor**, so use this only if all work is fenced.
+    pub fn give_up_when_frozen(mut self) -> Self {
+        self.settings.gives_up_when_frozen = true;
+        self
+    }
+}
+
+impl fmt::Debug for AppBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AppBuilder").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,359 @@
+//! [`App`], the handle that the application clones into its tasks and handlers.
+
+use super::participant::Participant;
+use super::watchdog::Watchdog;
+use crate::backoff::Backoff;
+use crate::client::{Client, Session};
+use crate::erased::{Tasks, boxed};
+use crate::error::{Error, Reason, Result};
+use crate::logging::{Awaited, LoggedCondition};
+use crate::node::GroupEvents;
+use crate::poison::IgnorePoison;
+use crate::recipes::{
+    ConfigBuilder, LeaderView, Leadership, LockGuard, Shard, ShardOwners, may_pass, revoke_lost,
+};
+use crate::types::{Health, Status};
+use futures::{FutureExt, select_biased};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, watch};
+use tokio::time::sleep;
+
+/// The pause between two looks at this process's memory, while a call waits for a change there.
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// A service that runs in a group. Clone it into tasks and handlers.
+/// [A service](crate::_docs::service) explains it.
+///
+/// ```no_run
+/// # async fn f() -> quorate::Result<()> {
+/// quorate::App::from_env("billing")?.stop_on_signals().run(async |app| {
+///     let limit = app.config("limit", 100).await?;
+///     println!("serving with the limit {}", limit.get());
+///     app.stopping().await;
+///     Ok(())
+/// }).await
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct App(pub(super) Arc<AppState>);
+
+#[derive(Debug)]
+pub(super) struct AppSettings {
+    /// Gets its default when the participant has started.
+    pub(super) address: OnceLock<String>,
+    pub(super) time_to_live: Duration,
+    pub(super) stop_within: Duration,
+    pub(super) gives_up_when_frozen: bool,
+}
+
+pub(super) struct AppState {
+    pub(super) settings: AppSettings,
+    pub(super) runtime: Handle,
+    pub(super) client: Client,
+    /// `None` before the start and from the shutdown on. Only `run` clones the `Arc`.
+    pub(super) participant: watch::Sender<Option<Arc<Participant>>>,
+    pub(super) awaited: Awaited,
+    pub(super) is_stopping: watch::Sender<bool>,
+    /// The first error that has ended the service.
+    pub(super) failure: OnceLock<Error>,
+    /// The supervised work. `None` once the service stops.
+    pub(super) tasks: Mutex<Option<Tasks>>,
+    pub(super) watchdog: Arc<Watchdog>,
+    pub(super) elections: Mutex<BTreeMap<String, Arc<KnownElection>>>,
+    pub(super) shards: Mutex<BTreeMap<String, Arc<KnownShards>>>,
+    session: Mutex<Option<Session>>,
+    /// Held while a session is opened, so that all callers share one attempt and one warning.
+    opening: tokio::sync::Mutex<LoggedCondition>,
+}
+
+/// The latest leadership of this process, and a view that opens when it is first needed.
+#[derive(Default)]
+pub(super) struct KnownElection {
+    pub(super) own: Mutex<Weak<Leadership>>,
+    pub(super) view: OnceCell<LeaderView>,
+}
+
+/// The shards whose work runs in this process, and a view that opens when it is first needed.
+#[derive(Default)]
+pub(super) struct KnownShards {
+    pub(super) count: OnceLock<u32>,
+    pub(super) own: watch::Sender<BTreeMap<u32, Arc<Shard>>>,
+    pub(super) view: OnceCell<ShardOwners>,
+}
+
+/// The source of the error with which a wait for the group ends when the service stops.
+#[derive(Debug)]
+pub(super) struct ServiceStops;
+
+impl fmt::Display for ServiceStops {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the process is stopping")
+    }
+}
+
+impl std::error::Error for ServiceStops {}
+
+impl App {
+    pub(super) fn new(settings: AppSettings, runtime: Handle, client: Client) -> Self {
+        let awaited = Awaited::default();
+        awaited.set("the process is starting".to_owned());
+        Self(Arc::new(AppState {
+            settings,
+            runtime,
+            client,
+            participant: watch::Sender::new(None),
+            awaited,
+            is_stopping: watch::Sender::new(false),
+            failure: OnceLock::new(),
+            tasks: Mutex::new(Some(Tasks::default())),
+            watchdog: Arc::default(),
+            elections: Mutex::default(),
+            shards: Mutex::default(),
+            session: Mutex::default(),
+            opening: LoggedCondition::new(Duration::from_secs(30)).into(),
+        }))
+    }
+
+    /// The client for reads, writes and watches. Its requests wait for the group until their
+    /// timeout, which is ten seconds by default.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    /// Returns a session that is alive: the shared one, or a new one if that is lost. Call this
+    /// for each use of a recipe, and do not keep the session. Waits for the group without a limit.
+    /// Closing the session would end the locks and the work of all other tasks too.
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`](Reason::Closed) if the service stops and has no session, or the error of the
+    /// group if it refuses this process permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn session(&self) -> Result<Session> {
+        match self.live_session() {
+            Some(session) => Ok(session),
+            None => self.unless_stopping(self.open_session()).await?,
+        }
+    }
+
+    fn live_session(&self) -> Option<Session> {
+        self.0.session.lock().ignore_poison().clone().filter(Session::is_alive)
+    }
+
+    pub(super) fn take_session(&self) -> Option<Session> {
+        self.0.session.lock().ignore_poison().take()
+    }
+
+    #[boxed]
+    async fn open_session(&self) -> Result<Session> {
+        let mut waiting = self.0.opening.lock().await;
+        if let Some(session) = self.live_session() {
+            return Ok(session);
+        }
+        self.take_session().inspect(revoke_lost);
+        let client = self.when_started(Participant::client).await;
+        let mut time_to_live = self.0.settings.time_to_live;
+        let mut pauses = Backoff::outage();
+        loop {
+            let error = match client.session(time_to_live).await {
+                Ok(session) => {
+                    waiting.ends();
+                    return Ok(self.0.session.lock().ignore_poison().insert(session).clone());
+                }
+                Err(error) => error,
+            };
+            match error.reason() {
+                Reason::TtlTooSmall { floor, .. } if *floor > time_to_live => time_to_live = *floor,
+                _ if !may_pass(&error) => return Err(error),
+                _ => client.sleep(pauses.next()).await,
+            }
+            if waiting.holds().is_some() {
+                tracing::warn!(%error, "locks and work wait, because no session can be opened");
+            }
+        }
+    }
+
+    /// Waits for the lock with this name, also through an outage of the group. The call has no time
+    /// limit, so put it into `tokio::time::timeout` in a handler.
+    ///
+    /// # Errors
+    ///
+    /// As for [`session`](Self::session), and the error of the group if it refuses the lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future withdraws from the queue.
+    pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
+        self.wait_for_lock(name.as_ref()).await
+    }
+
+    #[boxed]
+    async fn wait_for_lock(&self, name: &str) -> Result<LockGuard> {
+        let mut pauses = Backoff::outage();
+        loop {
+            match self.session().await?.lock_as(name, self.address()).await {
+                Err(error) if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
+                locked => return locked,
+            }
+            self.client().sleep(pauses.next()).await;
+        }
+    }
+
+    /// Opens a configuration, as [`Client::config_with`] with
+    /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
+    /// with [`Closed`](Reason::Closed).
+    pub fn config<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
+    where
+        T: Serialize + DeserializeOwned + Send + Sync + 'static,
+    {
+        let builder = self.client().config_with(key, default).open_in_outage();
+        builder.unless(self.0.is_stopping.subscribe(), stop_error())
+    }
+
+    /// Asks the service to stop in order. Does not wait.
+    pub fn stop(&self) {
+        if !self.0.is_stopping.send_replace(true) {
+            tracing::info!("stopping");
+        }
+    }
+
+    /// Completes when the service has begun to stop. The future borrows nothing, so a server can
+    /// take it for its graceful shutdown.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_stopping = self.0.is_stopping.subscribe();
+        async move { drop(is_stopping.wait_for(|it| *it).await) }
+    }
+
+    /// Whether the service has begun to stop.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        *self.0.is_stopping.borrow()
+    }
+
+    /// Waits until the group serves this process. The call has no time limit.
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`](Reason::Closed) if the service stops first.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn ready(&self) -> Result<()> {
+        while self.look(|it| it.health().is_none_or(|it| it.is_ready)) != Some(true) {
+            self.unless_stopping(sleep(POLL_PAUSE)).await?;
+        }
+        Ok(())
+    }
+
+    /// The answer for a liveness probe. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the process should be restarted: its member has failed, or the application
+    /// is *frozen*. That means that the closure of `run`, or supervised work, has not been able to
+    /// run for the [time to live](super::AppBuilder::time_to_live). An outage is no such reason.
+    pub fn liveness(&self) -> Result<()> {
+        let failure = self.health().filter(|it| !it.is_alive).map(|it| it.to_string());
+        answer(failure.or_else(|| self.0.watchdog.frozen()))
+    }
+
+    /// The answer for a readiness probe. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// The reason why a rolling update has to wait for this process. A replica or a remote client
+    /// that has once been served stays ready in an outage, until it stops. A fixed member is ready
+    /// while it votes in a group that works.
+    pub fn readiness(&self) -> Result<()> {
+        let starting = || Some(format!("not ready: {}", self.0.awaited.get()));
+        answer(match self.is_stopping() {
+            true => Some(format!("not ready: {ServiceStops}")),
+            false => self.look(Participant::unreadiness).unwrap_or_else(starting),
+        })
+    }
+
+    /// The health of this process's replica or member, if it has one now. Never waits.
+    #[must_use]
+    pub fn health(&self) -> Option<Health> {
+        self.look(Participant::health)?
+    }
+
+    /// The status of this process's member, if it has one now. Never waits.
+    #[must_use]
+    pub fn status(&self) -> Option<Status> {
+        self.look(Participant::status)?
+    }
+
+    /// Waits until this process's replica or member has started, and subscribes to its events.
+    /// The stream is empty for a remote client, and if the service stops first.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn events(&self) -> GroupEvents {
+        let events = self.unless_stopping(self.when_started(Participant::events)).await;
+        events.unwrap_or_else(|_| GroupEvents::of(None))
+    }
+
+    /// The [address](super::AppBuilder::address) under which this process holds locks and work.
+    /// Its default is empty while a fixed member or a remote client starts.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        self.0.settings.address.get().map_or("", String::as_str)
+    }
+
+    /// Stops the service, so that `run` returns `error`.
+    pub(super) fn fail(&self, error: Error) {
+        self.0.failure.get_or_init(|| error);
+        self.stop();
+    }
+
+    pub(super) async fn unless_stopping<F: Future>(&self, wait: F) -> Result<F::Output> {
+        select_biased! {
+            () = self.stopping().fuse() => Err(stop_error()),
+            output = wait.fuse() => Ok(output),
+        }
+    }
+
+    fn look<T>(&self, read: fn(&Participant) -> T) -> Option<T> {
+        self.0.participant.borrow().as_deref().map(read)
+    }
+
+    async fn when_started<T>(&self, read: fn(&Participant) -> T) -> T {
+        let mut participant = self.0.participant.subscribe();
+        loop {
+            if let Some(value) = self.look(read) {
+                return value;
+            }
+            // Cannot fail: `self` holds the sender.
+            _ = participant.changed().await;
+        }
+    }
+}
+
+fn stop_error() -> Error {
+    Error::new(Reason::Closed).because(ServiceStops)
+}
+
+fn answer(failure: Option<String>) -> Result<()> {
+    let error =
+        |text: String| Error::new(Reason::Unreachable { detail: text.clone() }).worded(text);
+    failure.map(error).map_or(Ok(()), Err)
+}
+
+impl fmt::Debug for App {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("App").field("settings", &self.0.settings).finish_non_exhaustive()
+    }
+}

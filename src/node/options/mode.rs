@@ -1,0 +1,132 @@
+//! Chooses from the variables of a service how its process takes part in the group.
+
+use super::values::{self, OptionValue};
+use super::variables::{PREFIX, clean_name};
+use super::{NodeOptions, bad_option};
+use crate::api::address;
+use crate::client::{Client, ClientBuilder};
+use crate::error::Result;
+use crate::node::Replica;
+use crate::types::Credentials;
+use futures::future::BoxFuture;
+use std::ffi::OsString;
+use std::path::Path;
+
+const WAYS_TO_START: &str = "no variable says how to start. Set one of these: \
+    QUORATE_SOLO=true to run alone, as on a laptop; \
+    QUORATE_PEERS=<name of all replicas>:7401 for a replica; \
+    QUORATE_FORM or QUORATE_JOIN, with QUORATE_DATA_DIR, for a fixed member; \
+    QUORATE_ENDPOINTS=<host>:7401 for a client of a group that runs elsewhere";
+
+/// How the process of a service starts.
+pub(crate) enum StartMode {
+    Solo(NodeOptions),
+    /// The future opens the replica.
+    Replica(BoxFuture<'static, Result<Replica>>),
+    Member(NodeOptions),
+    Remote(ClientBuilder),
+}
+
+/// Reads the variables that only a client has.
+struct ClientVariables<'a>(&'a [(OsString, OsString)]);
+
+impl StartMode {
+    pub(crate) fn read(service: &str, variables: &[(OsString, OsString)]) -> Result<Self> {
+        let is_allowed = |it: char| it.is_alphanumeric() || "-_.".contains(it);
+        if !service.starts_with(char::is_alphanumeric) || !service.chars().all(is_allowed) {
+            return Err(bad_option(format!(
+                "the name of the service is {service:?}: begin it with a letter or a digit, and \
+                 use only those and `-_.`, because it can name a folder"
+            )));
+        }
+        let mut options = NodeOptions::from_vars(PREFIX, variables.iter().cloned())?;
+        let folder = Path::new("quorate-data").join(service);
+        let variables = ClientVariables(variables);
+        let endpoints = variables.get("ENDPOINTS", values::addresses).transpose();
+        if options.solo {
+            if endpoints.is_some() && options.listen.is_none() && options.data_dir.is_none() {
+                let why =
+                    "QUORATE_SOLO and QUORATE_ENDPOINTS exclude each other: unset one of them";
+                return Err(bad_option(why.to_owned()));
+            }
+            options.data_dir.get_or_insert(folder);
+            // Fencing tokens are revisions. If they began at 1 in each new folder, a developer's
+            // database would refuse them, because it has seen larger ones.
+            options.revisions_from_clock = true;
+            return Ok(Self::Solo(options));
+        }
+        if let Some(peer) = options.peers.first() {
+            let (_, port) = address::parse(peer).map_err(bad_option)?;
+            options.listen.get_or_insert(format!("0.0.0.0:{port}"));
+            options.data_dir.get_or_insert(folder);
+            options.group_name.get_or_insert(service.to_owned());
+            options.expect.get_or_insert(3);
+            return Ok(Self::Replica(Box::pin(async move { options.open_replica().await })));
+        }
+        if !options.form.is_empty() || !options.join.is_empty() {
+            drop(options.builder()?);
+            options.check_start()?;
+            return Ok(Self::Member(options));
+        }
+        let endpoints = endpoints.ok_or_else(|| bad_option(WAYS_TO_START.to_owned()))??;
+        // A member may have `QUORATE_ENDPOINTS` too, for the command line in its container.
+        if options.data_dir.is_some() {
+            let folder = options.describe("data_dir");
+            return Err(bad_option(format!(
+                "{folder}, which a client does not use, and {WAYS_TO_START}"
+            )));
+        }
+        let builder = with_security(Client::builder().endpoints(endpoints), &options)?;
+        Ok(Self::Remote(
+            variables.credentials()?.into_iter().fold(builder, ClientBuilder::credentials),
+        ))
+    }
+}
+
+fn with_security(builder: ClientBuilder, options: &NodeOptions) -> Result<ClientBuilder> {
+    #[cfg(feature = "tls")]
+    if let Some(asking) = options.tls_option() {
+        let why = format!("{} needs this PEM file", options.naming.of(asking));
+        let authority = options.cacert.as_ref().ok_or_else(|| options.missing("cacert", &why))?;
+        let mut tls = crate::wire::Tls::new(authority);
+        match (&options.cert, &options.key) {
+            // The key may be in the file of the certificate.
+            (Some(cert), key) => tls = tls.identity(cert, key.as_ref().unwrap_or(cert)),
+            (None, Some(_)) => return Err(options.missing("cert", "a key needs its certificate")),
+            (None, None) => {}
+        }
+        if !options.member_names.is_empty() {
+            tls = tls.member_names(&options.member_names);
+        }
+        return Ok(builder.tls(tls));
+    }
+    Ok(if options.plaintext { builder.plaintext() } else { builder })
+}
+
+impl ClientVariables<'_> {
+    fn get<T>(
+        &self,
+        name: &str,
+        parse: fn(&OptionValue) -> Result<T, String>,
+    ) -> Result<Option<T>> {
+        let name = format!("{PREFIX}{name}");
+        let found = self.0.iter().rfind(|it| clean_name(&it.0.to_string_lossy()) == name);
+        let value = found.map(|it| OptionValue::Text(it.1.to_string_lossy().into_owned()));
+        let parsed = value.filter(|it| !it.is_blank()).map(|it| parse(&it));
+        parsed.transpose().map_err(|why| bad_option(format!("{name} {why}")))
+    }
+
+    fn credentials(&self) -> Result<Option<Credentials>> {
+        let user = self.get("USER", values::text)?;
+        let password = self.get("PASSWORD_FILE", values::path)?;
+        match (user, password, self.get("TOKEN_FILE", values::path)?) {
+            (None, None, token) => Ok(token.map(Credentials::token_file)),
+            (Some(user), Some(file), None) => Ok(Some(Credentials::password_file(user, file))),
+            _ => Err(bad_option(
+                "for a login, set either QUORATE_TOKEN_FILE, or both QUORATE_USER and \
+                 QUORATE_PASSWORD_FILE"
+                    .to_owned(),
+            )),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Runs a service of [`App`] as replicas of a test group, and replaces them in a rolling update.
+
+use super::driver::Driver;
+use super::group::{Group, GroupBuilder};
+use super::process::ServiceStarter;
+use crate::app::{App, AppBuilder};
+use crate::error::Result;
+use futures::FutureExt;
+
+impl GroupBuilder {
+    /// Starts the processes as replicas of a service, and waits until their group works.
+    /// `service` gets the index of a process, and a builder in place of [`App::from_env`]. The
+    /// default [address](AppBuilder::address) is `process-<index>`. If `service` fails later, the
+    /// test fails. [A service](crate::_docs::service#tests) has an example.
+    ///
+    /// # Errors
+    ///
+    /// As for [`start`](Self::start), and the error of a service that fails during its start.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future ends the group.
+    pub async fn start_service(
+        self,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<Group> {
+        self.start_with(Some(starter(service))).await
+    }
+}
+
+impl Group {
+    /// The handle of the service in this process. Use it only inside [`on`](Self::on).
+    ///
+    /// # Panics
+    ///
+    /// If the process runs no service.
+    pub async fn app(&self, index: usize) -> App {
+        let look = move |it: &mut Driver| it.slots.get(index)?.running.as_ref()?.app.get().cloned();
+        self.ask(look).await.unwrap_or_else(|| panic!("process {index} runs no service"))
+    }
+
+    /// Replaces each running replica by one that runs `service`, with a new index and an empty
+    /// folder. An old replica is shut down when its successor is ready. Returns the new indexes.
+    ///
+    /// # Errors
+    ///
+    /// The error of a new replica that fails before it is ready. The update ends there.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the update half done.
+    pub async fn rolling_update(
+        &self,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<Vec<usize>> {
+        let mut indexes = Vec::new();
+        for old in self.ask(|driver| driver.replicas()).await {
+            indexes.push(self.add_process(Some(starter(service.clone()))).await?);
+            self.shutdown(old).await;
+        }
+        Ok(indexes)
+    }
+}
+
+fn starter(
+    service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+) -> ServiceStarter {
+    std::sync::Arc::new(std::sync::Mutex::new(move |index, builder| {
+        let service = service.clone();
+        async move { service(index, builder).await }.boxed_local()
+    }))
+}

@@ -17,7 +17,7 @@
 //! The numbers are hexadecimal. Two additions at the same time foresee the same id, so the group refuses the second role.
 
 use quorate::auth::{AccessRole, Auth, Permission, PolicyRefusal};
-use quorate::{KeyRange, Node, NodeId, Reason, Result, Status};
+use quorate::{KeyRange, Node, NodeId, Reason, Replica, Result, Status};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -113,6 +113,8 @@ impl Admission {
 #[derive(Debug)]
 pub struct Admissions {
     auth: Auth,
+    /// Replicas choose their members by themselves, so they admit none.
+    pub(crate) is_of_replica: bool,
     /// Handlers cannot borrow the node, so they ask [`Self::run`] for the next id.
     ask: mpsc::Sender<oneshot::Sender<NodeId>>,
     asked: Mutex<mpsc::Receiver<oneshot::Sender<NodeId>>>,
@@ -122,7 +124,12 @@ impl Admissions {
     /// The admissions of the group of `node`.
     pub fn new(node: &Node) -> Self {
         let (ask, asked) = mpsc::channel(1);
-        Self { auth: node.client().auth(), ask, asked: Mutex::new(asked) }
+        Self { auth: node.client().auth(), is_of_replica: false, ask, asked: Mutex::new(asked) }
+    }
+
+    pub(crate) fn of_replica(replica: &Replica) -> Self {
+        let (ask, asked) = mpsc::channel(1);
+        Self { auth: replica.client().auth(), is_of_replica: true, ask, asked: Mutex::new(asked) }
     }
 
     /// All stored admissions. Without a majority, they are those that this member knows.

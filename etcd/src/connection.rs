@@ -8,7 +8,7 @@ use crate::metrics::recorder::MemberMetrics;
 use bytes::Bytes;
 use prost_reflect::DescriptorPool;
 use quorate::auth::{Authenticator, Login, Permission};
-use quorate::{Client, Consistency, Node, Revision};
+use quorate::{Client, Consistency, Revision};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -55,6 +55,13 @@ pub(crate) struct Shared {
     pub(crate) descriptors: OnceLock<Option<DescriptorPool>>,
 }
 
+/// What a server needs of its member.
+pub(crate) struct MemberParts {
+    pub(crate) status: quorate::Status,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) admissions: Admissions,
+}
+
 /// What happens to calls that require a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
@@ -68,15 +75,14 @@ pub(crate) enum Leader {
 
 impl Shared {
     pub(crate) fn new(
-        node: &Node,
+        MemberParts { status, authenticator, admissions }: MemberParts,
         version: String,
         peer_scheme: &'static str,
         member_metrics: MemberMetrics,
     ) -> Self {
-        let status = node.status();
         Self {
-            authenticator: node.authenticator(),
-            admissions: Admissions::new(node),
+            authenticator,
+            admissions,
             cluster_id: status.group as u64,
             member_id: status.id.get(),
             version,

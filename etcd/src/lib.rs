@@ -33,6 +33,7 @@ mod errors;
 pub mod fuzz;
 mod grpc;
 mod handshakes;
+mod host;
 mod json;
 #[doc(hidden)]
 pub mod messages;

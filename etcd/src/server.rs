@@ -2,8 +2,9 @@
 
 use crate::authority::RepairedAuthority;
 use crate::callers::Callers;
-use crate::connection::{Connection, Leader, Shared};
+use crate::connection::{Connection, Shared};
 use crate::handshakes::HandshakeLog;
+use crate::host::Host;
 use crate::metrics::recorder::MemberMetrics;
 use crate::{grpc, json, probes};
 use bytes::Bytes;
@@ -12,16 +13,16 @@ use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate::{GroupEvent, Node};
+use quorate::{Node, Replica};
 use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -39,11 +40,6 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(20);
 /// The server pings an idle HTTP/2 connection at this interval, and closes it if the answer takes as long again. That frees
 /// the watches and the waiting lock calls of a client whose host has vanished.
 const PING_TIME: Duration = Duration::from_secs(30);
-/// After this long without a leader, the member refuses new calls that require one.
-const LEADERLESS_TIME: Duration = Duration::from_secs(1);
-/// After this many heartbeats without a leader, the member ends the streams that require one. That is the time of three
-/// elections. Ending them is expensive: Kubernetes then reads all its objects again.
-const LEADERLESS_HEARTBEATS: u32 = 30;
 /// How long a server that stops waits for its calls and connections to end.
 const STOP_TIME: Duration = Duration::from_secs(5);
 /// How many bytes of a call a client may send before the server has read them.
@@ -83,7 +79,7 @@ pub async fn serve(node: &Node, listener: TcpListener) -> Result<Infallible, Ser
 #[derive(Debug)]
 #[must_use = "a server does nothing before `serve`"]
 pub struct Server<'a> {
-    node: &'a Node,
+    host: Host<'a>,
     listeners: Vec<Listener>,
     allows_plaintext: bool,
     version: String,
@@ -133,9 +129,20 @@ impl std::error::Error for ServeError {}
 impl<'a> Server<'a> {
     /// Creates a server without listeners.
     pub fn new(node: &'a Node) -> Self {
+        Self::of(Host::Node(node))
+    }
+
+    /// Creates a server without listeners for a replica. It serves while the replica is a member,
+    /// and otherwise closes each connection, so give etcd's clients the addresses of all replicas.
+    /// `member add` is refused, because the replicas choose the members.
+    pub fn for_replica(replica: &'a Replica) -> Self {
+        Self::of(Host::Replica(replica))
+    }
+
+    fn of(host: Host<'a>) -> Self {
         let version = REPORTED_VERSION.to_owned();
         Self {
-            node,
+            host,
             listeners: Vec::new(),
             allows_plaintext: false,
             version,
@@ -233,53 +240,34 @@ impl<'a> Server<'a> {
                 return Err(ServeError::PlaintextRefused(address));
             }
         }
-        let shared =
-            Arc::new(Shared::new(self.node, self.version, self.peer_scheme, self.member_metrics));
-        let accepts = join_all(self.listeners.into_iter().map(|it| it.accept(&shared)));
+        let Self { host, listeners, version, peer_scheme, member_metrics, .. } = self;
+        let member = watch::Sender::new(None);
+        let stopping = watch::Sender::new(());
+        let accepts =
+            join_all(listeners.into_iter().map(|it| it.accept(&member, stopping.subscribe())));
         let stop = async {
             let output = stop.await;
-            shared.is_stopping.send_replace(true);
+            stopping.send_replace(());
+            member.borrow().iter().for_each(|it| _ = it.is_stopping.send_replace(true));
             output
         };
+        let share =
+            |parts| Shared::new(parts, version.clone(), peer_scheme, member_metrics.clone());
         tokio::select! {
+            biased; // The member has to be known before the first connection.
+            error = host.follow(&member, share) => Err(ServeError::NodeFailed(error)),
             (output, _) = futures::future::join(stop, accepts) => Ok(output),
-            never = shared.admissions.run(self.node) => match never {},
-            never = follow_leader(self.node, &shared) => match never {},
-            error = self.node.failed() => Err(ServeError::NodeFailed(error)),
-        }
-    }
-}
-
-/// Keeps the term, the number of leader changes and `Shared::leader` up to date.
-async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
-    let (mut events, mut last_term) = (node.events(), 0);
-    let mut lost_at: Option<Instant> = None;
-    loop {
-        let status = node.status();
-        shared.term.store(status.term, Ordering::Relaxed);
-        lost_at = status.leader.is_none().then(|| lost_at.unwrap_or_else(Instant::now));
-        let leader = match lost_at.map(|at| at.elapsed()).filter(|it| *it >= LEADERLESS_TIME) {
-            None => Leader::Expected,
-            Some(lasted) if lasted / LEADERLESS_HEARTBEATS < node.heartbeat() => Leader::Missing,
-            Some(_) => Leader::Lost,
-        };
-        shared.leader.send_if_modified(|was| std::mem::replace(was, leader) != leader);
-        let wait = if lost_at.is_some() { LEADERLESS_TIME / 10 } else { LEADERLESS_TIME };
-        match timeout(wait, events.recv()).await {
-            Ok(Some(GroupEvent::LeaderFound { term, .. })) if term != last_term => {
-                last_term = term;
-                shared.counters.leader_changes.fetch_add(1, Ordering::Relaxed);
-            }
-            // The node has ended, and `serve` is about to return.
-            Ok(None) => std::future::pending().await,
-            Ok(Some(_)) | Err(_) => {}
         }
     }
 }
 
 impl Listener {
     /// Serves connections until the server stops, and then waits for them to end.
-    async fn accept(self, shared: &Arc<Shared>) {
+    async fn accept(
+        self,
+        member: &watch::Sender<Option<Arc<Shared>>>,
+        mut stop: watch::Receiver<()>,
+    ) {
         let mut connections = JoinSet::new();
         let mut warned_at: Option<Instant> = None;
         let mut warn = |cause: &dyn fmt::Display| {
@@ -292,7 +280,7 @@ impl Listener {
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
-                () = shared.stopping() => break,
+                _ = stop.changed() => break,
                 Some(ended) = connections.join_next() => {
                     if let Ok(Some((caller, cause))) = ended {
                         handshakes.refused(caller, &cause);
@@ -305,7 +293,8 @@ impl Listener {
                     warn(&"the listener has 10,000 connections")
                 }
                 Ok((stream, caller)) => {
-                    let connection = Connection::new(Arc::clone(shared));
+                    let Some(shared) = member.borrow().clone() else { continue };
+                    let connection = Connection::new(shared);
                     let served =
                         serve_connection(stream, self.tls.clone(), connection, self.has_api);
                     connections.spawn(async move {

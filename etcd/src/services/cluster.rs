@@ -210,6 +210,10 @@ pub(crate) async fn add(
 ) -> Result<MemberAddResponse, Status> {
     let address = peer_address(connection, &request.peer_ur_ls)?;
     let mut roll = Roll::for_change(connection).await?;
+    if connection.shared.admissions.is_of_replica {
+        let why = "quorate: replicas choose their members by themselves: start another replica";
+        return Err(Status::failed_precondition(why));
+    }
     roll.check_free(&address, None)?;
     // Only the id of the next member can be foreseen.
     if let Some(other) = roll.unstarted().next() {

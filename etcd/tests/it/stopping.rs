@@ -55,3 +55,29 @@ async fn a_client_that_never_finishes_its_request_does_not_keep_the_server_runni
         tokio::time::timeout(LONG, futures::future::join(put, served)).await.unwrap();
     assert!(put.is_err() && served.is_ok());
 }
+
+#[tokio::test]
+async fn a_replica_serves_from_when_it_is_a_member_and_adds_no_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = quorate_test_kit::free_address();
+    let builder = quorate::Node::builder(folder.path()).listen(&address).group_name("test");
+    let replica = builder.open_replica(quorate::Autopilot::dns(address, 1)).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let calls = async {
+        replica.started().await.unwrap();
+        replica.client().put("k", "v").await.unwrap();
+        let endpoint = format!("127.0.0.1:{port}");
+        let etcdctl = async |arguments: &[&str]| {
+            let mut command = std::process::Command::new("etcdctl");
+            command.args(["--endpoints", &endpoint]).args(arguments);
+            let output =
+                tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        };
+        eventually("the member serves", async || etcdctl(&["get", "k"]).await == "k\nv\n").await;
+        let refusal = etcdctl(&["member", "add", "b", "--peer-urls=http://127.0.0.1:1"]).await;
+        assert!(refusal.contains("start another replica"), "{refusal}");
+    };
+    quorate_etcd::Server::for_replica(&replica).listen(listener).serve_until(calls).await.unwrap();
+}

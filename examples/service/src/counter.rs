@@ -5,15 +5,13 @@
 
 use anyhow::{Context, Result, ensure};
 use quorate::recipes::{Config, Leadership};
-use quorate::{Client, Compare, Op, Reason, Revision, Session};
+use quorate::{App, Client, Compare, Op, Revision};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const VALUE: &str = "counter/value";
-/// If the leader of the election is killed or cut off, another process leads after this time. A heartbeat above
-/// 2 s needs a longer one.
-const TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Settings {
@@ -21,34 +19,27 @@ pub struct Settings {
 }
 
 /// Reads the settings, and keeps them current.
-pub async fn settings(client: &Client) -> quorate::Result<Config<Settings>> {
-    patiently(|| client.config("counter/settings", Settings { step: 1 })).await
+pub async fn settings(app: &App) -> quorate::Result<Config<Settings>> {
+    app.config("counter/settings", Settings { step: 1 }).keep(0).await
 }
 
-/// Campaigns under `name`, and counts whenever this process leads. Returns only after a permanent error.
-pub async fn run(client: &Client, name: &str, settings: &Config<Settings>) -> quorate::Result<()> {
-    let session = patiently(|| open_session(client)).await?;
-    let election = session.election("counter");
-    let counting = election.run_as_leader(name, async |leadership| {
-        tracing::info!("{name} counts now, with the fencing token {}", leadership.token());
+/// The work of the leader. A step is one transaction, so the work can stop at any moment.
+pub async fn count(
+    (app, settings): (App, Config<Settings>),
+    leadership: Arc<Leadership>,
+) -> Result<()> {
+    tracing::info!("{} counts now, with the fencing token {}", app.address(), leadership.token());
+    let counting = async {
         loop {
-            if let Err(error) = add(client, &leadership, settings.get().step).await {
+            if let Err(error) = add(app.client(), &leadership, settings.get().step).await {
                 tracing::warn!("a step of the counter has failed: {error:#}");
             }
             sleep(Duration::from_secs(1)).await;
         }
-    });
-    counting.await
-}
-
-/// Opens a session for [`TTL`], or for the shortest time that the heartbeat of the group allows.
-async fn open_session(client: &Client) -> quorate::Result<Session> {
-    match client.session(TTL).await {
-        Err(error) => match error.reason() {
-            Reason::TtlTooSmall { floor, .. } => client.session(*floor).await,
-            _ => Err(error),
-        },
-        opened => opened,
+    };
+    tokio::select! {
+        never = counting => never,
+        () = leadership.stop_requested() => Ok(()),
     }
 }
 
@@ -68,18 +59,4 @@ async fn add(client: &Client, leadership: &Leadership, step: u64) -> Result<()> 
         .await?;
     ensure!(outcome.succeeded, "another process leads, or has changed {VALUE}");
     Ok(())
-}
-
-/// Repeats `call` while the group is unavailable. A restart of this process would not bring the group back.
-pub async fn patiently<T, F>(call: impl Fn() -> F) -> quorate::Result<T>
-where
-    F: Future<Output = quorate::Result<T>>,
-{
-    loop {
-        match call().await {
-            Err(error) if error.is_retryable() => tracing::warn!("waiting for the group: {error}"),
-            done => return done,
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
 }

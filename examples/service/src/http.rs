@@ -11,14 +11,13 @@ use crate::counter::Settings;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Router, routing::get};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use quorate::App;
 use quorate::recipes::Config;
-use quorate::{Node, Replica, Status};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// The upper bounds of the histograms of times, in seconds. Without them the exporter makes summaries, which cannot be
 /// added up over members.
@@ -27,101 +26,77 @@ const BUCKETS: &[f64] = &[
     5.0, 10.0,
 ];
 
-/// What the process is doing. The probes answer from this.
-pub enum Phase {
-    /// There is no node or client yet, for this reason.
-    Starting(&'static str),
-    /// The node, and what to do while it is a learner.
-    Member(Arc<Node>, watch::Receiver<String>),
-    Replica(Arc<Replica>),
-    Client(Config<Settings>),
-    Stopping,
+/// What the probes answer from.
+pub struct Probed {
+    app: App,
+    pub settings: OnceLock<Config<Settings>>,
+    /// While a fixed member is a learner: the command that makes it a voter.
+    pub advice: watch::Sender<Option<String>>,
 }
 
-/// Installs the recorder of metrics, and serves until the returned tasks are dropped. Call this before the node starts:
-/// a node reports to the recorder that exists at its start.
-pub fn serve(listener: TcpListener, phase: watch::Receiver<Phase>) -> anyhow::Result<JoinSet<()>> {
-    let recorder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), BUCKETS)?
-        .install_recorder()?;
+impl Probed {
+    pub fn new(app: App) -> Self {
+        Self { app, settings: OnceLock::new(), advice: watch::Sender::new(None) }
+    }
+
+    fn unreadiness(&self) -> Option<String> {
+        let health = self.app.health();
+        if let Err(why) = self.app.readiness() {
+            let advice =
+                self.advice.borrow().clone().filter(|_| health.is_some_and(|it| it.is_ready));
+            return advice.or(Some(why.to_string()));
+        }
+        // Only a remote client has no health.
+        let is_stale = health.is_none() && self.settings.get().is_none_or(Config::is_stale);
+        is_stale.then(|| "not ready: the settings may be out of date".to_owned())
+    }
+}
+
+/// Call this before the service starts: a member reports to the recorder that exists at its start.
+pub fn install_recorder() -> anyhow::Result<PrometheusHandle> {
+    let seconds = Matcher::Suffix("_seconds".to_owned());
+    Ok(PrometheusBuilder::new().set_buckets_for_metric(seconds, BUCKETS)?.install_recorder()?)
+}
+
+pub async fn serve(listener: TcpListener, recorder: PrometheusHandle, probed: Arc<Probed>) {
     let rendered = recorder.clone();
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/rolloutz", get(rolloutz))
         .route("/metrics", get(move || std::future::ready(rendered.render())))
-        .with_state(phase);
-
-    let mut tasks = JoinSet::new();
-    tasks.spawn(async move {
-        if let Err(error) = axum::serve(listener, router).await {
-            tracing::error!("the probes are not served any more: {error}");
-        }
-    });
-    // The recorder keeps each sample of a histogram until the next scrape or upkeep. Without a scraper it would fill
-    // the memory.
-    tasks.spawn(async move {
+        .with_state(probed);
+    // The recorder keeps each sample until the next scrape or upkeep. Without a scraper it would
+    // fill the memory.
+    let upkeep = async {
         loop {
             tokio::time::sleep(Duration::from_secs(5)).await;
             recorder.run_upkeep();
         }
-    });
-    Ok(tasks)
+    };
+    tokio::select! {
+        () = upkeep => {}
+        ended = axum::serve(listener, router) => tracing::error!(?ended, "the probes have ended"),
+    }
 }
 
-async fn livez(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
-    let failure = match &*phase.borrow() {
-        Phase::Member(node, _) => {
-            Some(node.health()).filter(|it| !it.is_alive).map(|it| it.to_string())
-        }
-        Phase::Replica(replica) => {
-            Some(replica.health()).filter(|it| !it.is_alive).map(|it| it.to_string())
-        }
-        Phase::Client(settings) => settings.ended().map(|error| error.to_string()),
-        Phase::Starting(_) | Phase::Stopping => None,
-    };
-    answer(failure, "alive")
+async fn livez(State(probed): State<Arc<Probed>>) -> (StatusCode, String) {
+    let ended = probed.settings.get().and_then(Config::ended).filter(|_| !probed.app.is_stopping());
+    answer(probed.app.liveness().err().or(ended).map(|it| it.to_string()), "alive")
 }
 
-async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
-    let failure = match &*phase.borrow() {
-        Phase::Starting(reason) => Some(format!("not ready: {reason}")),
-        Phase::Member(node, advice) => match node.health() {
-            health if health.is_ready => missing_vote(&node.status(), &advice.borrow()),
-            health => Some(health.to_string()),
-        },
-        // A learner or a client is ready too, because a voter that stops hands its vote over.
-        Phase::Replica(replica) => {
-            let health = Some(replica.health()).filter(|it| !it.is_ready);
-            health.map(|it| format!("{it}{}", awaited(replica).unwrap_or_default()))
-        }
-        Phase::Client(settings) => {
-            settings.is_stale().then(|| "not ready: the settings may be out of date".to_owned())
-        }
-        Phase::Stopping => Some("not ready: the process is stopping".to_owned()),
-    };
-    answer(failure, "ready")
+async fn readyz(State(probed): State<Arc<Probed>>) -> (StatusCode, String) {
+    let why = probed.unreadiness();
+    // A replica that has not joined says after its health what it waits for.
+    let awaited =
+        why.as_ref().and_then(|it| it.strip_prefix("not ready;")).map(|it| format!(";{it}"));
+    let health = probed.app.health().filter(|it| !it.is_ready);
+    answer(health.map(|it| format!("{it}{}", awaited.unwrap_or_default())).or(why), "ready")
 }
 
 /// The readiness probe of replicas. Unlike `/readyz`, it can succeed while the group is stopped.
-async fn rolloutz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
-    if let Phase::Replica(replica) = &*phase.borrow() {
-        return answer(awaited(replica).map(|why| format!("not ready{why}")), "ready");
-    }
-    readyz(State(phase)).await
-}
-
-/// The end of a probe's answer while a rollout has to wait for the replica.
-fn awaited(replica: &Replica) -> Option<String> {
-    replica.rollout_waits_for().map(|it| format!("; the replica waits for its peers: for {it}"))
-}
-
-/// If this member is a learner, says so, with the `advice` that makes it a voter.
-///
-/// A learner can serve requests, but must not count as ready. The disruption budget counts ready pods, so it would
-/// allow the eviction of one of the two voters that are left, and the group would lose its majority.
-fn missing_vote(Status { id, voters, .. }: &Status, advice: &str) -> Option<String> {
-    (!voters.contains(id)).then(|| format!("not ready: member {id} is a learner; {advice}"))
+async fn rolloutz(State(probed): State<Arc<Probed>>) -> (StatusCode, String) {
+    answer(probed.unreadiness(), "ready")
 }
 
 fn answer(failure: Option<String>, success: &str) -> (StatusCode, String) {

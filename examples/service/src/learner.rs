@@ -4,34 +4,31 @@
 //! which one is lost survive no further loss. Only the leader knows at once which voters answer. The probe must not wait
 //! for the leader, so a task asks it in the background.
 
-use quorate::{Member, Node, NodeId};
-use std::convert::Infallible;
+use quorate::{App, Member, NodeId, Status};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// The advice while it is not known which voters answer.
-pub const UNKNOWN: &str = "it is asking the leader which voters answer";
+const UNKNOWN: &str = "it is asking the leader which voters answer";
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Keeps `advice` current while the node is a learner.
-pub async fn advise(
-    node: &Node,
-    heartbeat: Duration,
-    advice: &watch::Sender<String>,
-) -> Infallible {
-    let silence_max = (heartbeat * 3).max(Duration::from_secs(1));
-    let (client, mut last) = (node.client(), None);
-    while !node.status().voters.contains(&node.id()) {
-        let members = client.members().await.ok();
-        let now = members.and_then(|members| next_step(node.id(), &members, silence_max));
-        // To a leader that was just elected, a running voter can seem silent. So two answers have to agree.
-        let agreed = now.clone().filter(|_| now == last);
-        advice.send_replace(agreed.unwrap_or_else(|| UNKNOWN.to_owned()));
+/// Keeps `advice` current while the member is a learner, and otherwise at `None`.
+pub async fn advise(app: App, heartbeat: Option<Duration>, advice: watch::Sender<Option<String>>) {
+    let silence_max = (heartbeat.unwrap_or_default() * 3).max(Duration::from_secs(1));
+    let mut last = None;
+    while app.ready().await.is_ok()
+        && let Some(Status { id, .. }) = app.status().filter(|it| !it.voters.contains(&it.id))
+    {
+        let members = app.client().members().await.ok();
+        let now = members.and_then(|members| next_step(id, &members, silence_max));
+        // To a new leader, a running voter can seem silent. So two answers have to agree.
+        let agreed = now.as_deref().filter(|_| now == last).unwrap_or(UNKNOWN);
+        advice.send_replace(Some(format!("not ready: member {id} is a learner; {agreed}")));
         last = now;
         sleep(ASK_EVERY).await;
     }
-    std::future::pending().await // a voter never becomes a learner again
+    advice.send_replace(None);
 }
 
 /// What the operator should do about the learner `own`. `None` if `members` has no such learner.

@@ -11,19 +11,22 @@
 //! The exit code is 0 after SIGTERM or Ctrl-C, and 1 after a failure. A supervisor should then start it again.
 //! A replica that could not give its vote back also ends with 1.
 
-mod client;
 mod counter;
 mod http;
 mod learner;
-mod member;
-mod replica;
 
-use anyhow::{Context, Result, bail};
-use http::Phase;
+use anyhow::{Context, Result};
+use http::Probed;
+use quorate::{App, GroupEvent, NodeOptions};
+use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// If the leader of the election is killed or cut off, another process leads after this time.
+const TIME_TO_LIVE: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -38,44 +41,63 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<()> {
-    let stop = stop_signal()?;
-    let endpoints = variable("QUORATE_ENDPOINTS");
-    // A member may have `QUORATE_ENDPOINTS` too, for the command line in its container.
-    let is_member = variable("QUORATE_DATA_DIR").is_some();
-    let is_replica = variable("QUORATE_PEERS").is_some();
-    if !is_replica && !is_member && endpoints.is_none() {
-        bail!(
-            "set QUORATE_PEERS to start a replica, or set QUORATE_DATA_DIR to start a member, or \
-             QUORATE_ENDPOINTS to start a client"
-        );
+    let mut builder =
+        App::from_vars("counter", variables())?.stop_on_signals().time_to_live(TIME_TO_LIVE);
+    let options = NodeOptions::from_vars("QUORATE_", variables())?;
+    let is_fixed = options.data_dir.is_some() && options.peers.is_empty();
+    if let Some(host) = variable("HOSTNAME").filter(|_| !is_fixed) {
+        builder = builder.address(host);
     }
-
-    // Serve before the node starts. A start can wait for minutes, and a liveness probe without an answer would end it.
     let address = variable("HTTP_LISTEN").unwrap_or_else(|| "127.0.0.1:8080".to_owned());
     let listener = TcpListener::bind(&address).await;
     let listener = listener.with_context(|| format!("cannot listen on HTTP_LISTEN={address}"))?;
     tracing::info!("probes and metrics are at http://{}", listener.local_addr()?);
-    let phase = watch::Sender::new(Phase::Starting("the process is starting"));
-    let _server = http::serve(listener, phase.subscribe())?;
+    let recorder = http::install_recorder()?;
 
-    match endpoints {
-        _ if is_replica => replica::run(&phase, stop).await,
-        Some(endpoints) if !is_member => client::run(endpoints, &phase, stop).await,
-        _ => member::run(&phase, stop).await,
-    }
+    // These tasks outlive the closure, so that probes and events go on during the hand-over.
+    let mut tasks = JoinSet::new();
+    let mut logger = JoinSet::new();
+    let running = builder.run(async |app| {
+        let probed = Arc::new(Probed::new(app.clone()));
+        tasks.spawn(http::serve(listener, recorder, Arc::clone(&probed)));
+        logger.spawn(log_events(app.clone()));
+        if is_fixed {
+            tasks.spawn(learner::advise(app.clone(), options.heartbeat, probed.advice.clone()));
+        }
+        let settings = counter::settings(&app).await?;
+        probed.settings.get_or_init(|| settings.clone());
+        app.spawn_leader("counter", (app.clone(), settings), counter::count);
+        app.stopping().await;
+        Ok(())
+    });
+    let outcome = running.await;
+    logger.join_next().await;
+    Ok(outcome?)
 }
 
-/// Returns a future that completes at SIGTERM or Ctrl-C. The signals are caught from this call on.
-fn stop_signal() -> Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
+/// The environment. A client ignores the variables of members, so that all pods can share them.
+fn variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let is_set = |name: &str| variable(&format!("QUORATE_{name}")).is_some();
+    let is_client = is_set("ENDPOINTS") && !is_set("PEERS") && !is_set("DATA_DIR");
+    std::env::vars_os().filter(move |(name, _)| {
+        match name.to_str().and_then(|it| it.strip_prefix("QUORATE_")) {
+            Some("ENDPOINTS" | "PLAINTEXT" | "CACERT" | "CERT" | "KEY") => true,
+            Some("MEMBER_NAMES") => !is_client || is_set("CACERT"),
+            _ => !is_client,
         }
-        tracing::info!("stopping");
     })
+}
+
+async fn log_events(app: App) {
+    let mut events = app.events().await;
+    while let Some(event) = events.recv().await {
+        match event {
+            GroupEvent::AlarmRaised { .. }
+            | GroupEvent::Failed { .. }
+            | GroupEvent::Refounded { .. } => tracing::warn!("{event}"),
+            _ => tracing::info!("{event}"),
+        }
+    }
 }
 
 /// The value of an environment variable, without white space and quotes around it. An empty variable counts as not set.

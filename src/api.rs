@@ -48,9 +48,9 @@ pub(crate) use rules::{check, check_outgoing};
 
 use crate::error::{Error, Reason};
 use crate::types::{
-    AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus,
-    Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status, TxnOp,
-    TxnOutcome,
+    AnchorStatus, AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId,
+    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status,
+    TxnOp, TxnOutcome,
 };
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
@@ -136,6 +136,9 @@ pub(crate) enum Request {
     Auth(Arc<AuthRequest>),
     /// Ask how many clients the receiving member has. Members before version 0.1.2 refuse this request as unknown.
     Load,
+    /// Ask for the status of the group's anchor. With `save`, wait instead until the anchor has that
+    /// revision and all earlier changes. The leader answers.
+    Anchor { save: Option<Revision>, forwarded: bool },
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -183,6 +186,8 @@ pub(crate) enum Response {
     Refound,
     Auth(Arc<AuthResponse>),
     Load(Arc<MemberLoad>),
+    /// `None` if the group has no anchor, or the request had `save`.
+    Anchor(Option<Arc<AnchorStatus>>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -297,6 +302,12 @@ impl Response {
         {
             Arc::make_mut(located).callee.remove_details();
         }
+        match &mut self {
+            _ if level >= Level::ANCHOR => {}
+            Self::Events(events) => events.retain(status_layout::is_event_of_level_3),
+            Self::Status(status) => status_layout::status_at_level_3(Arc::make_mut(status)),
+            _ => {}
+        }
         if level > Level::new(2) {
             return self;
         }
@@ -382,6 +393,8 @@ impl Request {
     pub(crate) fn at_level(&self, level: Level) -> Option<Self> {
         match self {
             _ if level >= Level::REPLICA_DETAILS => None,
+            // Such a member has no anchor. Its refusal would make the client leave it.
+            Self::Anchor { .. } => Some(Self::Status),
             #[cfg(feature = "node")]
             Self::Locate(locate) => {
                 let mut locate = Locate::clone(locate);
@@ -465,6 +478,7 @@ impl Request {
             Self::Autopilot { .. } => "autopilot",
             Self::Refound => "refound",
             Self::Load => "load",
+            Self::Anchor { .. } => "anchor",
             Self::Auth(_) => "auth",
         }
     }

@@ -75,6 +75,8 @@ named! {
         HandOverBegins, HandOverArrives,
         // Replicas found a group, change its members, and found it again.
         FoundingReserved, FoundingChecked, FoundingStored, AutopilotSteps, RefoundingRetired,
+        // A group with an anchor renews its permit, saves, and is closed or replaced.
+        PermitConfirmed, BackupStored, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
     }
 }
 
@@ -118,6 +120,12 @@ named! {
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
         SilenceBeginsAnew, ShutdownGivesUpEarly, SessionsAreNotAwaited, LostGroupIsKept,
         FailedLookupRestartsWait,
+        // The rules of an anchor.
+        SwapKeepsNonce, RenewsOtherGroup, PermitCountsFromAnswer, LongerPermitIsForgotten,
+        ServesWithoutPermit, SessionOutlivesPermit, ClaimsEarly, ClaimsWithOlderCopy, AnyVoterClaims,
+        VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
+        BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
+        JobStartIsNotSaved,
         // A transaction as a closure.
         RangeMissesDeletes,
         // Shards, jobs and semaphores.

@@ -41,6 +41,8 @@ compile_error!(
 #[cfg(doc)]
 #[path = "manual.rs"]
 pub mod _docs;
+#[cfg(all(feature = "node", unix))]
+pub mod anchor;
 mod api;
 #[cfg(all(feature = "node", unix))]
 mod app;
@@ -92,14 +94,16 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[doc(hidden)]
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
-pub use node::{Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica};
+pub use node::{
+    AnchorAddress, Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica,
+};
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{
-    Alarm, AutopilotStatus, BackupInfo, Changes, Comparand, Compare, Consistency, Event,
-    FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member,
-    MemberProfile, NodeId, Op, OpResult, Page, Problem, RecentEvent, Revision, Role, SessionOwner,
-    SortBy, Status, TxnOutcome, limits,
+    Alarm, AnchorStatus, AutopilotStatus, BackupInfo, Changes, Comparand, Compare, Consistency,
+    Event, FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus,
+    LostWrites, Member, MemberProfile, NodeId, Op, OpResult, Page, Problem, RecentEvent, Revision,
+    Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

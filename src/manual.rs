@@ -24,6 +24,7 @@ documents! {
     contributing: "CONTRIBUTING.md",
     design: "DESIGN.md",
     security: "SECURITY.md",
+    anchor: "docs/anchor.md",
     api: "docs/api.md",
     auth: "docs/auth.md",
     backup: "docs/backup.md",

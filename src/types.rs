@@ -18,6 +18,7 @@
 //! | `backup` | the content of a backup, and the result of restoring one |
 //! | `policy`, `permission`, `credentials` | users and roles, what they allow, and how a client proves its user |
 
+mod anchor;
 mod autopilot;
 mod backup;
 mod compare;
@@ -35,6 +36,7 @@ mod range;
 mod reads;
 mod status;
 
+pub use anchor::{AnchorStatus, LostWrites};
 pub use autopilot::AutopilotStatus;
 pub use backup::BackupInfo;
 #[cfg(feature = "node")]

@@ -78,8 +78,8 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
                 None => read_value(file.as_deref().unwrap_or(Path::new("-")), out)?,
             };
             let value = clean_json(&value)?;
-            let revision = connect().await?.put(key, value).await?;
-            report_write(revision, out)
+            let client = connect().await?;
+            report_write(&client, client.put(key, value).await?, out).await
         }
         Action::History(Key { key }) => history(&connect().await?, &key, out).await,
         Action::Rollback(Rollback { key: Key { key }, revision }) => {
@@ -89,12 +89,18 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
                     quorate::Error::from(Reason::NotInHistory { revision: revision.into() });
                 return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
             };
-            report_write(client.put(key, copy.value).await?, out)
+            report_write(&client, client.put(key, copy.value).await?, out).await
         }
     }
 }
 
-fn report_write(revision: Revision, out: Output) -> Result<(), Failure> {
+async fn report_write(client: &Client, revision: Revision, out: Output) -> Result<(), Failure> {
+    match client.saved(revision).await {
+        Err(error) if *error.reason() == Reason::TooLargeToSave => {
+            out.note(error.reason().to_string())
+        }
+        saved => saved?,
+    }
     out.note(
         "the command line cannot run the application's check: `quorate config history KEY` lists this revision once \
          a process has accepted the value",

@@ -111,6 +111,10 @@ pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
     timeout(ANSWER_TIMEOUT, client.autopilot_status()).await.ok()?.ok()?
 }
 
+pub(crate) async fn anchor(client: &Client) -> Option<quorate::AnchorStatus> {
+    timeout(ANSWER_TIMEOUT, client.anchor_status()).await.ok()?.ok()?
+}
+
 /// The summary of the leader, what it aims for, the zones, and the members that leave.
 pub(crate) fn describe(status: &AutopilotStatus) -> Vec<String> {
     let (voters, learners) = (status.voters_wanted.into(), status.learners_wanted.into());

@@ -41,6 +41,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             "stray_endpoints": survey.stray_endpoints,
             "is_majority_lost": is_majority_lost(&survey),
             "autopilot": autopilot.as_ref().map(autopilot_json),
+            "anchor": anchor_json(&survey).await,
         }));
     }
     let mut header = vec![
@@ -80,15 +81,31 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
 
 /// For a group of replicas: what the leader aims for, and its latest decisions, oldest first.
 async fn autopilot(survey: &Survey) -> Option<(AutopilotStatus, Vec<RecentEvent>)> {
-    let leader = survey.leader()?;
-    // If this host does not reach the leader, another member forwards the request.
-    let asked = survey.answers().filter(|it| names::tells_group_name(&it.status));
-    let asked = asked.max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))?;
+    let asked = nearest_to_leader(survey)?;
     let status = replicas::autopilot(&asked.client).await?;
     let mut decisions = asked.client.recent_events().await.unwrap_or_default();
     decisions.retain(|it| matches!(it.event, GroupEvent::Decided { .. }));
     decisions.drain(..decisions.len().saturating_sub(DECISIONS_SHOWN));
     Some((status, decisions))
+}
+
+/// The text has these figures in the leader's summary.
+async fn anchor_json(survey: &Survey) -> Option<Value> {
+    let status = replicas::anchor(&nearest_to_leader(survey)?.client).await?;
+    Some(json!({
+        "permit_ms": millis(status.permit),
+        "permit_left_ms": millis(status.permit_left),
+        "backup_age_ms": status.backup_age.map(millis),
+        "lost": status.lost,
+        "error": status.error,
+    }))
+}
+
+/// If this host does not reach the leader, another member forwards a request.
+fn nearest_to_leader(survey: &Survey) -> Option<&Answer> {
+    let leader = survey.leader()?;
+    let asked = survey.answers().filter(|it| names::tells_group_name(&it.status));
+    asked.max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))
 }
 
 fn autopilot_json((status, decisions): &(AutopilotStatus, Vec<RecentEvent>)) -> Value {

@@ -205,6 +205,7 @@ impl Request {
             Self::Refound => 22,
             Self::Auth(_) => 23,
             Self::Load => 24,
+            Self::Anchor { .. } => 25,
         }
     }
 
@@ -265,6 +266,7 @@ impl Request {
                 forwarded.write(out);
             }
             Self::Members { forwarded } | Self::Autopilot { forwarded } => forwarded.write(out),
+            Self::Anchor { save, forwarded } => (*save, *forwarded).write(out),
             Self::ChangeMembers { change, forwarded } => {
                 change.write(out);
                 forwarded.write(out);
@@ -322,6 +324,7 @@ impl Request {
             22 => Self::Refound,
             23 => Self::Auth(Layout::read(input)?),
             24 => Self::Load,
+            25 => Self::Anchor { save: Layout::read(input)?, forwarded: bool::read(input)? },
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -336,7 +339,7 @@ layout!(enum Response {
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
     #[cfg(feature = "node")] 22 => Located(located),
-    23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load),
+    23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load), 27 => Anchor(status),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.
@@ -476,6 +479,8 @@ reasons! {
     73 => ConditionFailed,
     74 => ValueRefused { detail },
     75 => NotInHistory { revision },
+    76 => TooLargeToSave,
+    77 => GroupReplaced,
 }
 
 #[cfg(test)]

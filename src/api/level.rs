@@ -19,7 +19,7 @@
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
 //! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
-//! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame |
+//! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame, `Anchor` with its errors, alarms and problem |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -53,6 +53,8 @@ impl Level {
     pub(crate) const REPLICA_DETAILS: Self = Self(4);
     /// The first level at which a goodbye frame can list the addresses of other members.
     pub(crate) const GOODBYE_ADDRESSES: Self = Self(4);
+    /// The first level whose members can have an anchor.
+    pub(crate) const ANCHOR: Self = Self(4);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

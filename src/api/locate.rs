@@ -127,6 +127,15 @@ pub(crate) struct ReplicaDetails {
     /// Set if the replica lets a rollout go on, and its own latest round supports that. Has the
     /// addresses that have recently refused its connections, and have been deleted since.
     pub(crate) deleted: Option<Vec<String>>,
+    pub(crate) anchor: Option<AnchorReport>,
+}
+
+/// What a replica with an anchor says about it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct AnchorReport {
+    pub(crate) permit_left: Duration,
+    /// The nonces of the latest records that the replica has seen.
+    pub(crate) nonces: Vec<u64>,
 }
 
 /// The options of a replica that other replicas need to know. `Autopilot` explains them.
@@ -177,6 +186,11 @@ impl Presence {
 
     pub(crate) fn is_in(&self, group: u128) -> bool {
         self.group.is_some_and(|own| own.id == group)
+    }
+
+    /// `None` if the node has no anchor.
+    pub(crate) fn anchor(&self) -> Option<&AnchorReport> {
+        self.replica.as_ref()?.details.anchor.as_ref()
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -264,7 +278,8 @@ layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
     options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
 } without details);
-layout!(struct ReplicaDetails { host, longest_session, silent, deleted });
+layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor });
+layout!(struct AnchorReport { permit_left, nonces });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
 #[cfg(test)]
@@ -285,10 +300,11 @@ mod tests {
             longest_session: Duration::from_millis(1),
             silent: vec![(2, Duration::from_millis(3))],
             deleted: Some(Vec::new()),
+            anchor: None,
         });
         let long = u64::to_be_bytes;
         let details =
-            [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3), &[1, 0, 0, 0, 0]]
+            [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3), &[1, 0, 0, 0, 0, 0]]
                 .concat();
 
         let [old_request, request] = [&old, &new].map(|it| Locate::of(it.clone()));

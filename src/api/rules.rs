@@ -59,6 +59,7 @@ pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
         | Request::GroupName
         | Request::Autopilot { .. }
         | Request::Refound
+        | Request::Anchor { .. }
         | Request::Load
         | Request::Backup { .. }
         | Request::MoveLeader { .. }

@@ -5,19 +5,19 @@
 use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
-    Alarm, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss, MemberProfile, Problem,
-    RecentEvent, Role, Status,
+    Alarm, AnchorStatus, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss, LostWrites,
+    MemberProfile, Problem, RecentEvent, Role, Status,
 };
 
 layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
 layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
-    11 => AuthWithoutTls,
+    11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
-    5 => ReceivingSnapshot, 6 => Behind { entries }, 7 => MajorityLost { copies },
+    5 => ReceivingSnapshot, 6 => Behind { entries }, 7 => MajorityLost { copies }, 8 => NoPermit,
 });
 layout!(struct Health { is_alive, is_ready, has_leader, behind, problems });
 layout!(enum LeaderLoss {
@@ -28,11 +28,35 @@ layout!(enum GroupEvent {
     4 => MemberPromoted { member }, 5 => MemberRemoved { member }, 6 => AlarmRaised { alarm },
     7 => AlarmCleared { alarm }, 8 => Failed { cause }, 9 => Missed { events }, 10 => MemberDemoted { member },
     11 => MemberMoved { member, address }, 12 => Decided { decision }, 13 => Refounded { group },
+    14 => WritesLost { lost },
 });
 layout!(struct MemberProfile { id, name, client_addresses });
 layout!(struct AutopilotStatus { voters_wanted, learners_wanted, clients, zones, leaving, summary });
+layout!(struct AnchorStatus { permit, permit_left, backup_age, lost, error });
+layout!(struct LostWrites { after, before });
 layout!(struct RecentEvent { number, age, event });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
+
+/// Replaces what level 4 has added to the status, for a caller of version 0.1.2.
+pub(super) fn status_at_level_3(status: &mut Status) {
+    status.alarms.retain(is_alarm_of_level_3);
+    let problems = status.health.iter_mut().flat_map(|it| &mut it.problems);
+    problems.filter(|it| **it == Problem::NoPermit).for_each(|it| *it = Problem::NoLeader);
+}
+
+/// Whether version 0.1.2 can decode the event.
+pub(super) fn is_event_of_level_3(recent: &RecentEvent) -> bool {
+    match &recent.event {
+        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
+            is_alarm_of_level_3(alarm)
+        }
+        event => !matches!(event, GroupEvent::WritesLost { .. }),
+    }
+}
+
+fn is_alarm_of_level_3(alarm: &Alarm) -> bool {
+    !matches!(alarm, Alarm::AnchorFails | Alarm::NotSaved)
+}
 
 /// Removes the alarms and problems that level 3 has added. Version 0.1.1 could not decode the status otherwise.
 pub(super) fn status_at_level_2(status: &mut Status) {
@@ -206,6 +230,31 @@ mod tests {
         ];
         let old = Response::Events(events).at_level(Level::new(2));
         assert_eq!(old.to_bytes(), Response::Events(vec![promoted]).to_bytes());
+    }
+
+    #[test]
+    fn a_node_at_level_3_gets_nothing_about_an_anchor() {
+        let with = |alarms, problem| {
+            let problems = vec![problem];
+            let health = Health {
+                is_alive: true,
+                is_ready: false,
+                has_leader: true,
+                behind: None,
+                problems,
+            };
+            Response::Status(
+                Status { alarms, health: Some(health), ..Status::of_first_version() }.into(),
+            )
+        };
+        let new = with(vec![Alarm::AnchorFails, Alarm::NotSaved], Problem::NoPermit);
+        assert_eq!(
+            new.at_level(Level::new(3)).to_bytes(),
+            with(vec![], Problem::NoLeader).to_bytes()
+        );
+        let request = Request::Anchor { save: Some(7.into()), forwarded: false };
+        assert_encoding(&request, 25, &[&[1], &number(7)[..], &[0]].concat());
+        assert_eq!(request.at_level(Level::new(3)), Some(Request::Status));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The options of a service.
 
 use super::handle::{App, AppSettings};
+use crate::anchor::OpenAnchor;
 use crate::error::Result;
 use crate::node::StartMode;
 use futures::FutureExt;
@@ -64,6 +65,12 @@ impl AppBuilder {
     /// no longer end the process by themselves. In a test group this option has no effect.
     pub fn stop_on_signals(mut self) -> Self {
         self.handles_signals = true;
+        self
+    }
+
+    /// Lets `QUORATE_ANCHOR` name an [anchor](crate::_docs::anchor). Pass `quorate_anchors::open`.
+    pub fn anchors(mut self, open: OpenAnchor) -> Self {
+        self.mode = self.mode.anchors(open);
         self
     }
 

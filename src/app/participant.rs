@@ -30,7 +30,10 @@ impl Participant {
     #[boxed]
     pub(super) async fn start(mode: StartMode, awaited: &Awaited) -> Result<Self> {
         let node = match mode {
-            StartMode::Replica(open) => return open.await.map(Box::new).map(Self::Replica),
+            StartMode::Replica(options) => {
+                return options.open_replica().await.map(Box::new).map(Self::Replica);
+            }
+            StartMode::TestReplica(open) => return open.await.map(Box::new).map(Self::Replica),
             StartMode::Remote(builder) => return connect(&builder, awaited).await,
             StartMode::Solo(options) => options.start().await?,
             StartMode::Member(options) => start_member(&options, awaited).await?,

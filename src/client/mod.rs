@@ -59,6 +59,7 @@ mod remote;
 mod request_ids;
 mod router;
 pub(crate) mod runtime;
+mod saving;
 pub(crate) mod sender;
 mod session;
 mod transact;
@@ -80,6 +81,7 @@ pub use remote::ClientBuilder;
 pub(crate) use remote::connect_router;
 #[cfg(feature = "node")]
 pub(crate) use router::Lookup;
+pub use saving::Saved;
 pub(crate) use sender::SharedWrites;
 pub use session::Session;
 pub use session::keys::KeySuffix;
@@ -144,6 +146,11 @@ impl fmt::Debug for Client {
     }
 }
 
+fn remote_sender(service: Service, runtime: RuntimeHandle, timeout: Duration) -> RequestSender {
+    let writes = SharedWrites::batching(service.clone(), &runtime, true);
+    RequestSender::new(service, runtime, timeout, writes).remote()
+}
+
 impl Client {
     /// Creates a client that sends its requests to `service`. Its background tasks and timers run on `runtime`.
     pub(crate) fn with_service(
@@ -170,14 +177,18 @@ impl Client {
         runtime: RuntimeHandle,
         timeout: Duration,
     ) -> Self {
-        let writes = SharedWrites::batching(service.clone(), &runtime, true);
-        let sender = RequestSender::new(service, runtime, timeout, writes).remote();
+        let sender = remote_sender(service, runtime, timeout);
         Self::on(sender.explaining(router.as_ref().map(Router::diagnosis)), router)
     }
 
     /// Creates the client of a replica. `service` may change between a member in this process and remote members.
-    pub(crate) fn of_replica(service: Service, runtime: RuntimeHandle, timeout: Duration) -> Self {
-        Self::remote(service, None, runtime, timeout)
+    pub(crate) fn of_replica(
+        service: Service,
+        runtime: RuntimeHandle,
+        timeout: Duration,
+        diagnosis: Option<Diagnosis>,
+    ) -> Self {
+        Self::on(remote_sender(service, runtime, timeout).explaining(diagnosis), None)
     }
 
     fn on(sender: RequestSender, router: Option<Router>) -> Self {

@@ -189,10 +189,12 @@ impl Client {
         let until = Instant::now() + self.sender().timeout();
         let granted = self.grant_for_session(ttl, until).await;
         let granted = granted.map_err(|error| with_total_wait(error, self.sender().timeout()))?;
-        let (Applied::Granted { id, ttl, .. }, sent) = granted else {
+        let (Applied::Granted { id, ttl: trusted, .. }, sent) = granted else {
             return Err(malformed("outcome of a grant"));
         };
-        let state = Arc::new(SessionState::new(id, ttl, sent));
+        // A group with an anchor answers with the rest of its permit, if that is shorter.
+        let ttl = trusted.max(Duration::from_millis(ttl.as_millis() as u64));
+        let state = Arc::new(SessionState::new(id, trusted, sent).with_ttl(ttl));
         let inner = Inner {
             client: self.clone(),
             state: state.clone(),

@@ -441,6 +441,12 @@ pub enum Reason {
         /// The revision that was asked for.
         revision: Revision,
     },
+    /// The group's data exceeds [`ANCHOR_BYTES_MAX`](crate::limits::ANCHOR_BYTES_MAX), so its anchor
+    /// cannot keep it.
+    TooLargeToSave,
+    /// A successor has replaced the group between a write and the request to
+    /// [save](crate::Client::saved) it. Read whether the write is still there.
+    GroupReplaced,
 }
 
 impl Reason {
@@ -493,12 +499,13 @@ impl Reason {
             | Self::LeaseNotFound { .. }
             | Self::MemberNotFound { .. }
             | Self::NotInHistory { .. } => ErrorKind::NotFound,
-            Self::LeaseExists { .. } | Self::AlreadyAnswered | Self::ConditionFailed => {
-                ErrorKind::Conflict
-            }
+            Self::LeaseExists { .. }
+            | Self::AlreadyAnswered
+            | Self::ConditionFailed
+            | Self::GroupReplaced => ErrorKind::Conflict,
             Self::Compacted { .. } | Self::FutureRevision { .. } => ErrorKind::Compacted,
             Self::SessionLost => ErrorKind::LeaseExpired,
-            Self::NoSpace => ErrorKind::NoSpace,
+            Self::NoSpace | Self::TooLargeToSave => ErrorKind::NoSpace,
             Self::TooManyRequests
             | Self::TooManyOutstanding { .. }
             | Self::TooManyClients { .. } => ErrorKind::Overloaded,

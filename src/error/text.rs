@@ -175,6 +175,15 @@ impl fmt::Display for Reason {
                 "the history of this configuration has no value of revision {revision}, so nothing was written: \
                  choose a revision that the history lists"
             ),
+            Self::TooLargeToSave => write!(
+                f,
+                "the data takes more than the {} KiB that an anchor keeps, so it would not outlive \
+                 the replicas: delete keys, or use volumes in place of the anchor",
+                crate::types::limits::ANCHOR_BYTES_MAX >> 10
+            ),
+            Self::GroupReplaced => f.write_str(
+                "the group was replaced before the write was saved: read it, and write it again",
+            ),
             Self::Closed => f.write_str("shut down"),
             Self::Unrecognized { text } => f.write_str(text),
         }

@@ -6,11 +6,13 @@
 
 use super::bootstrap::BootstrapState;
 use super::roster::Roster;
+use crate::anchor::link::AnchorLink;
 use crate::api::auth::Caller;
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Command, EncodedProposal};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
+use crate::fault::{Bug, bug};
 use crate::mvcc::StateVersion;
 use crate::raft::cadence::Cadence;
 use crate::raft::calls;
@@ -98,6 +100,17 @@ impl LocalMember {
         // Always include this member's own sessions: right after its start, it may not know the membership yet.
         all.push(MemberLeases::new(group, self.identity.node));
         move |lease| all.iter().any(|leases| leases.contains(lease))
+    }
+
+    pub(crate) fn anchor(&self) -> Option<&AnchorLink> {
+        self.roster.as_ref()?.anchor.as_deref()
+    }
+
+    /// Whether this member may serve clients as the leader. Without an anchor it always may.
+    pub(crate) fn has_permit(&self) -> bool {
+        self.anchor().is_none_or(|anchor| {
+            !anchor.permit_left(self.identity.group).is_zero() || bug(Bug::ServesWithoutPermit)
+        })
     }
 
     /// A client for Raft messages to another member, with a connection of its own.

@@ -16,6 +16,7 @@ use super::context::MemberContext;
 use super::elections::hand_over::StallGuard;
 use super::local_member::LocalMember;
 use super::space::log_limits::DiskSpeed;
+use crate::anchor::link::AnchorLink;
 use crate::erased::{Gather, Tasks, boxed};
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
@@ -230,6 +231,11 @@ impl Monitor {
             (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
             (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
             (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
+            (Alarm::AnchorFails, context.anchor().is_some_and(AnchorLink::keeps_failing)),
+            (
+                Alarm::NotSaved,
+                leads && context.anchor().is_some_and(|it| it.troubles().backup.is_some()),
+            ),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),
@@ -271,6 +277,9 @@ impl Monitor {
         let (status, meters) = (self.context.status(), &self.context.state.meters);
         let health = status.health.as_ref();
         let autopilot = manager::status(&self.context);
+        let anchor = self.context.anchor().filter(|_| autopilot.is_some());
+        let anchor = anchor.map(|it| it.status(status.group));
+        let seconds = |time: Option<Duration>| time.unwrap_or_default().as_secs();
         let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
         for (gauge, value) in [
             (Gauged::HasLeader, status.leader.is_some().into()),
@@ -290,6 +299,9 @@ impl Monitor {
             (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
             (Gauged::VotersWanted, autopilot.as_ref().map_or(0, |it| it.voters_wanted.into())),
             (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
+            (Gauged::Permit, seconds(anchor.as_ref().map(|it| it.permit))),
+            (Gauged::PermitLeft, seconds(anchor.as_ref().map(|it| it.permit_left))),
+            (Gauged::BackupAge, seconds(anchor.as_ref().and_then(|it| it.backup_age))),
             (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
         ] {
             meters.set(gauge, value);
@@ -320,6 +332,9 @@ impl Drop for Monitor {
                 Gauged::IsLearner,
                 Gauged::VotersWanted,
                 Gauged::ClientReplicas,
+                Gauged::Permit,
+                Gauged::PermitLeft,
+                Gauged::BackupAge,
             ] {
                 meters.set(gauge, 0);
             }

@@ -46,7 +46,7 @@
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events`, `lease_keys` | reads and watches |
 //! | `verify` | checks of a whole state |
-//! | `snapshot`, `backup`, `restore` | a whole state as a stream: to another member, and to another group |
+//! | `snapshot`, `backup`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
 //! | `generation` | the folders of several states next to each other |
 
 mod apply;
@@ -55,6 +55,7 @@ mod backup;
 mod compact;
 mod dedup;
 mod events;
+mod excerpt;
 mod first_revision;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../tooling/fuzz/mvcc/mod.rs"]
@@ -88,6 +89,7 @@ pub(crate) use apply::{
 pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
+pub(crate) use excerpt::Excerpt;
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreFolder};
 pub(crate) use hash::HASH_FORMAT;

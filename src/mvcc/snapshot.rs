@@ -184,7 +184,7 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
     }
 }
 
-fn write_row(table: Table, key: &[u8], row: &[u8], out: &mut BytesMut) {
+pub(super) fn write_row(table: Table, key: &[u8], row: &[u8], out: &mut BytesMut) {
     let key_length = u16::try_from(key.len()).expect("LMDB keys are short");
     let row_length = u32::try_from(row.len()).expect("limits keep rows below 4 GiB");
     out.reserve(ROW_HEADER_BYTES + key.len() + 4 + row.len());

@@ -93,6 +93,14 @@ impl Handler for NodeHandler {
             Phase::Joining { incarnation } => welcome(PreambleStatus::Starting, 0, incarnation),
             Phase::Serving { shared, .. } => {
                 let (own, caller) = (shared.identity, preamble.caller.node);
+                let named = preamble.caller.group;
+                if preamble.kind == ConnectionKind::Rpc
+                    && caller == 0
+                    && shared.roster.as_ref().is_some_and(|it| it.shares_clients(own.group, named))
+                {
+                    // A client accepts only the id that it has named.
+                    return welcome(PreambleStatus::Ok, named, own.node);
+                }
                 let status = match preamble.check_group(own.group) {
                     PreambleStatus::Ok if caller != 0 && shared.is_removed(caller) => {
                         PreambleStatus::CallerRemoved

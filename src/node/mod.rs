@@ -34,8 +34,8 @@ pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
-pub use options::NodeOptions;
 pub(crate) use options::mode::StartMode;
+pub use options::{AnchorAddress, NodeOptions};
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;

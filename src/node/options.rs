@@ -16,6 +16,7 @@
 //! - A path that still contains a comment or an unexpanded variable never creates a new folder (`leftovers.rs`).
 //! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
+mod anchor;
 mod check;
 mod fields;
 mod file;
@@ -27,9 +28,12 @@ mod variables;
 
 #[cfg(doc)]
 use super::{Autopilot, Node, NodeBuilder};
+use crate::anchor::OpenAnchor;
 use crate::error::{Error, Reason};
 use std::path::PathBuf;
 use std::time::Duration;
+
+pub use values::AnchorAddress;
 
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
 /// them, and says how values are written.
@@ -136,7 +140,24 @@ pub struct NodeOptions {
     pub keep_all_history: bool,
     /// Keeps the group's format level from rising: [`NodeBuilder::hold_format_level`].
     pub hold_format_level: bool,
+    /// The store of the replicas' anchor: [`Autopilot::anchor`], or with `peers`
+    /// [`Autopilot::with_anchor`]. Needs `group_name`, `listen` and [`anchors`](Self::anchors).
+    /// `Debug` hides the address. Its serialized form has it, **with its password**.
+    pub anchor: Option<AnchorAddress>,
+    /// How long a group with an anchor serves without its store: [`Autopilot::permit`].
+    pub permit: Option<Duration>,
     naming: Naming,
+    opener: AnchorOpener,
+}
+
+#[derive(Clone, Debug, Default, Eq)]
+struct AnchorOpener(Option<OpenAnchor>);
+
+/// Always equal, because functions cannot be compared.
+impl PartialEq for AnchorOpener {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// How error messages refer to an option: with `Some(prefix)` by its environment variable, which has that prefix, and

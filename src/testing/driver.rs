@@ -9,6 +9,7 @@
 //!
 //! Invariant: between two steps, all processes that are not paused show the same time.
 
+use super::anchor::MemoryAnchor;
 use super::clock::WallClock;
 use super::network::{TestNetwork, address_of};
 use super::process::{ServiceStarter, TaskStarter, TestFailure, TestProcess, until_open};
@@ -55,6 +56,7 @@ pub(super) struct Driver {
     members: usize,
     /// The addresses of the running replicas, as a name server would list them.
     peers: Arc<Mutex<Vec<String>>>,
+    pub(super) anchor: Option<MemoryAnchor>,
     folder: TempDir,
     setup: NodeSetup,
     network: TestNetwork,
@@ -80,6 +82,7 @@ impl Driver {
             slots,
             members,
             peers: Arc::default(),
+            anchor: None,
             folder,
             setup,
             network,
@@ -206,9 +209,11 @@ impl Driver {
     fn launch_replica(&mut self, index: usize, service: &ServiceStarter) -> Result<()> {
         let peers = Arc::clone(&self.peers);
         let list = move || ready(Ok::<_, Infallible>(peers.lock().ignore_poison().clone()));
-        let open = self.builder(index, "test").open_replica(Autopilot::from_fn(list, self.members));
-        let builder =
-            AppBuilder::new(StartMode::Replica(Box::pin(open))).address(format!("process-{index}"));
+        let listed = Autopilot::from_fn(list, self.members);
+        let autopilot = self.anchor.clone().map_or(listed, Autopilot::anchor);
+        let open = self.builder(index, "test").open_replica(autopilot);
+        let builder = AppBuilder::new(StartMode::TestReplica(Box::pin(open)))
+            .address(format!("process-{index}"));
         let now = self.now();
         let slot = &mut self.slots[index];
         let world = self.network.of_process(index, slot.clock.clone());

@@ -1,5 +1,6 @@
 //! [`Group`] and its builder: the calls of a test, which the driver thread carries out.
 
+use super::anchor::MemoryAnchor;
 use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup};
 use super::network::TestNetwork;
 use super::process::{ProcessEntry, ServiceStarter, TaskResult, TestFailure, TestProcess};
@@ -29,6 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub struct GroupBuilder {
     members: usize,
     setup: NodeSetup,
+    pub(super) anchor: Option<MemoryAnchor>,
     is_real_time: bool,
     timeout: Duration,
 }
@@ -97,7 +99,11 @@ impl GroupBuilder {
     }
 
     pub(super) async fn start_with(self, service: Option<ServiceStarter>) -> Result<Group> {
-        let Self { members, setup, is_real_time, timeout } = self;
+        let Self { members, setup, anchor, is_real_time, timeout } = self;
+        if anchor.is_some() && service.is_none() {
+            let detail = "only replicas have an anchor: call start_service".to_owned();
+            return Err(Reason::BadOption { detail }.into());
+        }
         if members == 0 {
             let detail = "a test group needs at least one member".to_owned();
             return Err(Reason::BadMembers { detail }.into());
@@ -121,6 +127,7 @@ impl GroupBuilder {
         let processes = Arc::new(members.into());
         let group = Group { driver, network, elapsed, members, processes, timeout };
         let launch = move |driver: &mut Driver| {
+            driver.anchor = anchor;
             driver.slots.iter_mut().for_each(|slot| slot.service = service.clone());
             (0..members).try_for_each(|index| driver.launch(index))
         };
@@ -151,7 +158,13 @@ impl Group {
 
     /// Returns a builder for a group with this many members.
     pub fn builder(members: usize) -> GroupBuilder {
-        GroupBuilder { members, setup: Arc::new(|it| it), is_real_time: false, timeout: TIMEOUT }
+        GroupBuilder {
+            members,
+            setup: Arc::new(|it| it),
+            anchor: None,
+            is_real_time: false,
+            timeout: TIMEOUT,
+        }
     }
 
     /// Starts a process that has a remote client and no member, and returns its index.

@@ -32,6 +32,7 @@
 //! - Groups do not affect each other, nor real nodes and clients in the same program.
 //! - A run is not repeatable in detail: Raft's timeouts are random, as in production.
 
+mod anchor;
 mod clock;
 mod driver;
 mod group;
@@ -39,4 +40,5 @@ mod network;
 mod process;
 mod service;
 
+pub use anchor::{AnchorFault, MemoryAnchor};
 pub use group::{Group, GroupBuilder};

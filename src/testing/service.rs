@@ -1,5 +1,6 @@
 //! Runs a service of [`App`] as replicas of a test group, and replaces them in a rolling update.
 
+use super::anchor::MemoryAnchor;
 use super::driver::Driver;
 use super::group::{Group, GroupBuilder};
 use super::process::ServiceStarter;
@@ -8,6 +9,12 @@ use crate::error::Result;
 use futures::FutureExt;
 
 impl GroupBuilder {
+    /// Gives the replicas of [`start_service`](Self::start_service) an anchor in place of a list.
+    pub fn anchor(mut self, anchor: MemoryAnchor) -> Self {
+        self.anchor = Some(anchor);
+        self
+    }
+
     /// Starts the processes as replicas of a service, and waits until their group works.
     /// `service` gets the index of a process, and a builder in place of [`App::from_env`]. The
     /// default [address](AppBuilder::address) is `process-<index>`. If `service` fails later, the
@@ -39,6 +46,22 @@ impl Group {
         self.ask(look).await.unwrap_or_else(|| panic!("process {index} runs no service"))
     }
 
+    /// Starts a further replica with an empty folder. Returns its index when it is ready.
+    ///
+    /// # Errors
+    ///
+    /// The error of a service that fails before it is ready.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the replica may still start.
+    pub async fn add_replica(
+        &self,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<usize> {
+        self.add_process(Some(starter(service))).await
+    }
+
     /// Replaces each running replica by one that runs `service`, with a new index and an empty
     /// folder. An old replica is shut down when its successor is ready. Returns the new indexes.
     ///
@@ -55,7 +78,7 @@ impl Group {
     ) -> Result<Vec<usize>> {
         let mut indexes = Vec::new();
         for old in self.ask(|driver| driver.replicas()).await {
-            indexes.push(self.add_process(Some(starter(service.clone()))).await?);
+            indexes.push(self.add_replica(service.clone()).await?);
             self.shutdown(old).await;
         }
         Ok(indexes)

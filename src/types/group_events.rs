@@ -1,6 +1,6 @@
 //! Changes of a group's leader, members and alarms, as one member sees them.
 
-use super::{Alarm, NodeId};
+use super::{Alarm, LostWrites, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -98,6 +98,12 @@ pub enum GroupEvent {
         /// The id of the new group.
         group: u128,
     },
+    /// A group with an [anchor](crate::_docs::anchor) was replaced, and may have lost unsaved
+    /// writes. Without this event, `Refounded` has lost nothing in such a group.
+    WritesLost {
+        /// The revisions that are lost.
+        lost: LostWrites,
+    },
 }
 
 /// Why a leader does not lead any more. Each member concludes this from the messages that it has received, so two
@@ -169,6 +175,7 @@ impl fmt::Display for GroupEvent {
                 write!(f, "member {member} has moved to {address}")
             }
             Self::Decided { decision } => f.write_str(decision),
+            Self::WritesLost { lost } => lost.fmt(f),
             Self::Refounded { group } => write!(f, "the group was founded again, as {group:032x}"),
         }
     }

@@ -82,6 +82,8 @@ pub enum Problem {
         /// How many of the replicas that this one reaches have a copy of the group's data.
         copies: u32,
     },
+    /// The group has a leader, but its [anchor](crate::_docs::anchor) does not permit it to serve.
+    NoPermit,
 }
 
 /// A lasting condition that needs the attention of an operator. An alarm ends by itself when its cause ends.
@@ -135,6 +137,11 @@ pub enum Alarm {
     /// Authentication is on, and this member accepts connections without TLS. Any caller can then pose as a member, and so do
     /// everything. Permissions stop only mistakes, and passwords cross the network unencrypted.
     AuthWithoutTls,
+    /// This replica cannot read or renew the record of its [anchor](crate::_docs::anchor). If it
+    /// leads, the group stops serving when its permit ends. The log has the cause.
+    AnchorFails,
+    /// The leader cannot write the anchor's backup: the store fails, or the data is too large.
+    NotSaved,
 }
 
 impl Alarm {
@@ -157,6 +164,8 @@ impl Alarm {
             Self::TwoGroups => "two_groups",
             Self::OptionsDiffer => "options_differ",
             Self::AuthWithoutTls => "auth_without_tls",
+            Self::AnchorFails => "anchor_fails",
+            Self::NotSaved => "not_saved",
         }
     }
 }
@@ -179,6 +188,9 @@ impl fmt::Display for Problem {
                 write!(f, "the member's threads have not run for {lasted:.1?}")
             }
             Self::NoLeader => f.write_str("no leader is known"),
+            Self::NoPermit => f.write_str(
+                "the group has no permit from its anchor: check that the leader reaches the store",
+            ),
             Self::DiskStalled { lasted } => {
                 write!(f, "a write has waited for the disk for {lasted:.1?}")
             }
@@ -218,6 +230,8 @@ impl fmt::Display for Alarm {
             Self::AuthWithoutTls => f.write_str(
                 "authentication is on without TLS, so any caller can pose as a member: give the members certificates",
             ),
+            Self::AnchorFails => f.write_str("the anchor's record cannot be used: the log says why"),
+            Self::NotSaved => f.write_str("the anchor's backup cannot be written: the log says why"),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters, learners or refound_after")
             }

@@ -82,3 +82,7 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// The most [tokens](crate::auth::Auth::token) that a group keeps. A further token replaces the least recently used one
 /// of the user that has the most.
 pub const TOKENS_MAX: usize = 10 * THOUSAND;
+
+/// The largest backup that an [anchor](crate::_docs::anchor) keeps: the current keys, values,
+/// leases, users and roles.
+pub const ANCHOR_BYTES_MAX: usize = 512 << 10;

@@ -53,7 +53,7 @@ fn every_option() -> [Value; 4] {
         json!({ "data_dir": "data", "solo": true, "keep_all_history": true }),
         json!({
             "data_dir": "data", "peers": ["jobs:7401"], "expect": 3, "voters": 5, "learners": 2, "zone": "north",
-            "host_id": "rack-7",
+            "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
             "durable_folder": true, "leave_within": "5s", "refound_after": "2m", "revisions_from_clock": true,
         }),
     ]

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "applications spawn tasks without an owner")]
 #![allow(clippy::print_stdout, reason = "some tests print the times that they have seen")]
 
+mod anchor;
 mod config;
 mod discovery;
 mod elections;

@@ -22,6 +22,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
     // Of `lmdb`, the client uses only `process_id`.
     ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb", "backoff"]),
+    ("anchor", &["types", "error", "codec", "api", "fault", "backoff"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",
@@ -42,6 +43,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     (
         "member",
         &[
+            "anchor",
             "types",
             "error",
             "logging",
@@ -59,6 +61,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "anchor",
             "types",
             "error",
             "logging",
@@ -76,9 +79,15 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ),
     ("recipes", &["types", "error", "client", "fault", "backoff"]),
     // Of `lmdb` and `wire`, it uses only `panic_text` and `check_runtime`.
-    ("app", &["types", "error", "logging", "backoff", "lmdb", "wire", "client", "node", "recipes"]),
+    (
+        "app",
+        &[
+            "anchor", "types", "error", "logging", "backoff", "lmdb", "wire", "client", "node",
+            "recipes",
+        ],
+    ),
     ("auth", &["types", "error", "client", "node"]), // only exports
-    ("testing", &["types", "error", "client", "node", "app"]),
+    ("testing", &["anchor", "types", "error", "client", "node", "app"]),
 ];
 
 #[test]

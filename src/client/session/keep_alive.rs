@@ -382,7 +382,7 @@ impl KeepAliveLoop {
                 let at = if self.renewals.is_some() {
                     sent
                 } else {
-                    sent + renewal_pause(session.ttl())
+                    sent + renewal_pause(session.ttl()).min(session.half_left(sent))
                 };
                 let ceiling = (session.ttl() / 20).min(Duration::from_millis(500));
                 let backoff = Backoff::new(ceiling / 8, ceiling);

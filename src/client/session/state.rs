@@ -96,6 +96,17 @@ impl SessionState {
         }
     }
 
+    /// Sets the time to live, and keeps the first deadline.
+    pub(super) fn with_ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Half of the time from `sent` to the deadline.
+    pub(super) fn half_left(&self, sent: Instant) -> Duration {
+        self.deadline().map_or(Duration::ZERO, |it| it.saturating_duration_since(sent) / 2)
+    }
+
     pub(super) fn lease(&self) -> LeaseId {
         self.lease
     }

@@ -127,6 +127,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     Situation {
         leader: own,
         heartbeat: context.timing.heartbeat,
+        permit: context.anchor().map(|it| it.permit),
         seats,
         is_changing: settled(metrics).is_err(),
         clients: reports.clients.len(),
@@ -208,7 +209,12 @@ pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
         clients: count(situation.clients),
         zones: zoned.map(|seat| (seat.id.into(), seat.zone().to_owned())).collect(),
         leaving: seats.filter(|seat| seat.is_leaving()).map(|seat| seat.id.into()).collect(),
-        summary: situation.summary(),
+        summary: match context.anchor() {
+            Some(anchor) => {
+                format!("{}; {}", situation.summary(), anchor.status(context.identity.group))
+            }
+            None => situation.summary(),
+        },
     })
 }
 
@@ -220,6 +226,12 @@ pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
             "this member was not started with autopilot, so it cannot found its group again: use `quorate recover`",
         );
     };
+    if roster.anchor.is_some() {
+        return refuse(
+            "replicas with an anchor replace a lost group by themselves: their log says what they \
+             are waiting for",
+        );
+    }
     let mut own = roster.own();
     if own.majority_lost.is_none() {
         return refuse(

@@ -7,12 +7,13 @@
 //! | a voter is leaving, or has been silent for ten heartbeats | exchanges it for a learner, in one joint change |
 //! | too few voters stay | promotes a learner |
 //! | a voter is leaving, and no successor is in sight | makes it a learner |
+//! | with an anchor: a voter has been silent for a permit | makes it a learner |
 //! | there are too many voters | makes one a learner |
 //! | a learner's zone has two voters fewer than another zone | exchanges it for a voter of that zone |
 //! | the same holds for hosts, and the zones stay as even | exchanges it for a voter of that host |
 //!
 //! Invariants
-//! - Silence alone never lowers the number of voters. A silent voter may have a copy that the group will need.
+//! - Without an anchor, silence never lowers the number of voters. A silent voter may have a copy that the group will need.
 //! - Only a learner that answers and has caught up becomes a voter.
 //! - A leaving member stays until a committed membership lacks it, and the leader never removes itself. So the last
 //!   voter leaves only after another member has its data.
@@ -55,6 +56,8 @@ pub(super) struct Seat {
 pub(super) struct Situation {
     pub(super) leader: u64,
     pub(super) heartbeat: Duration,
+    /// Set if the group has an anchor.
+    pub(super) permit: Option<Duration>,
     pub(super) seats: Vec<Seat>,
     /// Whether a change of the members has begun and is not committed to its end. The old voters still count then.
     pub(super) is_changing: bool,
@@ -171,6 +174,7 @@ impl Situation {
             .or_else(|| self.hand_over())
             .or_else(|| self.fill_vote())
             .or_else(|| self.shrink())
+            .or_else(|| self.demote_dead_voter())
             .or_else(|| self.balance())
     }
 
@@ -235,6 +239,16 @@ impl Situation {
             return Some((self.set_voters(None, |seat| seat.id == id || is_silent(seat)), why));
         }
         Some((self.set_voters(None, |seat| seat.id == id), why))
+    }
+
+    /// Of two voters, each can replace the group at once. A dead third voter would prevent that.
+    fn demote_dead_voter(&self) -> Option<(Step, String)> {
+        let permit = self.permit?;
+        let Seat { id, silent_for, .. } =
+            self.voters().find(|it| it.id != self.leader && it.silent_for >= permit)?;
+        let why =
+            format!("takes the vote of member {id}, which has been silent for {silent_for:.0?}");
+        Some((self.set_voters(None, |seat| seat.id == *id), why))
     }
 
     fn balance(&self) -> Option<(Step, String)> {
@@ -366,6 +380,7 @@ impl Situation {
             None if self.clients > 0 || !self.invited.is_empty() => {
                 format!("{count}: a replica is joining")
             }
+            None if self.permit.is_some() => format!("{count}, which is enough with an anchor"),
             None => format!("{count}: start another replica"),
         }
     }

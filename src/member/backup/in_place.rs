@@ -8,14 +8,19 @@
 //! After a crash, the next start finds either the member's files or a complete backup, which it restores. It does not
 //! continue the refounding, because another replica may have refounded the group since.
 
+use super::for_anchor::last_entry;
 use super::running_member::{inspect, restore};
-use super::stopped_member::StoppedMember;
+use super::stopped_member::{StoppedMember, send_backup};
+use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock};
-use crate::mvcc::Generations;
+use crate::mvcc::{Generations, View};
 use crate::raft::folders::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
+use crate::raft::state::state_machine::applied;
+use crate::types::limits::ANCHOR_BYTES_MAX;
+use bytes::Bytes;
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::Write;
@@ -24,32 +29,89 @@ use std::path::{Path, PathBuf};
 const BACKUP: &str = "refounding.backup";
 const CHUNK_BYTES: usize = 512 << 10;
 
-/// Replaces the member in `data` by a state with its keys and leases, which begins at `revision`. Returns that state,
-/// and the folder in which the member's files are kept. Blocks.
-pub(crate) fn recover(
-    (data, log_dir): (&Path, Option<&Path>),
-    map_bytes: usize,
-    revision: u64,
-) -> Result<(Base, Option<PathBuf>), Error> {
-    let path = data.join(BACKUP);
-    let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
-    let failure = RefCell::new(None);
-    let write = |chunk: bytes::Bytes| {
-        (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
-    };
-    let backup =
-        StoppedMember::open(data, log_dir, map_bytes)?.back_up(CHUNK_BYTES, &|| true, &write);
-    if let Some(error) = failure.into_inner() {
-        return Err(lmdb::cannot("write", &path)(error).into());
+/// The folders of a replica whose member does not run. All methods block.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicaFiles {
+    pub(crate) data: PathBuf,
+    pub(crate) log_dir: Option<PathBuf>,
+    pub(crate) map_bytes: usize,
+}
+
+/// What the whole log of a stopped member says.
+#[derive(Clone, Debug)]
+pub(crate) struct StoppedCopy {
+    pub(crate) revision: u64,
+    pub(crate) last_entry: LastEntry,
+    /// There are two sets during joint consensus.
+    pub(crate) voters: Vec<Vec<u64>>,
+}
+
+impl StoppedCopy {
+    fn of(view: &View) -> Result<Self, Fault> {
+        let (_, members) = applied(view)?;
+        let sets = members.membership().get_joint_config().iter();
+        let voters = sets.map(|set| set.iter().copied().collect()).collect();
+        Ok(Self { revision: view.revision().get(), last_entry: last_entry(view.applied()), voters })
     }
-    let bump = bump(backup?.revision.get(), revision)?;
-    file.sync_all().map_err(lmdb::cannot("write", &path))?;
-    // `retire` syncs the folder, and with it the name of the backup, before it moves a file.
-    let kept = FolderLock::take(data).and_then(|_lock| retire(data, log_dir, Disposal::Keep))?;
-    point(Point::RefoundingRetired);
-    let restored = restore(&path, data, (bump, false), map_bytes, &|| true)?;
-    remove(&path)?;
-    Ok((Base { revision: restored.revision.get(), hash: restored.state_hash }, kept))
+}
+
+impl ReplicaFiles {
+    fn open(&self) -> Result<StoppedMember, Fault> {
+        StoppedMember::open(&self.data, self.log_dir.as_deref(), self.map_bytes)
+    }
+
+    /// Writes the member's data to the backup file. The member can still be started again.
+    pub(crate) fn stage_member(&self) -> Result<StoppedCopy, Error> {
+        let path = self.data.join(BACKUP);
+        let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
+        let failure = RefCell::new(None);
+        let write = |chunk: Bytes| {
+            (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
+        };
+        let copy = self.open()?.read(&|| true, |view, origin| {
+            let copy = StoppedCopy::of(&view)?;
+            send_backup(view, origin, CHUNK_BYTES, &write).map(|_| copy)
+        });
+        let synced = failure.into_inner().map_or_else(|| file.sync_all(), Err);
+        synced.map_err(lmdb::cannot("write", &path))?;
+        copy
+    }
+
+    /// Writes the backup of an anchor to the backup file.
+    pub(crate) fn stage(&self, backup: &[u8]) -> Result<(), Error> {
+        Ok(lmdb::replace_file(&self.data.join(BACKUP), backup)?)
+    }
+
+    /// Replaces the member by the data of the backup file, which has the revision `last`. Returns
+    /// the new state, which begins at `first`, and the folder in which the member's files are kept.
+    pub(crate) fn replace(&self, last: u64, first: u64) -> Result<(Base, Option<PathBuf>), Error> {
+        let Self { data, map_bytes, .. } = self;
+        let path = data.join(BACKUP);
+        let bump = bump(last, first)?;
+        // This syncs the folder, and with it the name of the backup, before it moves a file.
+        let kept = self.set_aside()?;
+        point(Point::RefoundingRetired);
+        let restored = restore(&path, data, (bump, false), *map_bytes, &|| true)?;
+        remove(&path)?;
+        Ok((Base { revision: restored.revision.get(), hash: restored.state_hash }, kept))
+    }
+
+    /// Retires the member's files, if there are any, and returns their new folder.
+    pub(crate) fn set_aside(&self) -> Result<Option<PathBuf>, Fault> {
+        let _lock = FolderLock::take(&self.data)?;
+        match retire::is_empty(&self.data)? {
+            true => Ok(None),
+            false => retire(&self.data, self.log_dir.as_deref(), Disposal::Keep),
+        }
+    }
+
+    /// The member's data as a backup for an anchor.
+    pub(crate) fn excerpt(&self) -> Result<(StoppedCopy, Bytes), Error> {
+        let (copy, excerpt) = self.open()?.read(&|| true, |view, origin| {
+            Ok((StoppedCopy::of(&view)?, view.excerpt(origin, &|_| false, ANCHOR_BYTES_MAX)?))
+        })?;
+        Ok((copy, excerpt.ok_or(Reason::TooLargeToSave)?.bytes))
+    }
 }
 
 /// The distance from the `last` revision of the old group to `clock`, at which the new group begins.
@@ -64,8 +126,9 @@ fn bump(last: u64, clock: u64) -> Result<u64, Error> {
 }
 
 /// If a refounding was interrupted after it had retired the member's files, restores their backup at the revision
-/// `clock`. Otherwise the folder would look empty, and the replicas could found an empty group. Blocks.
-pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: u64) -> Result<(), Error> {
+/// `clock`. Otherwise the folder would look empty, and the replicas could found an empty group. A replica with
+/// an anchor passes no `clock`, and begins again from the anchor's backup. Blocks.
+pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Result<(), Error> {
     let path = data.join(BACKUP);
     if !path.exists() {
         return Ok(());
@@ -76,7 +139,10 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: u64) -> Result<(), 
         // The incomplete state is a copy. The member's own files were retired before the restore began.
         retire(data, None, Disposal::Delete)?;
     }
-    if retire::is_empty(data)? && !bug(Bug::InterruptedRefoundingIsEmpty) {
+    if let Some(clock) = clock
+        && retire::is_empty(data)?
+        && !bug(Bug::InterruptedRefoundingIsEmpty)
+    {
         tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
         let bump = bump(inspect(&path, &|| true)?.revision.get(), clock)?;

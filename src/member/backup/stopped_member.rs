@@ -96,20 +96,25 @@ impl StoppedMember {
         go_on: &dyn Fn() -> bool,
         send: &dyn Fn(Bytes) -> bool,
     ) -> Result<BackupInfo, Error> {
+        self.read(go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
+    }
+
+    /// Gives `work` the state after the whole log, and releases the folders.
+    pub(super) fn read<T>(
+        self,
+        go_on: &dyn Fn() -> bool,
+        work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
+    ) -> Result<T, Error> {
         let draft = self.generations.draft();
-        let info = self.origin().and_then(|origin| {
+        let done = self.origin().and_then(|origin| {
             let store = self.with_whole_log(&draft, go_on)?;
-            let mut reader = BackupReader::new(store.view()?, &origin)?;
-            while let Some(chunk) = reader.next_chunk(chunk_bytes)? {
-                send(chunk).then_some(()).ok_or_else(cancelled)?;
-            }
-            reader.finish()
+            work(store.view()?, &origin)
         });
         // If the draft cannot be deleted now, the next start deletes it.
         let _ = fs::remove_dir_all(&draft);
         self.store.close(CLOSE_LIMIT);
         self.log.close(CLOSE_LIMIT);
-        Ok(info?)
+        Ok(done?)
     }
 
     /// The id and name of the member's group, for the backup's metadata. Fails if the member has never received the
@@ -196,6 +201,19 @@ impl StoppedMember {
             _ => Err(Fault::corrupt(format!("the log lacks entry {}", range.start))),
         }
     }
+}
+
+pub(super) fn send_backup(
+    view: View,
+    origin: &BackupOrigin,
+    chunk_bytes: usize,
+    send: &dyn Fn(Bytes) -> bool,
+) -> Result<BackupInfo, Fault> {
+    let mut reader = BackupReader::new(view, origin)?;
+    while let Some(chunk) = reader.next_chunk(chunk_bytes)? {
+        send(chunk).then_some(()).ok_or_else(cancelled)?;
+    }
+    reader.finish()
 }
 
 /// The folder of the log's files. Fails unless the data folder has a log and a state.

@@ -107,6 +107,9 @@ impl MemberContext {
         let copies = self.roster.as_ref().and_then(|roster| roster.own().majority_lost);
         problems
             .extend(copies.filter(|_| !has_leader).map(|copies| Problem::MajorityLost { copies }));
+        if has_leader && self.anchor().is_some_and(|it| it.lacks_permit(self.identity.group)) {
+            problems.push(Problem::NoPermit);
+        }
         problems.extend(self.disk_stall().map(|lasted| Problem::DiskStalled { lasted }));
         if blocked > timing.patience() {
             problems.push(Problem::Blocked { lasted: blocked });

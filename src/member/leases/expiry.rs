@@ -82,7 +82,7 @@ async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
     }
 }
 
-/// Keeps the clock that measures lease deadlines running while a majority answers this leader. Never returns.
+/// Keeps the clock that measures lease deadlines running while this leader can renew leases. Never returns.
 async fn run_lease_clock(local: &LocalMember, term: u64) {
     let (heartbeat, metrics) = (local.timing.heartbeat, local.raft.metrics());
     let mut last = None;
@@ -95,7 +95,7 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
         // Tests can inject a bug that runs the clock without a majority, so that a partitioned leader expires leases.
-        if has_majority || bug(Bug::ExpireOutlivesTerm) {
+        if (has_majority && local.has_permit()) || bug(Bug::ExpireOutlivesTerm) {
             local.state.lessor.run_clock(term, heartbeat * 2);
         }
         local.cadence.next(heartbeat / 2).await;

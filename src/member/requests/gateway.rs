@@ -304,6 +304,9 @@ impl Gateway {
                     .await?;
                 Ok(Response::Auth(Arc::new(response)))
             }),
+            Request::Anchor { save, forwarded } => {
+                Box::pin(async move { self.answer_anchor(save, forwarded, deadline).await })
+            }
             Request::Refound => ready(manager::refound(&self.context)).boxed(),
             Request::Backup { transfer, offset } => {
                 Box::pin(async move { self.backup(transfer, offset).await })
@@ -446,7 +449,14 @@ impl Gateway {
             batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
         };
         if leadership.is_me {
-            return self.append(batch, forwarded, deadline, progress).await;
+            if !self.context.has_permit() {
+                return refuse(Reason::NoLeader);
+            }
+            let mut tried = self.append(batch, forwarded, deadline, progress).await;
+            if let Some(anchor) = self.context.anchor() {
+                self.settle_writes(anchor, batch, &mut tried, deadline).await;
+            }
+            return tried;
         }
         let leader = leadership.leader.map(NodeId::from);
         match self.context.leader.client(leadership) {

@@ -152,7 +152,7 @@ impl Gateway {
         let started = Instant::now();
         loop {
             let leadership = self.context.leader.current();
-            match timeout_at(deadline, self.context.read_index.confirm()).await {
+            match timeout_at(deadline, self.confirm_once()).await {
                 Ok(Ok(position)) => return Ok(position),
                 Ok(Err(error)) if !error.is_retryable() => return Err(error),
                 Ok(Err(error)) => {
@@ -163,6 +163,13 @@ impl Gateway {
                 Err(_) => return Err(late(started)),
             }
         }
+    }
+
+    /// Gets the read index for a client. The leader gives none without a permit.
+    async fn confirm_once(&self) -> Result<crate::mvcc::LogPosition, Error> {
+        let position = self.context.read_index.confirm().await?;
+        let may_serve = position.node != self.context.identity.node || self.context.has_permit();
+        if may_serve { Ok(position) } else { Err(Reason::NoLeader.into()) }
     }
 
     pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
@@ -176,7 +183,7 @@ impl Gateway {
             return Err(Reason::NotLeader { leader: leadership.leader.map(Into::into) }.into());
         }
         let started = Instant::now();
-        let round = timeout_at(deadline, self.context.read_index.confirm()).await;
+        let round = timeout_at(deadline, self.confirm_once()).await;
         Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
     }
 

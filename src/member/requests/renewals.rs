@@ -221,12 +221,14 @@ impl Gateway {
             renewed = renew();
         }
         point(Point::LeaseRenewed);
-        let Renewed { results, logged } = renewed.ok_or(Reason::NoLeader)?;
+        let Renewed { mut results, logged } = renewed.ok_or(Reason::NoLeader)?;
         if let Some(logged) = logged {
             let waiting = Instant::now();
             let late = |_| Reason::DeadlinePassed { waited: waiting.elapsed() };
             timeout_at(deadline, logged).await.map_err(late)?.map_err(|_| Reason::NoLeader)?;
         }
+        let times = leases.iter().zip(&mut results);
+        self.fit_into_permit(times.filter_map(|(id, it)| Some((*id, it.as_mut().ok()?))))?;
         let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
         Ok(Response::KeepAlive(results))

@@ -3,13 +3,17 @@
 
 pub(crate) mod place;
 
-use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails, ReplicaOptions, ReplicaPresence};
+use crate::anchor::link::AnchorLink;
+use crate::anchor::rules::family_of;
+use crate::api::locate::{
+    AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaOptions, ReplicaPresence,
+};
 use crate::erased::Gather;
 use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
 use place::Place;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -33,6 +37,7 @@ pub(crate) struct Roster {
     pub(crate) process: u64,
     pub(crate) options: ReplicaOptions,
     host: String,
+    pub(crate) anchor: Option<Arc<AnchorLink>>,
     own: Mutex<OwnState>,
     others: Mutex<Reports>,
     /// Notified when a report has changed, so that the leader plans again.
@@ -65,6 +70,8 @@ pub(crate) struct OwnState {
     pub(crate) longest_session: Duration,
     /// See [`ReplicaDetails::deleted`].
     pub(crate) deleted: Option<Vec<String>>,
+    /// The address of a leader of this name without an anchor that has called this replica.
+    pub(crate) unanchored_caller: Option<String>,
 }
 
 /// The latest reports of other replicas of this group.
@@ -120,13 +127,19 @@ impl Reports {
 }
 
 impl Roster {
-    pub(crate) fn new(name: String, options: ReplicaOptions, host: String) -> Self {
+    pub(crate) fn new(
+        name: String,
+        options: ReplicaOptions,
+        host: String,
+        anchor: Option<Arc<AnchorLink>>,
+    ) -> Self {
         let own = OwnState { incarnation: random_incarnation(), ..OwnState::default() };
         Self {
             name,
             process: random_u64(),
             options,
             host,
+            anchor,
             own: Mutex::new(own),
             others: Mutex::default(),
             reported: Notify::new(),
@@ -187,6 +200,10 @@ impl Roster {
                 longest_session: own.longest_session,
                 silent: Vec::new(),
                 deleted: own.deleted.clone(),
+                anchor: self.anchor.as_ref().map(|anchor| AnchorReport {
+                    permit_left: anchor.permit_left(own.group.map_or(0, |it| it.id)),
+                    nonces: anchor.rules().nonces().to_vec(),
+                }),
             },
         }
     }
@@ -195,6 +212,24 @@ impl Roster {
     pub(crate) fn note_leader(&self, details: &ReplicaDetails) {
         self.own().longest_session = details.longest_session;
         self.reports().set_silences(&details.silent);
+    }
+
+    /// Whether a member of `own` serves the clients of `group`, because one of the two has replaced
+    /// the other through the anchor. The earlier one has no permit, so it can only seem to lag.
+    pub(crate) fn shares_clients(&self, own: u128, group: u128) -> bool {
+        self.anchor.is_some() && family_of(own) == family_of(group)
+    }
+
+    /// Whether this replica has a leader that cannot serve, because the anchor's permit has ended.
+    pub(crate) fn lacks_permit(&self) -> bool {
+        let own = self.own();
+        let led = own.group.filter(|_| own.leaderless_since.is_none());
+        self.anchor.as_ref().zip(led).is_some_and(|(anchor, group)| anchor.lacks_permit(group.id))
+    }
+
+    /// Whether the leader has told a replica to join that has not reported as a member yet.
+    pub(crate) fn awaits_member(&self) -> bool {
+        !self.reports().invited.is_empty()
     }
 
     /// Marks this replica as leaving the group, or as staying.
@@ -235,6 +270,8 @@ impl Roster {
                 let reports_it = other.replica.as_ref().is_some_and(|it| it.sees_two_groups);
                 reports_it && other.leads() && other.process != self.process
             }
+            // The anchor lets only one of the two serve.
+            false if self.anchor.is_some() && other.anchor().is_some() => false,
             false => {
                 other.name == self.name && !its.is_related_to(group) && other.leader().is_some()
             }

@@ -9,6 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`options`] | the options, and the lookup of the peers |
+//! | [`keeper`], [`saver`] | read and renew the anchor's record, and write its backup |
 //! | [`list_history`] | notices a name server that limits its answers |
 //! | [`pilot`] | the task that founds, joins and leaves |
 //! | [`rollout`] | whether a rolling update has to wait for this replica |
@@ -19,12 +20,14 @@
 //! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
 //! member and a majority of it has answered since.
 
+mod keeper;
 mod list_history;
 mod options;
 mod pilot;
 mod rollout;
 mod round;
 mod route;
+mod saver;
 mod vacancy;
 
 pub use options::Autopilot;
@@ -165,16 +168,20 @@ impl NodeBuilder {
 }
 
 impl Replica {
-    fn spawn(mut builder: NodeBuilder, autopilot: Autopilot) -> Result<Self> {
+    fn spawn(mut builder: NodeBuilder, mut autopilot: Autopilot) -> Result<Self> {
         builder.check()?;
         let options = autopilot.checked(&builder)?;
+        let anchor = autopilot.link_anchor(&builder)?;
         let roster =
-            Arc::new(Roster::new(builder.name.clone(), options, autopilot.host_id.clone()));
+            Arc::new(Roster::new(builder.name.clone(), options, autopilot.host_id.clone(), anchor));
         let listen = builder.listen.as_deref().unwrap_or_default();
         if builder.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
             builder.own_address()?;
         }
-        roster.own().address = builder.own_address().ok();
+        roster.own().address = match builder.own_address() {
+            Err(_) if !autopilot.has_list() => Some(options::default_address(listen)?),
+            own => own.ok(),
+        };
         // The application may change its working directory before the replica starts a member.
         builder.folder = std::path::absolute(&builder.folder).unwrap_or(builder.folder);
         builder.log_dir = builder.log_dir.map(|it| std::path::absolute(&it).unwrap_or(it));
@@ -195,8 +202,15 @@ impl Replica {
         });
         shared.awaited.set(format!("the replicas in {}", autopilot.source()));
         let clients = RuntimeHandle::of_replica(runtime.handle()).with_timer(runtime.timer());
+        let roster = Arc::clone(&shared.roster);
+        let diagnosis = move || {
+            roster
+                .lacks_permit()
+                .then(|| Error::from(Reason::NoLeader).worded(Problem::NoPermit.to_string()))
+        };
+        let service = route::service(shared.route.subscribe());
         let client =
-            Client::of_replica(route::service(shared.route.subscribe()), clients.clone(), TIMEOUT);
+            Client::of_replica(service, clients.clone(), TIMEOUT, Some(Arc::new(diagnosis)));
         clients.set_group(0);
         let drop_within = match autopilot.is_folder_durable {
             true => Duration::ZERO,
@@ -328,7 +342,7 @@ impl Replica {
             CallRoute::Remote(_)
                 if shared.roster.report().leaderless_for < shared.roster.heartbeats(10) =>
             {
-                Vec::new()
+                Vec::from_iter(shared.roster.lacks_permit().then_some(Problem::NoPermit))
             }
             _ => {
                 let member = shared.member.borrow().clone().filter(|it| it.failure().is_none());
@@ -447,7 +461,8 @@ impl Replica {
     /// # Errors
     ///
     /// - [`Reason::DeadlinePassed`] if the replica has stopped without giving its vote back, so
-    ///   that other members still count on it. The last replica of a group gets no such error.
+    ///   that other members still count on it. The last replica of a group gets this error only
+    ///   if it has an anchor, and could not leave all data there.
     /// - If the replica has failed before, the cause of that failure.
     /// - The errors of [`Node::shutdown`](super::Node::shutdown).
     ///
@@ -470,19 +485,26 @@ impl Replica {
     }
 }
 
-/// Runs the replica's task, and reports its failure. The function that lists the peers is the application's code, and
-/// may panic.
+/// Runs the replica's task, and reports its failure. The anchor and the function that lists the
+/// peers are the application's code, and may panic.
 async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
     let report_start = async {
         let founding = shared.roster.heartbeats(pilot::SETTLED_HEARTBEATS);
-        let reporter = StartReporter::start(shared.awaited.clone(), founding);
+        let permit = shared.roster.anchor.as_ref().map(|it| it.permit).unwrap_or_default();
+        let reporter = StartReporter::start(shared.awaited.clone(), founding + permit);
         let _ = shared.has_started.subscribe().wait_for(|it| *it).await;
         drop(reporter);
         std::future::pending().await
     };
+    let replica = async {
+        select_biased! {
+            outcome = pilot.run().fuse() => outcome,
+            never = keeper::keep_anchor(&shared.roster, shared.member.subscribe()).fuse() => match never {},
+        }
+    };
     let outcome = select_biased! {
         never = report_start.fuse() => never,
-        outcome = AssertUnwindSafe(pilot.run()).catch_unwind().fuse() => outcome,
+        outcome = AssertUnwindSafe(replica).catch_unwind().fuse() => outcome,
     };
     let outcome = outcome.unwrap_or_else(|panic| Err(pilot::panicked(&lmdb::panic_text(&*panic))));
     if let Err(error) = &outcome {
@@ -497,7 +519,11 @@ async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
 async fn leave_at_once(shared: Arc<PilotShared>) {
     shared.roster.own().must_leave_now = true;
     shared.stops.send_replace(true);
-    let is_needed = || shared.member.borrow().as_deref().is_some_and(|it| !is_last(it));
+    let is_needed = || match shared.roster.anchor {
+        // The last replica still has to close the record.
+        Some(_) => !matches!(*shared.route.borrow(), CallRoute::Ended(_)),
+        None => shared.member.borrow().as_deref().is_some_and(|it| !is_last(it)),
+    };
     while is_needed() && shared.roster.own().majority_lost.is_none() {
         sleep(Duration::from_millis(5)).await;
     }

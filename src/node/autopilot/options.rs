@@ -1,5 +1,7 @@
 //! The options of a replica, and the lookup of its peers.
 
+use crate::anchor::Anchor;
+use crate::anchor::link::AnchorLink;
 use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
 use crate::erased::{boxed, join_all};
@@ -16,6 +18,9 @@ use std::time::Duration;
 
 const EXPECT_MAX: usize = 1000;
 const LEARNERS_MAX: usize = 16;
+/// The shortest permit, in heartbeats. A sixth of it has to be enough for a renewal.
+const PERMIT_HEARTBEATS_MIN: u32 = 30;
+const PERMIT_MAX: Duration = Duration::from_secs(3600);
 /// The time limit for one lookup.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
 
@@ -40,12 +45,16 @@ pub struct Autopilot {
     pub(super) is_folder_durable: bool,
     leave_within: Duration,
     refound_after: Option<Duration>,
+    anchor: Option<Arc<dyn Anchor>>,
+    permit: Option<Duration>,
 }
 
 #[derive(Clone)]
 enum Peers {
     Names(String),
     Function(Arc<ListFunction>),
+    /// The members in the anchor's record. The link is set when the replica starts.
+    Recorded(Option<Arc<AnchorLink>>),
 }
 
 impl fmt::Debug for Peers {
@@ -53,6 +62,7 @@ impl fmt::Debug for Peers {
         match self {
             Self::Names(names) => f.write_str(names),
             Self::Function(_) => f.write_str("the function that lists the peers"),
+            Self::Recorded(_) => f.write_str("the anchor's record"),
         }
     }
 }
@@ -92,6 +102,58 @@ impl Autopilot {
         Self::new(Peers::Function(Arc::new(list)), expect)
     }
 
+    /// Finds the replicas through an [anchor](crate::_docs::anchor). Any number of replicas then
+    /// works, and they recover from any loss by themselves. Their first start takes one permit.
+    ///
+    /// **To give a running group an anchor, use [`with_anchor`](Self::with_anchor) first.**
+    pub fn anchor(anchor: impl Anchor) -> Self {
+        Self::new(Peers::Recorded(None), 1).with_anchor(anchor)
+    }
+
+    /// Adds an anchor to a list of peers, for the first of the two rolling updates that
+    /// [give a running group an anchor](crate::_docs::anchor#a-running-group).
+    pub fn with_anchor(mut self, anchor: impl Anchor) -> Self {
+        self.anchor = Some(Arc::new(anchor));
+        self
+    }
+
+    /// How long a group with an anchor serves without its store: 30 s by default, and from 30
+    /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer.
+    pub fn permit(mut self, time: Duration) -> Self {
+        self.permit = Some(time);
+        self
+    }
+
+    pub(super) fn has_list(&self) -> bool {
+        !matches!(self.peers, Peers::Recorded(_))
+    }
+
+    /// Checks the options of the anchor, and makes this replica's link to it.
+    pub(super) fn link_anchor(&mut self, builder: &NodeBuilder) -> Result<Option<Arc<AnchorLink>>> {
+        let shortest = builder.timing.heartbeat * PERMIT_HEARTBEATS_MIN;
+        let permit = self.permit.map_or(shortest.max(Duration::from_secs(30)), whole_millis);
+        let detail = match self.anchor.clone() {
+            None if self.permit.is_none() => return Ok(None),
+            None => "only a replica with an anchor has a permit: add one, or unset it".to_owned(),
+            _ if self.is_folder_durable || self.refound_after.is_some() => {
+                "an anchor decides by itself when a group is lost: unset durable_folder and \
+                 refound_after"
+                    .to_owned()
+            }
+            _ if !(shortest..=PERMIT_MAX).contains(&permit) => {
+                format!("permit is {permit:?}: choose from {shortest:?} to an hour, normally 30s")
+            }
+            Some(store) => {
+                let link = Arc::new(AnchorLink::new(store, &builder.name, permit, self.has_list()));
+                if let Peers::Recorded(recorded) = &mut self.peers {
+                    *recorded = Some(Arc::clone(&link));
+                }
+                return Ok(Some(link));
+            }
+        };
+        Err(Reason::BadOption { detail }.into())
+    }
+
     fn new(peers: Peers, expect: usize) -> Self {
         Self {
             peers,
@@ -103,6 +165,8 @@ impl Autopilot {
             is_folder_durable: false,
             leave_within: Duration::from_secs(20),
             refound_after: None,
+            anchor: None,
+            permit: None,
         }
     }
 
@@ -218,6 +282,10 @@ impl Autopilot {
         let mut listed = Listed::default();
         let parts = async {
             match &self.peers {
+                Peers::Recorded(anchor) => {
+                    let members = |it: &Arc<AnchorLink>| Some(it.rules().record()?.members.clone());
+                    anchor.iter().filter_map(members).map(Ok).collect()
+                }
                 Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
                 Peers::Names(names) => {
                     let names = parse(std::slice::from_ref(names)).unwrap_or_default();
@@ -244,6 +312,21 @@ impl Autopilot {
 /// Rounds a time as its encoding does, so that it equals that of another replica. Also keeps it far from an overflow.
 fn whole_millis(time: Duration) -> Duration {
     Duration::from_millis(time.min(Duration::from_secs(u32::MAX.into())).as_millis() as u64)
+}
+
+/// The address of this host on its default route, with the port of `listen`. Sends no packet.
+pub(super) fn default_address(listen: &str) -> Result<String> {
+    let (_, port) = address::parse(listen).map_err(|detail| Reason::BadAddress { detail })?;
+    // These two addresses are reserved for documentation, so no other route leads to them.
+    let targets = ["192.0.2.1:9", "[2001:db8::1]:9"].into_iter().filter_map(|it| it.parse().ok());
+    let mut targets = targets.filter(|it: &SocketAddr| it.is_ipv4() || !is_ipv4(listen));
+    let own = targets.find_map(wire::source_towards).ok_or_else(|| Reason::BadAddress {
+        detail: format!(
+            "the replica listens on {listen}, and this host has no default route that would show \
+             its address: set advertise to the host and port at which other replicas reach it"
+        ),
+    })?;
+    Ok(SocketAddr::new(own, port).to_string())
 }
 
 pub(super) fn is_ipv4(address: &str) -> bool {

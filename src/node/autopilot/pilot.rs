@@ -1,10 +1,13 @@
 //! The task of a replica: asks the others in rounds ([`asking`]), and follows the leader's instructions. [`leaderless`]
 //! has what it does without a leader, [`lost_group`] what it does without a majority, and
 //! [`leaving`] its shutdown. [`awaited`] explains a slow start, and [`probing`] decides whether a
-//! rollout has to wait.
+//! rollout has to wait. With an anchor, [`anchored`] and [`claiming`] replace the rules for
+//! founding and for a lost majority.
 
+mod anchored;
 mod asking;
 mod awaited;
+mod claiming;
 mod leaderless;
 mod leaving;
 mod lost_group;
@@ -16,6 +19,7 @@ use super::rollout::RolloutCheck;
 use super::round::Round;
 use super::route::CallRoute;
 use super::vacancy::Vacancy;
+use crate::anchor::objects::AnchorError;
 use crate::api::locate::{GroupOrigin, Instruction, LastEntry, Located, Presence};
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
@@ -25,7 +29,7 @@ use crate::error::{Error, ErrorKind, Fault, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::member::addresses::locator::Locator;
 use crate::member::autopilot::manager::replica_presence;
-use crate::member::backup::in_place;
+use crate::member::backup::in_place::{self, ReplicaFiles};
 use crate::member::context::MemberContext;
 use crate::member::observation::event_log::EventLog;
 use crate::member::requests::gateway::Gateway;
@@ -37,7 +41,7 @@ use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{Base, BootstrapRecord, Founder, random_incarnation, wall_clock};
 use crate::raft::run_blocking;
-use crate::types::{Consistency, GroupEvent, TxnOp};
+use crate::types::{Consistency, GroupEvent, Problem, TxnOp};
 use crate::wire::Service;
 use futures::{FutureExt, select_biased};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +62,8 @@ const INTERRUPTIONS_MAX: u32 = 3;
 pub(super) const SETTLED_HEARTBEATS: u32 = 25;
 /// The time limit for joining and for connecting, in heartbeats. A later round tries again.
 const ATTEMPT_HEARTBEATS: u32 = 25;
+/// How many retired folders a replica with an anchor keeps. Each successor group adds one.
+const RETIRED_MAX: usize = 3;
 
 /// What the task shares with the `Replica` that the application holds.
 #[derive(Debug)]
@@ -132,6 +138,8 @@ pub(super) struct Pilot {
     forgotten: Option<GroupOrigin>,
     /// Since when only nodes of other groups have answered.
     foreign_since: Option<Instant>,
+    /// Why and when the latest claim of the anchor's record has failed.
+    claim_failure: Option<(AnchorError, Instant)>,
     majority_lost: LoggedCondition,
     sessions_awaited: LoggedCondition,
     two_groups: LoggedCondition,
@@ -172,6 +180,7 @@ impl Pilot {
             without_member: BTreeMap::new(),
             forgotten: None,
             foreign_since: None,
+            claim_failure: None,
             majority_lost: LoggedCondition::new(Duration::ZERO),
             sessions_awaited: LoggedCondition::new(Duration::ZERO),
             two_groups: LoggedCondition::new(Duration::ZERO),
@@ -205,6 +214,7 @@ impl Pilot {
                 };
                 select_biased! { _ = stops.changed().fuse() => {}, () = leadership.fuse() => {} }
             };
+            let asked = Instant::now();
             let round = select_biased! {
                 round = self.ask().fuse() => round,
                 () = interruption().fuse() => {
@@ -213,9 +223,24 @@ impl Pilot {
                 }
             };
             interruptions = 0;
-            self.act(&round).await?;
+            if let Some(error) =
+                self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it))
+            {
+                return Err(error);
+            }
+            match self.roster.anchor.clone() {
+                None => self.act(&round).await?,
+                Some(anchor) => {
+                    if let Some(admitted) = self.obey_anchor(&anchor, &round, asked).await? {
+                        self.act(&admitted).await?;
+                    }
+                }
+            }
             self.report_replacement()?;
-            self.check_rollout(&round).await;
+            // Without a list, a replica gets a group whatever the old processes do.
+            if self.autopilot.has_list() {
+                self.check_rollout(&round).await;
+            }
             select_biased! {
                 () = interruption().fuse() => {}
                 () = self.roster.prompted.notified().fuse() => {}
@@ -233,11 +258,12 @@ impl Pilot {
         let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
         let lock = lock_folder(&data).await?;
         let map_bytes = map_size::to_reserve(self.builder.map_bytes);
+        let clock = self.autopilot.has_list().then(wall_clock);
         let cleared = run_blocking(move || {
             retire::complete(&data, log_dir.as_deref())?;
             drop(lock);
             MemberFolders::new(&data, log_dir.as_deref())?.check()?;
-            in_place::clear_up(&data, map_bytes, wall_clock())?;
+            in_place::clear_up(&data, map_bytes, clock)?;
             Ok::<_, Error>(retire::is_empty(&data)?)
         });
         if cleared.await?? {
@@ -245,6 +271,23 @@ impl Pilot {
         }
         self.listed = self.look_up().await.0;
         self.start(Entrance::Resume).await
+    }
+
+    fn files(&self) -> ReplicaFiles {
+        ReplicaFiles {
+            data: self.builder.folder.clone(),
+            log_dir: self.builder.log_dir.clone(),
+            map_bytes: map_size::to_reserve(self.builder.map_bytes),
+        }
+    }
+
+    async fn prune_retired(&self) {
+        let ReplicaFiles { data, log_dir, .. } = self.files();
+        let mut folders = log_dir.into_iter().chain([data]).filter(|it| it.exists());
+        let prune = move || folders.try_for_each(|it| retire::keep_newest(&it, RETIRED_MAX));
+        if let Ok(Err(fault)) = run_blocking(prune).await {
+            tracing::warn!(error = %Error::from(fault), "retired folders cannot be deleted");
+        }
     }
 
     fn context(&self) -> Option<Arc<MemberContext>> {
@@ -272,10 +315,6 @@ impl Pilot {
     }
 
     async fn act(&mut self, round: &Round) -> Result<()> {
-        if let Some(error) = self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it))
-        {
-            return Err(error);
-        }
         self.look_for_two_groups(round);
         let own = self.presence();
         if let Some(successor) = own.group.and_then(|group| round.successor_of(group)) {
@@ -318,8 +357,15 @@ impl Pilot {
         }
         let is_staying = self.roster.own().leaving_since.is_none();
         let may_start = !self.is_told_to_wait || own.leads() || *self.shared.has_started.borrow();
-        if self.context().is_some_and(|it| is_staying && may_start && it.health().is_ready) {
-            self.shared.rollout.note_joined();
+        // A member without a permit still serves serializable reads, as of a configuration.
+        let has_joined =
+            |it: &MemberContext| it.health().problems.iter().all(|it| *it == Problem::NoPermit);
+        if self.context().is_some_and(|it| is_staying && may_start && has_joined(&it)) {
+            match self.roster.anchor.as_ref().filter(|it| it.rules().record().is_none()) {
+                // The member has resumed from its folder, and the store's address may be wrong.
+                Some(anchor) => self.shared.awaited.set(self.awaited_of_anchor(anchor)),
+                None => self.shared.rollout.note_joined(),
+            }
             self.serve_by_member();
         }
         Ok(())
@@ -515,7 +561,10 @@ impl Pilot {
             }
             retire::retire(&data, log_dir.as_deref(), disposal)
         });
-        log_kept(kept.await??);
+        match kept.await?? {
+            Some(_) if self.roster.anchor.is_some() => self.prune_retired().await,
+            kept => log_kept(kept),
+        }
         if has_data {
             self.roster.own().incarnation = random_incarnation();
         }

@@ -43,7 +43,10 @@ impl RelayClient {
         let route = watch::Sender::new(CallRoute::None);
         let runtime = RuntimeHandle::of_replica(runtime);
         runtime.set_group(0);
-        Self { client: Client::of_replica(service(route.subscribe()), runtime, TIMEOUT), route }
+        Self {
+            client: Client::of_replica(service(route.subscribe()), runtime, TIMEOUT, None),
+            route,
+        }
     }
 
     pub(crate) fn pass_to(&self, other: &Client, group: u128) {

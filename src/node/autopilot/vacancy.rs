@@ -52,6 +52,7 @@ impl Handler for VacantHandler {
         if let Some(group) = self.0.own().group
             && preamble.caller.node == 0
             && preamble.check_group(group.id) == PreambleStatus::WrongGroup
+            && !self.0.shares_clients(group.id, preamble.caller.group)
         {
             let callee = Endpoint::new(group.id, 0);
             return Welcome { status: PreambleStatus::WrongGroup, callee };
@@ -94,6 +95,9 @@ fn answer(roster: &Roster, is_member: bool, request: &Request) -> Result<Respons
     api::check(request)?;
     if locate.caller.name == roster.name {
         locate.reserve.into_iter().for_each(|reservation| roster.reserve(reservation));
+        if locate.caller.leads() && locate.caller.anchor().is_none() {
+            roster.own().unanchored_caller = Some(locate.caller.address.clone());
+        }
         // The caller may have just founded a group with this replica.
         if locate.caller.member.is_some() && roster.own().group.is_none() {
             roster.prompted.notify_one();

@@ -11,10 +11,13 @@ use crate::raft::rate_limit::RATE_MIN;
 use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
 
 /// Sets of options of which at most one may be set.
-const EXCLUSIVE: [&[&str]; 2] =
-    [&["form", "join", "solo", "peers"], &["keep_history", "keep_revisions", "keep_all_history"]];
+const EXCLUSIVE: [&[&str]; 3] = [
+    &["form", "join", "solo", "anchor"],
+    &["form", "join", "solo", "peers"],
+    &["keep_history", "keep_revisions", "keep_all_history"],
+];
 /// The options that only a replica uses.
-const OF_REPLICAS: [&str; 8] = [
+const OF_REPLICAS: [&str; 9] = [
     "expect",
     "voters",
     "learners",
@@ -23,6 +26,7 @@ const OF_REPLICAS: [&str; 8] = [
     "durable_folder",
     "leave_within",
     "refound_after",
+    "permit",
 ];
 /// The options that ask for TLS.
 const OF_TLS: [&str; 6] =
@@ -92,7 +96,7 @@ impl NodeOptions {
 
     /// Checks that no option of replicas is set without `peers`. Such an option would have no effect.
     pub(super) fn check_peers(&self) -> Result<()> {
-        match OF_REPLICAS.into_iter().find(|field| self.peers.is_empty() && self.is_set(field)) {
+        match OF_REPLICAS.into_iter().find(|field| !self.is_replica() && self.is_set(field)) {
             Some(field) => {
                 let peers = self.naming.of("peers");
                 Err(self
@@ -110,7 +114,10 @@ impl NodeOptions {
             ("group_name", "replicas need a name, because their addresses pass to other services"),
             ("listen", "a replica needs a port, such as 0.0.0.0:7401"),
         ];
-        if let Some((field, why)) = needed.into_iter().find(|(field, _)| !self.is_set(field)) {
+        let unneeded = if self.anchor.is_some() && self.peers.is_empty() { 2 } else { 0 };
+        if let Some((field, why)) =
+            needed.into_iter().skip(unneeded).find(|(field, _)| !self.is_set(field))
+        {
             return Err(self.missing(field, why));
         }
         let mut peers = self.peers.iter();
@@ -123,9 +130,9 @@ impl NodeOptions {
     pub(super) fn check_start(&self) -> Result<()> {
         let [form, join, solo, advertise] =
             ["form", "join", "solo", "advertise"].map(|field| self.naming.of(field));
-        if !self.peers.is_empty() {
+        if self.is_replica() {
             return Err(self.refuse(
-                "peers",
+                if self.peers.is_empty() { "anchor" } else { "peers" },
                 "that starts a replica: call start_replica() instead of start()",
             ));
         }
@@ -159,6 +166,10 @@ impl NodeOptions {
         bad_option(format!("{} is not set: {why}", self.naming.of(field)))
     }
 
+    pub(super) fn is_replica(&self) -> bool {
+        !self.peers.is_empty() || self.anchor.is_some()
+    }
+
     fn is_set(&self, field: &str) -> bool {
         fields::get(self, field).is_some()
     }
@@ -175,6 +186,7 @@ impl NodeOptions {
     /// Formats an option for an error message, as in `QUORATE_SOLO is "true"`.
     pub(super) fn describe(&self, field: &str) -> String {
         let value = fields::get(self, field).map(|value| value.quoted()).unwrap_or_default();
+        let value = if field == "anchor" { "set" } else { &value };
         format!("{} is {value}", self.naming.of(field))
     }
 }

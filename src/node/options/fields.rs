@@ -29,7 +29,7 @@ macro_rules! fields {
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
-            let NodeOptions { $($field,)* naming: _ } = options;
+            let NodeOptions { $($field,)* naming: _, opener: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*
                 _ => None,
@@ -55,6 +55,8 @@ fields! {
     durable_folder: switch, write_flag;
     leave_within: duration, write_duration;
     refound_after: duration, write_duration;
+    anchor: anchor, write_anchor;
+    permit: duration, write_duration;
     revisions_from_clock: switch, write_flag;
     group_name: text, write_text;
     display_name: text, write_text;

@@ -3,6 +3,7 @@
 use super::values::{self, OptionValue};
 use super::variables::{PREFIX, clean_name};
 use super::{NodeOptions, bad_option};
+use crate::anchor::OpenAnchor;
 use crate::api::address;
 use crate::client::{Client, ClientBuilder};
 use crate::error::Result;
@@ -14,15 +15,17 @@ use std::path::Path;
 
 const WAYS_TO_START: &str = "no variable says how to start. Set one of these: \
     QUORATE_SOLO=true to run alone, as on a laptop; \
-    QUORATE_PEERS=<name of all replicas>:7401 for a replica; \
+    QUORATE_ANCHOR=<store> or QUORATE_PEERS=<name of all replicas>:7401 for a replica; \
     QUORATE_FORM or QUORATE_JOIN, with QUORATE_DATA_DIR, for a fixed member; \
     QUORATE_ENDPOINTS=<host>:7401 for a client of a group that runs elsewhere";
 
 /// How the process of a service starts.
 pub(crate) enum StartMode {
     Solo(NodeOptions),
-    /// The future opens the replica.
-    Replica(BoxFuture<'static, Result<Replica>>),
+    Replica(NodeOptions),
+    /// The future opens a replica of a test group.
+    #[cfg_attr(not(feature = "testing"), expect(dead_code))]
+    TestReplica(BoxFuture<'static, Result<Replica>>),
     Member(NodeOptions),
     Remote(ClientBuilder),
 }
@@ -31,6 +34,13 @@ pub(crate) enum StartMode {
 struct ClientVariables<'a>(&'a [(OsString, OsString)]);
 
 impl StartMode {
+    pub(crate) fn anchors(self, open: OpenAnchor) -> Self {
+        match self {
+            Self::Replica(options) => Self::Replica(options.anchors(open)),
+            other => other,
+        }
+    }
+
     pub(crate) fn read(service: &str, variables: &[(OsString, OsString)]) -> Result<Self> {
         let is_allowed = |it: char| it.is_alphanumeric() || "-_.".contains(it);
         if !service.starts_with(char::is_alphanumeric) || !service.chars().all(is_allowed) {
@@ -55,13 +65,14 @@ impl StartMode {
             options.revisions_from_clock = true;
             return Ok(Self::Solo(options));
         }
-        if let Some(peer) = options.peers.first() {
-            let (_, port) = address::parse(peer).map_err(bad_option)?;
+        if options.is_replica() {
+            let peer = options.peers.first().map(|it| address::parse(it)).transpose();
+            let port = peer.map_err(bad_option)?.map_or(7401, |(_, port)| port);
             options.listen.get_or_insert(format!("0.0.0.0:{port}"));
             options.data_dir.get_or_insert(folder);
             options.group_name.get_or_insert(service.to_owned());
             options.expect.get_or_insert(3);
-            return Ok(Self::Replica(Box::pin(async move { options.open_replica().await })));
+            return Ok(Self::Replica(options));
         }
         if !options.form.is_empty() || !options.join.is_empty() {
             drop(options.builder()?);

@@ -148,18 +148,20 @@ impl NodeOptions {
         self.check_replica()?;
         // `builder` has checked the ranges of the counts.
         let count = |count: Option<u64>| count.map(|it| it as usize);
-        let autopilot =
-            Autopilot::dns(self.peers.join(","), count(self.expect).unwrap_or_default())
-                .with(count(self.voters), Autopilot::voters)
-                .with(count(self.learners), Autopilot::learners)
-                .with(self.zone.as_ref(), Autopilot::zone)
-                .with(self.host_id.as_ref(), Autopilot::host_id)
-                .with_if(self.durable_folder, Autopilot::durable_folder)
-                .with(self.leave_within, Autopilot::leave_within)
-                .with(
-                    self.refound_after.filter(|it| *it != Duration::MAX),
-                    Autopilot::refound_after,
-                );
+        let listed = Autopilot::dns(self.peers.join(","), count(self.expect).unwrap_or_default());
+        let autopilot = match self.open_anchor()? {
+            Some(anchor) if self.peers.is_empty() => Autopilot::anchor(anchor),
+            anchor => listed.with(anchor, Autopilot::with_anchor),
+        };
+        let autopilot = autopilot
+            .with(self.permit, Autopilot::permit)
+            .with(count(self.voters), Autopilot::voters)
+            .with(count(self.learners), Autopilot::learners)
+            .with(self.zone.as_ref(), Autopilot::zone)
+            .with(self.host_id.as_ref(), Autopilot::host_id)
+            .with_if(self.durable_folder, Autopilot::durable_folder)
+            .with(self.leave_within, Autopilot::leave_within)
+            .with(self.refound_after.filter(|it| *it != Duration::MAX), Autopilot::refound_after);
         Ok(autopilot)
     }
 

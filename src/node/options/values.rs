@@ -260,6 +260,31 @@ fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<OptionValue> {
     Some(OptionValue::Text(format!("{}{}", amount / factor, names[0])))
 }
 
+/// The address of an anchor's store. Its `Debug` form hides it, because it can contain a password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct AnchorAddress(pub(super) String);
+
+impl From<&str> for AnchorAddress {
+    fn from(address: &str) -> Self {
+        Self(address.to_owned())
+    }
+}
+
+impl std::fmt::Debug for AnchorAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AnchorAddress(..)")
+    }
+}
+
+pub(super) fn anchor(value: &OptionValue) -> Result<AnchorAddress, String> {
+    let advice = "is not one text, or has a quote at one end only: correct it";
+    text(value).map(AnchorAddress).map_err(|_| advice.to_owned())
+}
+
+pub(super) fn write_anchor(address: Option<AnchorAddress>) -> Option<OptionValue> {
+    write_text(address.map(|it| it.0))
+}
+
 pub(super) fn write_text(text: Option<String>) -> Option<OptionValue> {
     text.map(OptionValue::Text)
 }

@@ -56,6 +56,16 @@ pub(crate) fn retire(
     Ok((disposal == Disposal::Keep).then(|| data.join(name)))
 }
 
+/// Deletes all but the newest `count` retired folders in `folder`.
+pub(crate) fn keep_newest(folder: &Path, count: usize) -> Result<(), Fault> {
+    let entries = std::fs::read_dir(folder).map_err(lmdb::cannot("list", folder))?.flatten();
+    let time =
+        |it: std::fs::DirEntry| it.file_name().to_str()?.strip_prefix("retired-")?.parse().ok();
+    let mut times: Vec<u64> = entries.filter_map(time).collect();
+    times.sort_unstable();
+    times.iter().rev().skip(count).try_for_each(|it| remove(&folder.join(format!("retired-{it}"))))
+}
+
 /// Whether the data folder has no file of a member.
 pub(crate) fn is_empty(data: &Path) -> Result<bool, Fault> {
     Ok(Generations::files_of_member(data)?.is_empty())

@@ -56,7 +56,7 @@ pub(crate) enum SnapshotData {
 }
 
 /// The applied position and the membership of a view, as openraft's types.
-fn applied(view: &View) -> Result<(Option<LogId>, StoredMembership), Fault> {
+pub(crate) fn applied(view: &View) -> Result<(Option<LogId>, StoredMembership), Fault> {
     let membership = match view.membership() {
         None => StoredMembership::default(),
         Some((at, bytes)) => {

@@ -245,6 +245,7 @@ impl<T> Config<T> {
     async fn store(&self, stored: Bytes) -> Result<Revision> {
         let revision = self.local.client.put(&self.rules.key, stored.clone()).await?;
         self.add_to_history(revision, &stored).await;
+        self.local.client.saved(revision).unless_too_large().await?;
         Ok(revision)
     }
 
@@ -318,6 +319,7 @@ impl<T: Serialize> Config<T> {
         let stored = self.rules.to_stored(value)?;
         if let Some(written) = client.update_if(key, revision, stored.clone()).await? {
             self.add_to_history(written, &stored).await;
+            client.saved(written).unless_too_large().await?;
             return Ok(true);
         }
         if self.last_error().is_some()

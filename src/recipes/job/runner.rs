@@ -21,6 +21,7 @@ use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
@@ -71,6 +72,8 @@ struct Runner<'a> {
     warned: Option<Instant>,
     /// By how much this process tries each slot too late.
     delay: Duration,
+    /// The revision of a start whose work never began, because the start was not saved; or 0.
+    unsaved_start: AtomicU64,
 }
 
 /// A run that is due, by the keys in `copy`.
@@ -165,6 +168,7 @@ impl Job {
             has_set_schedule: false,
             warned: None,
             delay: Duration::ZERO,
+            unsaved_start: AtomicU64::new(0),
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
@@ -242,13 +246,8 @@ impl Runner<'_> {
                 copy.changed().await?;
                 continue;
             };
-            if let Some(run) = self.interrupted_run(&copy) {
-                return Ok(DueRun {
-                    copy,
-                    state,
-                    slot_ms: run.slot_ms,
-                    attempt: run.attempt.saturating_add(1),
-                });
+            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy) {
+                return Ok(DueRun { copy, state, slot_ms, attempt });
             }
             let slot_ms = select_biased! {
                 changed = copy.changed().fuse() => { changed?; continue }
@@ -311,12 +310,15 @@ impl Runner<'_> {
         parsed.ok()
     }
 
-    /// The newest run, if it was interrupted and may start again. No run may last in `copy`.
-    fn interrupted_run(&self, copy: &RangeCopy) -> Option<StoredRun> {
+    /// The slot and the next attempt of the newest run, if it has no result and may start again.
+    fn interrupted_run(&self, copy: &RangeCopy) -> Option<(u64, u32)> {
         let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| kv.mod_revision)?;
         let run: StoredRun = from_json(newest).ok()?;
         let is_too_late = self.is_too_late(run.slot_ms);
-        (run.took_ms.is_none() && run.attempt <= self.job.retries && !is_too_late).then_some(run)
+        let has_begun = newest.mod_revision.get() != self.unsaved_start.load(Ordering::Relaxed);
+        let may_repeat = !has_begun || run.attempt <= self.job.retries;
+        let next = (run.slot_ms, run.attempt.saturating_add(has_begun.into()));
+        (run.took_ms.is_none() && may_repeat && !is_too_late).then_some(next)
     }
 
     /// Returns `None` if another process was faster, or the slot has to be skipped by now.
@@ -349,6 +351,12 @@ impl Runner<'_> {
         else {
             return Ok(None);
         };
+        // After a recovery from an older backup, another process would run this slot again.
+        self.unsaved_start.store(key.token().get(), Ordering::Relaxed);
+        if !bug(Bug::JobStartIsNotSaved) && !self.save_start(&key).await? {
+            return Ok(None);
+        }
+        self.unsaved_start.store(0, Ordering::Relaxed);
         // An outage can have delayed the answer.
         if self.is_too_late(slot_ms) {
             return Ok(None);
@@ -386,6 +394,26 @@ impl Runner<'_> {
             select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;
         }
         Ok(())
+    }
+
+    /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
+    /// recovery has lost the start.
+    async fn save_start(&self, key: &SessionKey) -> Result<bool> {
+        let client = self.session.client();
+        let mut revision = key.token().get().into();
+        loop {
+            let saved = || client.saved(revision).unless_too_large().into_future();
+            match until_answered(&self.session, saved).await {
+                Err(error) if *error.reason() == Reason::GroupReplaced => {}
+                saved => return saved.map(|()| true),
+            }
+            let read = || client.txn().when(key.held()).into_future();
+            let read = until_answered(&self.session, read).await?;
+            if !read.succeeded {
+                return Ok(false);
+            }
+            revision = read.revision;
+        }
     }
 
     fn is_too_late(&self, slot_ms: u64) -> bool {

@@ -71,6 +71,12 @@ described! {
         VotersWanted = "quorate_autopilot_voters_wanted": "On the leader of a group of replicas: the voters that it wants, else 0",
         ClientReplicas = "quorate_autopilot_clients": "On the leader of a group of replicas: the replicas that are clients, else 0",
         MajorityLost = "quorate_majority_lost": "1 if this replica reaches no majority of the voters, else 0",
+        Permit = "quorate_anchor_permit_seconds":
+            "On the leader of a group with an anchor: the length of a permit, else 0",
+        PermitLeft = "quorate_anchor_permit_left_seconds":
+            "On the leader of a group with an anchor: the rest of the permit, else 0",
+        BackupAge = "quorate_anchor_backup_age_seconds":
+            "On the leader of a group with an anchor: the time since the backup was current, else 0",
     }
 }
 

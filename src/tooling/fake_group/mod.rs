@@ -369,6 +369,7 @@ impl Fake {
                 Response::Leases { leases, revision: Revision::from(world.revision) }
             }
             Request::Status => Response::Status(Arc::new(Self::status_of(self.world().revision))),
+            Request::Anchor { .. } => Response::Anchor(None),
             Request::ReadIndex
             | Request::EndSessions { .. }
             | Request::Bootstrap(_)

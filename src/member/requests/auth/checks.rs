@@ -46,9 +46,12 @@ pub(crate) fn rule(request: &Request) -> Rule {
         | Request::Queries(_)
         | Request::Watch(_)
         | Request::Leases { .. }
+        | Request::Anchor { save: Some(_), .. }
         | Request::Auth(_) => Rule::ByHandler,
         Request::KeepAlive { .. } | Request::RenewSessions(_) => Rule::Leases,
-        Request::Events | Request::Autopilot { .. } => Rule::Needs(Permission::Monitor),
+        Request::Events | Request::Autopilot { .. } | Request::Anchor { save: None, .. } => {
+            Rule::Needs(Permission::Monitor)
+        }
         Request::ChangeMembers { .. } | Request::MoveLeader { .. } | Request::Refound => {
             Rule::Needs(Permission::Operate)
         }

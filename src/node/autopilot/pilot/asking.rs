@@ -55,7 +55,7 @@ impl Pilot {
     /// now and then, to notice a second group.
     #[boxed]
     pub(super) async fn ask(&mut self) -> Round {
-        if self.seeks_address() {
+        if self.seeks_address() || self.doubts_group() {
             return self.ask_all().await;
         }
         let own = self.presence();
@@ -132,14 +132,20 @@ impl Pilot {
         sort_by_key(&mut self.listed, |address| !self.members.contains(address));
         let hint = self.leader.clone();
         let seeks_address = self.seeks_address();
+        let doubts_group = self.doubts_group();
         // Members join without being listed, so a cached list can lack all of them.
-        let unlisted = self.members.iter().filter(|it| !self.listed.contains(it));
+        let named = hint.iter().filter(|it| doubts_group && !self.members.contains(it));
+        let unlisted = self.members.iter().chain(named).filter(|it| !self.listed.contains(it));
         let addresses = self.listed.iter().chain(unlisted);
         let requests: Vec<_> = addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
         let count = requests.len();
         let mut is_enough = |Located { callee, .. }: &Located| {
             context.iter().for_each(|context| context.note_address(callee));
-            !seeks_address && !own.leads() && shows_leader(&own, hint.as_ref(), callee)
+            match doubts_group {
+                _ if seeks_address => false,
+                true => Self::serves_record(self.roster.anchor.as_deref(), callee),
+                false => !own.leads() && shows_leader(&own, hint.as_ref(), callee),
+            }
         };
         let mut asked = self.locator.ask(requests, &mut is_enough).await;
         let cut = (asked.len() < count).then(|| "the leader was not reached yet".to_owned());

@@ -31,6 +31,21 @@ impl Pilot {
     pub(super) async fn act_without_leader(&mut self, round: &Round) -> Result<()> {
         let since = *self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
         let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
+        if let Some(anchor) = &self.roster.anchor {
+            self.shared.awaited.set(self.awaited_of_anchor(anchor));
+            // The permit may be longer than the patience, and a restart would begin the wait anew.
+            if anchor.rules().current().is_some() {
+                self.shared.renew_patience();
+            }
+            if since.elapsed() >= settled && self.sessions_awaited.holds().is_some() {
+                tracing::info!("the replica waits for {}", self.shared.awaited.get());
+            }
+            if since.elapsed() >= settled && matches!(*self.shared.route.borrow(), CallRoute::None)
+            {
+                self.serve_by_member();
+            }
+            return Ok(());
+        }
         let before = self.unchanged.take();
         self.unchanged = round.complete(self.roster.process).map(|now| {
             before.filter(|(before, _)| *before == now).unwrap_or((now, Instant::now()))

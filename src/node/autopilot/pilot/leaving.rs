@@ -1,12 +1,15 @@
 //! The shutdown of a replica: its member stays until the group has removed it.
 
+use super::anchored::is_left_alone;
 use super::{Pilot, URGENT_ROUNDS, is_leader_for, is_removal};
+use crate::anchor::objects::RecordPhase;
 use crate::api::locate::Instruction;
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::autopilot::manager::{has_vote, is_last};
 use crate::member::context::MemberContext;
+use crate::node::autopilot::round::Round;
 use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,16 +40,53 @@ impl Pilot {
             ?limit,
             "no other replica has taken over: the group still counts on this data folder"
         );
-        if is_last(&context) {
-            return Ok(());
-        }
         let waited = began.elapsed();
+        if is_last(&context) {
+            let Some(anchor) = context.anchor().filter(|it| !it.is_adopting) else { return Ok(()) };
+            return Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
+                "the last replica has stopped, but could not leave all data in its anchor ({}): \
+                 unsaved writes are only in the folder {}",
+                anchor.status(context.identity.group),
+                self.builder.folder.display()
+            )));
+        }
         Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
             "the replica has stopped, but could not give its vote back in {waited:.1?}, so the \
              group still counts on member {node}: if the group has no leader now, start a replica \
              with the folder {}",
             self.builder.folder.display()
         )))
+    }
+
+    /// Closes the anchor's record if no other replica can take over. Returns whether the group has
+    /// ended, or `None` if the member has to wait on.
+    async fn leave_through_anchor(
+        &mut self,
+        context: &MemberContext,
+        round: &Round,
+    ) -> Option<bool> {
+        let anchor = self.roster.anchor.clone().filter(|it| !it.is_adopting)?;
+        let group = context.origin();
+        if context.known_leader().is_none() {
+            // Makes the replica read the record more often.
+            self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
+        }
+        let record = anchor.rules().record().cloned()?;
+        if !record.names(group.id) || record.phase == RecordPhase::Closed {
+            return (record.group >= Some(group.into())).then_some(true);
+        }
+        let is_last = is_last(context) && !self.roster.awaits_member();
+        // A member that cannot save its data waits for a successor instead.
+        let can_save = anchor.status(group.id).error.is_none();
+        if !can_save || !(is_last || is_left_alone(&self.presence(), round)) {
+            return None;
+        }
+        let closed = self.close(&anchor, group, context.identity.node).await;
+        match &closed {
+            Ok(()) => tracing::info!("the last replica has left the data in the anchor"),
+            Err(error) => tracing::warn!(%error, "the replica cannot leave the data in the anchor"),
+        }
+        Some(closed.is_ok())
     }
 
     /// Returns `true` when the group no longer needs the member, and `false` if waiting is useless.
@@ -68,6 +108,9 @@ impl Pilot {
             };
             if round.successor_of(context.origin()).is_some() {
                 return true;
+            }
+            if let Some(has_left) = self.leave_through_anchor(context, &round).await {
+                return has_left;
             }
             match round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee)) {
                 Some((_, it)) if it.instruction == Some(Instruction::Stop) => return true,

@@ -18,12 +18,10 @@ use crate::api::locate::{GroupOrigin, Presence};
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::member::backup::in_place;
 use crate::member::roster::REMEMBERED_HEARTBEATS;
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::builder::Entrance;
-use crate::node::map_size;
 use crate::raft::folders::retire::Disposal;
 use crate::raft::identity::{Base, BootstrapRecord, random_incarnation, random_u64, wall_clock};
 use crate::raft::run_blocking;
@@ -229,9 +227,8 @@ impl Pilot {
         self.shared.route.send_replace(CallRoute::None);
         let base = if own.member.as_ref().is_some_and(|it| it.last_entry.is_some()) {
             self.release().await?;
-            let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
-            let map_bytes = map_size::to_reserve(self.builder.map_bytes);
-            let recover = move || in_place::recover((&data, log_dir.as_deref()), map_bytes, clock);
+            let files = self.files();
+            let recover = move || files.replace(files.stage_member()?.revision, clock);
             match run_blocking(recover).await? {
                 Ok((base, kept)) => {
                     log_kept(kept);

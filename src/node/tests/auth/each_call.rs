@@ -109,6 +109,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Members { forwarded }, Served::All),
         (Request::Events, Served::Role("monitor")),
         (Request::Autopilot { forwarded }, Served::Role("monitor")),
+        (Request::Anchor { save: None, forwarded }, Served::Role("monitor")),
         (
             Request::ChangeMembers { change: MembershipChange::Promote(unknown), forwarded },
             Served::Role("operate"),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::{Applied, Proposal, RequestOrigin};
+use crate::member::backup::in_place::ReplicaFiles;
 use crate::types::{Alarm, Compare};
 use futures::future::join_all;
 
@@ -242,7 +243,8 @@ async fn a_restored_or_recovered_group_still_denies_unless_it_is_restored_withou
     Backup::restore(&file, folder("restored")).await.unwrap();
     Backup::restore_without_auth(&file, folder("open"), Backup::REVISION_BUMP).await.unwrap();
     // A refounding of replicas recovers a member's folder in this way.
-    crate::member::backup::in_place::recover((&it.group.data(0), None), 64 << 20, 1 << 40).unwrap();
+    let files = ReplicaFiles { data: it.group.data(0), log_dir: None, map_bytes: 64 << 20 };
+    files.replace(files.stage_member().unwrap().revision, 1 << 40).unwrap();
 
     for (data, is_enabled) in
         [(folder("restored"), true), (it.group.data(0), true), (folder("open"), false)]

@@ -1,0 +1,224 @@
+//! The connection of one replica to its anchor: calls the store, and gives the results to the
+//! [rules](super::rules). The replica's tasks and its member share it.
+//!
+//! Invariant: only tasks on the replica's runtime call the store. An adapter can tie its
+//! connections to a runtime, and the runtime of a member ends with that member.
+
+use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
+use super::rules::{AnchorRules, PERIODS, RecordSwap};
+use super::store::{Anchor, AnchorFuture, AnchorSlot};
+use crate::backoff::random;
+use crate::erased::boxed;
+use crate::error::with_causes;
+use crate::poison::IgnorePoison;
+use crate::types::AnchorStatus;
+use bytes::Bytes;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+#[derive(Debug)]
+pub(crate) struct AnchorLink {
+    store: Arc<dyn Anchor>,
+    name: String,
+    pub(crate) permit: Duration,
+    /// Whether the replica also has a list of peers, among which some may lack the anchor.
+    pub(crate) is_adopting: bool,
+    rules: Mutex<AnchorRules>,
+    /// Counts this replica's writes of the record, so that a slower read does not replace one.
+    writes: AtomicU64,
+    troubles: Mutex<AnchorTroubles>,
+    pub(crate) saving: watch::Sender<SaveProgress>,
+    /// Notified when the record should be read, or renewed, at once.
+    pub(crate) prompted: Notify,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct AnchorTroubles {
+    /// The latest error with the record, and since when each attempt has failed.
+    pub(crate) record: Option<(AnchorError, Instant)>,
+    /// Why this leader's latest backup has failed.
+    pub(crate) backup: Option<String>,
+    /// The address of a leader of this name that has no anchor, and so needs no permit.
+    pub(crate) unanchored_leader: Option<String>,
+}
+
+/// How far the backups of this replica have got.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SaveProgress {
+    /// The highest position for which a client has waited.
+    pub(crate) wanted: Option<CopyPosition>,
+    /// The position that the backup has reached.
+    pub(crate) stored: Option<CopyPosition>,
+    /// The position that the record has reached too.
+    pub(crate) saved: Option<CopyPosition>,
+    /// The latest position at which the state was too large.
+    pub(crate) too_large: Option<CopyPosition>,
+    /// When the backup has last had all data, apart from sessions.
+    pub(crate) current_at: Option<Instant>,
+}
+
+impl AnchorLink {
+    pub(crate) fn new(
+        store: Arc<dyn Anchor>,
+        name: &str,
+        permit: Duration,
+        is_adopting: bool,
+    ) -> Self {
+        Self {
+            store,
+            name: name.to_owned(),
+            permit,
+            is_adopting,
+            rules: Mutex::new(AnchorRules::new(name.to_owned(), permit)),
+            writes: AtomicU64::new(0),
+            troubles: Mutex::default(),
+            saving: watch::Sender::default(),
+            prompted: Notify::new(),
+        }
+    }
+
+    pub(crate) fn rules(&self) -> MutexGuard<'_, AnchorRules> {
+        self.rules.lock().ignore_poison()
+    }
+
+    pub(crate) fn troubles(&self) -> MutexGuard<'_, AnchorTroubles> {
+        self.troubles.lock().ignore_poison()
+    }
+
+    /// The interval of renewals, and the time limit of each call.
+    pub(crate) fn period(&self) -> Duration {
+        self.permit / PERIODS
+    }
+
+    /// The pause between two calls while the group does not serve, or the store fails.
+    pub(crate) fn short_pause(&self) -> Duration {
+        (self.period() / 5).min(Duration::from_secs(1))
+    }
+
+    pub(crate) fn permit_left(&self, group: u128) -> Duration {
+        self.rules().permit_left(Instant::now(), group)
+    }
+
+    /// Whether the leader of `group` refuses requests, as far as this replica knows.
+    pub(crate) fn lacks_permit(&self, group: u128) -> bool {
+        self.permit_left(group).is_zero() && self.troubles().unanchored_leader.is_none()
+    }
+
+    /// Whether all attempts to read or renew the record have failed for a period.
+    pub(crate) fn keeps_failing(&self) -> bool {
+        self.troubles().record.as_ref().is_some_and(|it| it.1.elapsed() >= self.period())
+    }
+
+    pub(crate) fn status(&self, group: u128) -> AnchorStatus {
+        let lost = self.rules().record().and_then(|it| it.lost);
+        let permit_left = self.permit_left(group);
+        let backup_age = self.saving.borrow().current_at.map(|at| at.elapsed());
+        let troubles = self.troubles();
+        let error = troubles.record.as_ref().map(|it| it.0.to_string()).or(troubles.backup.clone());
+        AnchorStatus { permit: self.permit, permit_left, backup_age, lost, error }
+    }
+
+    async fn call<T>(&self, call: AnchorFuture<'_, T>) -> Result<T, AnchorError> {
+        let answer = timeout(self.period(), call).await.unwrap_or_else(|late| Err(late.into()));
+        answer.map_err(|error| {
+            let cause = with_causes(&error);
+            match error.kind() {
+                ErrorKind::PermissionDenied => AnchorError::Refused(format!(
+                    "the anchor's store denies access: {cause}. Let this service read, create and \
+                     update both objects"
+                )),
+                ErrorKind::InvalidInput | ErrorKind::InvalidData => {
+                    AnchorError::Refused(format!("the anchor cannot be used: {cause}"))
+                }
+                _ => AnchorError::Away(format!(
+                    "the anchor's store is not reached: {cause}. Check the store and its address"
+                )),
+            }
+        })
+    }
+
+    async fn fetch_record(&self) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
+        let Some(found) = self.call(self.store.read(AnchorSlot::Record)).await? else {
+            return Ok(None);
+        };
+        Ok(Some((AnchorRecord::decode(&found.bytes, &self.name)?, found.version)))
+    }
+
+    /// Gives the rules the present record. Creates a blank one if it is missing.
+    #[boxed]
+    pub(crate) async fn read_record(&self) -> Result<(), AnchorError> {
+        let writes = self.writes.load(Ordering::SeqCst);
+        let found = self.fetch_record().await;
+        if !matches!(found, Ok(Some(_))) {
+            self.rules().note_failed_read();
+        }
+        let Some((record, version)) = found? else {
+            let blank = self.rules().blank(random());
+            if self.swap_record(&blank).await? {
+                self.prompted.notify_one();
+            }
+            return Ok(());
+        };
+        if record.phase == RecordPhase::Blank {
+            // The backup may have been deleted with the record. The leader writes it again.
+            self.saving.send_modify(|it| *it = SaveProgress { stored: None, saved: None, ..*it });
+        }
+        if writes == self.writes.load(Ordering::SeqCst) {
+            self.rules().note_record(Instant::now(), record, Some(version));
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the record has changed. After an error, the write may still take effect.
+    #[boxed]
+    pub(crate) async fn swap_record(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
+        let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
+        let is_written = match self.call(call).await {
+            // Only the answer may be lost. A claim that is given up would cost a whole permit.
+            Err(error @ AnchorError::Away(_)) => match self.fetch_record().await {
+                Ok(Some((found, _))) if found == swap.record => true,
+                _ => return Err(error),
+            },
+            answer => answer?,
+        };
+        if is_written {
+            self.writes.fetch_add(1, Ordering::SeqCst);
+            self.rules().note_record(Instant::now(), swap.record.clone(), None);
+        }
+        Ok(is_written)
+    }
+
+    #[boxed]
+    pub(crate) async fn read_backup(&self) -> Result<Option<AnchorBackup>, AnchorError> {
+        let found = self.call(self.store.read(AnchorSlot::Backup)).await?;
+        found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()
+    }
+
+    /// Brings the backup to at least `position`. Never replaces a newer one.
+    #[boxed]
+    pub(crate) async fn store_backup(
+        &self,
+        position: CopyPosition,
+        data: Bytes,
+    ) -> Result<(), AnchorError> {
+        let old = self.call(self.store.read(AnchorSlot::Backup)).await?;
+        match old.as_ref().map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose() {
+            Ok(Some(old)) if old.position.group > position.group => {
+                let text = "the anchor has the backup of a later group: if this lasts, delete it";
+                return Err(AnchorError::Refused(text.to_owned()));
+            }
+            Ok(Some(old)) if old.position >= position => return Ok(()),
+            Ok(_) | Err(AnchorError::DamagedBackup) => {}
+            Err(error) => return Err(error),
+        }
+        let new = AnchorBackup { name: self.name.clone(), position, data }.encode();
+        match self.call(self.store.swap(AnchorSlot::Backup, old.map(|it| it.version), new)).await? {
+            true => Ok(()),
+            false => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! An *anchor* lets any number of replicas recover from any loss, without an operator.
+//!
+//! It is two objects in a store that the service already has. The *record* names the only group
+//! that may serve, and the *backup* has that group's data. [The manual](crate::_docs::anchor) says
+//! what is guaranteed. The crate `quorate-anchors` implements [`Anchor`] for Kubernetes and
+//! PostgreSQL.
+
+pub(crate) mod link;
+pub(crate) mod objects;
+pub(crate) mod rules;
+mod store;
+
+pub use store::{Anchor, AnchorFuture, AnchorSlot, OpenAnchor, StoredObject};

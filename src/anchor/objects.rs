@@ -1,0 +1,226 @@
+//! The formats of the record and of the backup.
+//!
+//! ```text
+//! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
+//! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
+//! ```
+//!
+//! Invariant: an object that cannot be decoded is an error, and never counts as missing.
+
+use crate::api::locate::{GroupOrigin, LastEntry, Presence};
+use crate::codec::layout::{Layout, layout};
+use crate::types::LostWrites;
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::time::Duration;
+
+const FORMAT: u8 = 1;
+const MAGIC: &[u8; 4] = b"QANC";
+
+/// Why the anchor could not be used. The text names the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AnchorError {
+    /// The store may work again by itself.
+    Away(String),
+    /// Only an operator can remove the cause.
+    Refused(String),
+    DamagedBackup,
+}
+
+/// Names the only group that may serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AnchorRecord {
+    pub(crate) name: String,
+    /// A new random number in each write.
+    pub(crate) nonce: u64,
+    pub(crate) phase: RecordPhase,
+    /// `None` in a blank record.
+    pub(crate) group: Option<RecordedGroup>,
+    /// All permits end within this time after the write.
+    pub(crate) permit_ms: u32,
+    /// The group's revision at the write.
+    pub(crate) revision: u64,
+    /// The addresses of the members.
+    pub(crate) members: Vec<String>,
+    /// A copy at this position, or at a later one, has all saved writes.
+    pub(crate) saved: Option<CopyPosition>,
+    pub(crate) lost: Option<LostWrites>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RecordPhase {
+    /// A replica has found no record. A group with a permit may exist nevertheless.
+    #[default]
+    Blank,
+    /// The group has never had a permit.
+    Claimed,
+    Serving,
+    /// The group has ended for good, and the backup has all its writes.
+    Closed,
+}
+
+/// A group. A successor is greater than its predecessors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RecordedGroup {
+    pub(crate) first_revision: u64,
+    #[serde(serialize_with = "write_id", deserialize_with = "read_id")]
+    pub(crate) id: u128,
+}
+
+/// The last log entry in a copy of the data. The newer of two copies has the greater position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct CopyPosition {
+    pub(crate) group: RecordedGroup,
+    term: u64,
+    leader: u64,
+    index: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AnchorBackup {
+    pub(crate) name: String,
+    pub(crate) position: CopyPosition,
+    pub(crate) data: Bytes,
+}
+
+layout!(struct RecordedGroup { first_revision, id });
+layout!(struct CopyPosition { group, term, leader, index });
+layout!(struct AnchorBackup { name, position, data });
+
+#[derive(Deserialize)]
+struct FormatOnly {
+    format: u64,
+}
+
+#[derive(Deserialize)]
+struct SealedRecord {
+    checksum: u32,
+    record: AnchorRecord,
+}
+
+impl AnchorRecord {
+    pub(crate) fn names(&self, group: u128) -> bool {
+        self.group.is_some_and(|it| it.id == group)
+    }
+
+    pub(crate) fn permit(&self) -> Duration {
+        Duration::from_millis(self.permit_ms.into())
+    }
+
+    /// Whether the group has never had a permit, and its claimant has waited out all earlier ones.
+    pub(crate) fn has_only_dead_sessions(&self) -> bool {
+        let has_waited = self.lost.map(|it| it.before.get()) == Some(self.revision);
+        self.phase == RecordPhase::Claimed && has_waited
+    }
+
+    fn json(&self) -> String {
+        serde_json::to_string(self).expect("the record has no map")
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let json = self.json();
+        let checksum = crc32c::crc32c(json.as_bytes());
+        format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}}}"#).into_bytes()
+    }
+
+    /// Fails unless the record is intact, and belongs to the group `name`.
+    pub(super) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
+        if let Ok(FormatOnly { format }) = serde_json::from_slice(bytes) {
+            check_format("record", format)?;
+        }
+        let is_intact =
+            |it: &SealedRecord| crc32c::crc32c(it.record.json().as_bytes()) == it.checksum;
+        let Some(sealed) = serde_json::from_slice(bytes).ok().filter(is_intact) else {
+            let text = "the anchor's record is damaged: delete the record, and keep the backup";
+            return Err(AnchorError::Refused(text.to_owned()));
+        };
+        check_name("record", &sealed.record.name, name)?;
+        Ok(sealed.record)
+    }
+}
+
+impl AnchorBackup {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        FORMAT.write(&mut bytes);
+        self.write(&mut bytes);
+        crc32c::crc32c(&bytes).write(&mut bytes);
+        bytes
+    }
+
+    /// Fails unless the backup is intact, and belongs to the group `name`.
+    pub(super) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
+        let is_intact = |it: &(&[u8], &[u8; 4])| crc32c::crc32c(it.0).to_be_bytes() == *it.1;
+        let checked = bytes.split_last_chunk().filter(is_intact);
+        let Some([format, body @ ..]) = checked.and_then(|it| it.0.strip_prefix(MAGIC)) else {
+            return Err(AnchorError::DamagedBackup);
+        };
+        check_format("backup", (*format).into())?;
+        let backup = Self::from_bytes(Bytes::copy_from_slice(body));
+        let backup = backup.map_err(|_| AnchorError::DamagedBackup)?;
+        check_name("backup", &backup.name, name)?;
+        Ok(backup)
+    }
+}
+
+fn check_format(object: &str, format: u64) -> Result<(), AnchorError> {
+    if format <= FORMAT.into() {
+        return Ok(());
+    }
+    Err(AnchorError::Refused(format!(
+        "the anchor's {object} has format {format}, and this version of quorate knows only \
+         {FORMAT}: run the newer version that has written it"
+    )))
+}
+
+fn check_name(object: &str, found: &str, own: &str) -> Result<(), AnchorError> {
+    if found == own {
+        return Ok(());
+    }
+    Err(AnchorError::Refused(format!(
+        "the anchor's {object} belongs to the group {found:?}, not to {own:?}: give each service \
+         an anchor of its own, or correct group_name"
+    )))
+}
+
+fn write_id<S: Serializer>(id: &u128, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_str(&format_args!("{id:032x}"))
+}
+
+fn read_id<'de, D: Deserializer<'de>>(input: D) -> Result<u128, D::Error> {
+    u128::from_str_radix(&String::deserialize(input)?, 16).map_err(serde::de::Error::custom)
+}
+
+impl From<GroupOrigin> for RecordedGroup {
+    fn from(origin: GroupOrigin) -> Self {
+        Self { first_revision: origin.revision, id: origin.id }
+    }
+}
+
+impl CopyPosition {
+    pub(crate) fn new(group: GroupOrigin, LastEntry { term, leader, index }: LastEntry) -> Self {
+        Self { group: group.into(), term, leader, index }
+    }
+
+    /// The position of the copy that `node` has, if any.
+    pub(crate) fn of(node: &Presence) -> Option<Self> {
+        Some(Self::new(node.group?, node.member.as_ref()?.last_entry?))
+    }
+}
+
+impl fmt::Display for AnchorError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Away(text) | Self::Refused(text) => f.write_str(text),
+            Self::DamagedBackup => f.write_str(
+                "the anchor's backup is damaged: start a replica that still has its folder, or \
+                 delete the backup and the record, which loses the data",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

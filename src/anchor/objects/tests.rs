@@ -1,0 +1,49 @@
+//! The bytes of both objects, and the errors for objects that must not be used.
+
+use super::*;
+
+const RECORD: &str = concat!(
+    r#"{"name":"billing","nonce":1,"phase":"serving","#,
+    r#""group":{"first_revision":2,"id":"00000000000000000000000000000003"},"#,
+    r#""permit_ms":4,"revision":5,"members":["a:1"],"#,
+    r#""saved":{"group":{"first_revision":2,"id":"00000000000000000000000000000003"},"#,
+    r#""term":6,"leader":7,"index":8},"lost":{"after":1,"before":2}}"#
+);
+
+fn sealed() -> String {
+    format!(r#"{{"format":1,"checksum":{},"record":{RECORD}}}"#, crc32c::crc32c(RECORD.as_bytes()))
+}
+
+#[test]
+fn both_objects_keep_their_bytes_and_no_damage_changes_their_meaning() {
+    let record = AnchorRecord::decode(sealed().as_bytes(), "billing").unwrap();
+    assert_eq!(record.encode(), sealed().as_bytes());
+    let backup =
+        AnchorBackup { name: "b".into(), position: record.saved.unwrap(), data: "d".into() };
+    let position = [2, 0, 3, 6, 7, 8].map(u64::to_be_bytes).concat();
+    let bytes = backup.encode();
+    assert_eq!(
+        bytes[..bytes.len() - 4],
+        [b"QANC\x01\0\0\0\x01b", &position[..], b"\0\0\0\x01d"].concat()
+    );
+    assert_eq!(AnchorBackup::decode(&bytes, "b"), Ok(backup));
+
+    let damaged = |bytes: Vec<u8>| {
+        (0..bytes.len()).flat_map(move |at| {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 2;
+            [flipped, bytes[..at].to_vec()]
+        })
+    };
+    assert!(damaged(record.encode()).all(|it| AnchorRecord::decode(&it, "billing").is_err()));
+    assert!(
+        damaged(bytes).all(|it| AnchorBackup::decode(&it, "b") == Err(AnchorError::DamagedBackup))
+    );
+}
+
+#[test]
+fn a_record_of_another_service_or_a_newer_version_names_the_next_step() {
+    let error = |text: &str| AnchorRecord::decode(text.as_bytes(), "mail").unwrap_err().to_string();
+    assert!(error(&sealed()).contains(r#""billing", not to "mail": give each service"#));
+    assert!(error(r#"{"format":2,"other":[]}"#).contains("run the newer version"));
+}

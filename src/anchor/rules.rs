@@ -1,0 +1,343 @@
+//! The rules of the anchor, as a state machine without I/O. Each replica has one.
+//!
+//! Empty replicas cannot tell a dead group from one that is cut off. So a group serves only for a
+//! time after it has written the record, the *permit*, and other replicas wait longer than that
+//! before they *claim* the record for a successor group.
+//!
+//! | | rule |
+//! |---|---|
+//! | 1 | Every write of the record is a compare-and-swap, with a new nonce |
+//! | 2 | The leader reads the record, confirms its majority, and swaps. The permit counts from before the read |
+//! | 3 | Without a permit the leader serves nothing. No client trusts a session beyond the permit |
+//! | 4 | A replica that has watched one nonce for a whole permit may claim. Its copy has all saved writes |
+//! | 5 | A voter that every majority needs may stop its member and claim at once. It has every write |
+//! | 6 | At its shutdown such a voter saves everything and *closes* the record. Any replica may then claim |
+//! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
+//! | 8 | A missing record proves nothing. It becomes a blank, which only a group with a permit overwrites |
+//! | 9 | A write is saved when the backup has it, and its group has swapped the record after that |
+//!
+//! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
+//! serves at once, also during an outage of the store.
+
+use super::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase, RecordedGroup};
+use crate::fault::{Bug, bug};
+use crate::types::LostWrites;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The leader renews the permit this often in one permit.
+pub(super) const PERIODS: u32 = 6;
+/// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
+const CLOCK_PART: u32 = 20;
+/// How many of the latest nonces a replica remembers.
+const NONCES_KEPT: usize = 16;
+/// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
+const EARLIER_MEMBERS_MAX: usize = 7;
+
+/// What one replica knows about the anchor.
+#[derive(Debug)]
+pub(crate) struct AnchorRules {
+    name: String,
+    permit: Duration,
+    sighting: Option<Sighting>,
+    /// The id of a group, and the end of its permit.
+    held: Option<(u128, Instant)>,
+    nonces: Vec<u64>,
+}
+
+/// The latest record that the replica has read or written.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting {
+    pub(crate) record: AnchorRecord,
+    /// The version, and the time of the answer. `None` unless the latest call was a successful read.
+    read: Option<(String, Instant)>,
+    /// A time after the write of this nonce.
+    since: Instant,
+    /// The sum of the times between two successful reads of this nonce. An outage of the store does
+    /// not count, or replicas would replace a healthy group when the store returns.
+    watched: Duration,
+    /// When the replica has last reached a newer copy than its own.
+    outranked: Option<Instant>,
+}
+
+/// A write of the record.
+#[derive(Clone, Debug)]
+pub(crate) struct RecordSwap {
+    pub(crate) version: Option<String>,
+    pub(crate) record: AnchorRecord,
+}
+
+/// Why a replica may claim the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimGround {
+    /// Rule 4.
+    Expired,
+    /// Rule 5.
+    NeededVoter,
+    /// Rule 6.
+    Closed,
+}
+
+/// The data with which a successor begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimSource {
+    OwnCopy,
+    Backup,
+    Empty,
+}
+
+/// What a claimant brings to its claim.
+#[derive(Clone, Debug)]
+pub(crate) struct Claimant {
+    pub(crate) ground: ClaimGround,
+    pub(crate) address: String,
+    /// The group and the revision of its source. `None` if the source is empty.
+    pub(crate) copy: Option<(RecordedGroup, u64)>,
+    /// The wall clock, in microseconds since 1970.
+    pub(crate) clock: u64,
+    pub(crate) random: u128,
+}
+
+impl AnchorRules {
+    pub(super) fn new(name: String, permit: Duration) -> Self {
+        Self { name, permit, sighting: None, held: None, nonces: Vec::new() }
+    }
+
+    pub(crate) fn record(&self) -> Option<&AnchorRecord> {
+        self.sighting.as_ref().map(|it| &it.record)
+    }
+
+    /// `None` unless the latest call was a successful read.
+    pub(crate) fn current(&self) -> Option<&Sighting> {
+        self.sighting.as_ref().filter(|it| it.read.is_some())
+    }
+
+    pub(crate) fn nonces(&self) -> &[u64] {
+        &self.nonces
+    }
+
+    /// Takes a record that was read with `version`, or that this replica has written.
+    pub(super) fn note_record(
+        &mut self,
+        now: Instant,
+        record: AnchorRecord,
+        version: Option<String>,
+    ) {
+        let read = version.map(|it| (it, now));
+        if let Some(same) = self.sighting.as_mut().filter(|it| it.record.nonce == record.nonce) {
+            // The limit keeps a pause of all processes, such as that of their host, from counting.
+            let gap = same.read.as_ref().map_or(Duration::ZERO, |(_, at)| now - *at);
+            same.watched += gap.min(self.permit / PERIODS * 2);
+            same.read = read;
+            same.record = record;
+            return;
+        }
+        self.nonces.insert(0, record.nonce);
+        self.nonces.truncate(NONCES_KEPT);
+        let watched = Duration::ZERO;
+        self.sighting = Some(Sighting { record, read, since: now, watched, outranked: None });
+    }
+
+    pub(super) fn note_failed_read(&mut self) {
+        self.sighting.iter_mut().for_each(|it| it.read = None);
+    }
+
+    pub(crate) fn note_newer_copy(&mut self, now: Instant) {
+        self.sighting.iter_mut().for_each(|it| it.outranked = Some(now));
+    }
+
+    /// Begins the wait of rule 4 again.
+    pub(crate) fn restart_watch(&mut self) {
+        self.sighting.iter_mut().for_each(|it| it.watched = Duration::ZERO);
+    }
+
+    pub(crate) fn note_permit(&mut self, group: u128, until: Instant) {
+        let earlier = self.held.filter(|(id, _)| *id == group);
+        self.held = earlier.max(Some((group, until)));
+    }
+
+    pub(crate) fn permit_left(&self, now: Instant, group: u128) -> Duration {
+        let held = self.held.filter(|(id, _)| *id == group);
+        held.map_or(Duration::ZERO, |(_, until)| until.saturating_duration_since(now))
+    }
+
+    /// Rule 8: replaces a missing record. It keeps what this replica remembers, except the saved
+    /// position: an operator deletes the record to accept the loss of the backup.
+    pub(super) fn blank(&self, nonce: u64) -> RecordSwap {
+        let last = self.record().cloned().unwrap_or_default();
+        let record = AnchorRecord {
+            name: self.name.clone(),
+            nonce,
+            phase: RecordPhase::Blank,
+            group: None,
+            permit_ms: last.permit_ms.max(self.permit.as_millis() as u32),
+            saved: None,
+            ..last
+        };
+        RecordSwap { version: None, record }
+    }
+
+    /// Rule 1: the start of any write over `old`. If replicas differ in their permits, the record
+    /// still covers the rest of a longer one.
+    fn swap_over(
+        &self,
+        now: Instant,
+        old: &Sighting,
+        nonce: u64,
+        phase: RecordPhase,
+    ) -> RecordSwap {
+        let passed = now - old.since;
+        let rest = old.record.permit().saturating_sub(passed - passed / CLOCK_PART);
+        let permit =
+            if bug(Bug::LongerPermitIsForgotten) { self.permit } else { self.permit.max(rest) };
+        let nonce = if bug(Bug::SwapKeepsNonce) { old.record.nonce } else { nonce };
+        let permit_ms = permit.as_millis() as u32;
+        let record = AnchorRecord { nonce, phase, permit_ms, ..old.record.clone() };
+        RecordSwap { version: old.read.clone().map(|it| it.0), record }
+    }
+
+    /// Rules 2 and 8: the write that would give `group` a permit, right after a read. With
+    /// `is_adopting`, the group has run without an anchor, and a list of peers shows it to be unique.
+    pub(crate) fn renewal(
+        &self,
+        now: Instant,
+        group: RecordedGroup,
+        is_adopting: bool,
+        nonce: u64,
+    ) -> Option<RecordSwap> {
+        let old = self.current()?;
+        let has_permit = !self.permit_left(now, group.id).is_zero();
+        let may_write = match old.record.group {
+            None => has_permit || is_adopting || bug(Bug::BlankNeedsNoPermit),
+            Some(named) if named == group => old.record.phase != RecordPhase::Closed,
+            Some(named) => {
+                (named < group && (has_permit || is_adopting)) || bug(Bug::RenewsOtherGroup)
+            }
+        };
+        let mut swap = self.swap_over(now, old, nonce, RecordPhase::Serving);
+        swap.record.group = Some(group);
+        may_write.then_some(swap)
+    }
+
+    /// Rule 6: the write that closes the record, after the backup has reached `position`.
+    pub(crate) fn closing(
+        &self,
+        now: Instant,
+        position: CopyPosition,
+        nonce: u64,
+    ) -> Option<RecordSwap> {
+        let old = self.current().filter(|it| it.record.names(position.group.id))?;
+        let mut swap = self.swap_over(now, old, nonce, RecordPhase::Closed);
+        swap.record.members.clear();
+        if !bug(Bug::ClosesWithoutBackup) {
+            swap.record.saved = Some(position);
+        }
+        Some(swap)
+    }
+
+    /// Whether the record has not changed for so long that the replica has to look for newer copies.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.sighting.as_ref().is_some_and(|it| it.watched >= it.record.permit() / 2)
+    }
+
+    /// How long rule 4 still makes the replica wait. A replica with a newer copy goes first, but
+    /// that replica may be unable to reach the store.
+    pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
+        let Sighting { record, watched, outranked, .. } = self.current()?;
+        let permit = record.permit();
+        let wait = match outranked {
+            _ if bug(Bug::ClaimsEarly) => permit / 2,
+            _ if bug(Bug::BlankIsClaimedAtOnce) && record.group.is_none() => Duration::ZERO,
+            Some(at) if now - *at < permit / PERIODS * 2 => permit * 2,
+            _ => permit + permit / CLOCK_PART,
+        };
+        Some(wait.saturating_sub(*watched))
+    }
+
+    /// Rules 4 to 6. `needed_in` is the replica's group if that has lost its majority, and if
+    /// [`is_needed`] holds for the replica's member.
+    pub(crate) fn ground(&self, now: Instant, needed_in: Option<u128>) -> Option<ClaimGround> {
+        let record = &self.current()?.record;
+        if record.phase == RecordPhase::Closed {
+            Some(ClaimGround::Closed)
+        } else if needed_in.is_some_and(|it| record.names(it) || bug(Bug::VoterClaimsOtherGroup)) {
+            Some(ClaimGround::NeededVoter)
+        } else {
+            self.wait_left(now)?.is_zero().then_some(ClaimGround::Expired)
+        }
+    }
+
+    /// Rule 7: the write that names a successor. It gives no permit.
+    pub(crate) fn claim(&self, now: Instant, old: &Sighting, claimant: Claimant) -> RecordSwap {
+        let Claimant { ground, address, copy, clock, random } = claimant;
+        let kept = copy.map_or(0, |(_, revision)| revision);
+        let has_waited = ground == ClaimGround::Expired;
+        // A group makes less than one revision per microsecond of its last permit. The clock keeps
+        // the revisions rising if the record was deleted.
+        let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
+        let first_revision = match bug(Bug::ClaimRepeatsRevisions) {
+            false => {
+                clock.max(old.record.revision.saturating_add(unknown).max(kept).saturating_add(1))
+            }
+            true => old.record.revision.max(kept) + 2,
+        };
+        let predecessor = old.record.group.or(copy.map(|(group, _)| group));
+        let id = predecessor.map_or(random, |it| successor_id(it.id, (random >> 64) as u64));
+        let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
+        let record = &mut swap.record;
+        record.group = Some(RecordedGroup { first_revision, id });
+        record.revision = first_revision;
+        record.members.retain(|it| *it != address);
+        record.members.truncate(EARLIER_MEMBERS_MAX);
+        record.members.insert(0, address);
+        let has_served = predecessor.is_some() || old.record.revision > 0;
+        if has_served && (has_waited || bug(Bug::ClaimEndsLiveSessions)) {
+            record.lost = Some(LostWrites { after: kept.into(), before: first_revision.into() });
+        }
+        swap
+    }
+}
+
+/// Rule 4: chooses the newer of the claimant's copy and the backup. The backup has to be read after
+/// `record`. Fails if both lack a saved write.
+pub(crate) fn choose_source(
+    record: &AnchorRecord,
+    own: Option<CopyPosition>,
+    backup: Result<Option<CopyPosition>, AnchorError>,
+) -> Result<ClaimSource, AnchorError> {
+    let has_saved_writes = record.saved.is_some() && own >= record.saved;
+    let backup = match backup {
+        _ if bug(Bug::ClaimsWithOlderCopy) && own.is_some() => return Ok(ClaimSource::OwnCopy),
+        Err(AnchorError::DamagedBackup) if has_saved_writes => None,
+        backup => backup?,
+    };
+    if own.max(backup) < record.saved {
+        let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
+                    replica that still has its folder, or delete the record to accept the loss";
+        return Err(AnchorError::Refused(text.to_owned()));
+    }
+    Ok(match backup {
+        _ if own > backup => ClaimSource::OwnCopy,
+        Some(_) => ClaimSource::Backup,
+        None => ClaimSource::Empty,
+    })
+}
+
+/// Rule 5: whether every majority of each set of `voters` includes the member `own`.
+pub(crate) fn is_needed(own: u64, voters: &[Vec<u64>]) -> bool {
+    let needs = |set: &Vec<u64>| set.contains(&own) && (set.len() <= 2 || bug(Bug::AnyVoterClaims));
+    !voters.is_empty() && voters.iter().all(needs)
+}
+
+/// What the id of a group shares with the ids of its successors. The lease ids of sessions depend
+/// on nothing else of a group's id, so a successor recognizes the sessions of its predecessors.
+pub(crate) fn family_of(group: u128) -> u64 {
+    (group >> 64) as u64 ^ group as u64
+}
+
+fn successor_id(predecessor: u128, random: u64) -> u128 {
+    u128::from(random) << 64 | u128::from(random ^ family_of(predecessor))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,92 @@
+//! The rules that the simulation cannot show, because its wall clocks agree, or no check fails.
+
+use super::*;
+use crate::api::locate::{GroupOrigin, LastEntry};
+use crate::api::member_leases::MemberLeases;
+
+const SECOND: Duration = Duration::from_secs(1);
+const GROUP: GroupOrigin = GroupOrigin { id: 7 << 64 | 9, revision: 100 };
+
+struct Watcher {
+    rules: AnchorRules,
+    now: Instant,
+}
+
+impl Watcher {
+    fn new() -> Self {
+        Self { rules: AnchorRules::new("billing".into(), SECOND * 30), now: Instant::now() }
+    }
+
+    /// Reads the same record once a second.
+    fn read(&mut self, times: u32) -> Option<ClaimGround> {
+        let group = Some(GROUP.into());
+        let record = AnchorRecord { group, permit_ms: 30_000, revision: 500, ..Default::default() };
+        for _ in 0..times {
+            self.now += SECOND;
+            self.rules.note_record(self.now, record.clone(), Some("v".into()));
+        }
+        self.rules.ground(self.now, None)
+    }
+}
+
+#[test]
+fn an_outage_of_the_store_does_not_count_as_watching() {
+    let mut watcher = Watcher::new();
+    watcher.read(11);
+    watcher.rules.note_failed_read();
+    watcher.now += SECOND * 600;
+    assert_eq!(watcher.read(22), None);
+    assert_eq!(watcher.read(1), Some(ClaimGround::Expired));
+}
+
+#[test]
+fn a_newer_copy_goes_first_for_at_most_another_permit() {
+    let mut watcher = Watcher::new();
+    for _ in 0..60 {
+        assert_eq!(watcher.read(1), None);
+        watcher.rules.note_newer_copy(watcher.now);
+    }
+    assert_eq!(watcher.read(1), Some(ClaimGround::Expired));
+}
+
+#[test]
+fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions() {
+    let mut watcher = Watcher::new();
+    watcher.read(1);
+    let claim = |ground| {
+        let copy = Some((GROUP.into(), 600));
+        let claimant = Claimant { ground, address: "a:1".into(), copy, clock: 0, random: 5 << 64 };
+        watcher.rules.claim(watcher.now, watcher.rules.current().unwrap(), claimant).record
+    };
+    let waited = claim(ClaimGround::Expired);
+    assert_eq!(waited.lost, Some(LostWrites { after: 600.into(), before: 30_000_501.into() }));
+    let at_once = claim(ClaimGround::NeededVoter);
+    assert_eq!((at_once.revision, at_once.lost), (601, None));
+    let id = at_once.group.unwrap().id;
+    assert_ne!(id, GROUP.id);
+    assert_eq!(MemberLeases::of_remote_clients(id), MemberLeases::of_remote_clients(GROUP.id));
+}
+
+#[test]
+fn a_missing_or_damaged_backup_is_replaced_only_by_a_copy_with_all_saved_writes() {
+    let at = |index| Some(CopyPosition::new(GROUP, LastEntry { term: 1, leader: 1, index }));
+    let record = AnchorRecord { saved: at(5), ..Default::default() };
+    for backup in [Ok(None), Ok(at(4)), Err(AnchorError::DamagedBackup)] {
+        assert!(choose_source(&record, at(4), backup.clone()).is_err());
+        assert_eq!(choose_source(&record, at(5), backup), Ok(ClaimSource::OwnCopy));
+    }
+    assert!(
+        choose_source(&AnchorRecord::default(), None, Err(AnchorError::DamagedBackup)).is_err()
+    );
+}
+
+#[test]
+fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group() {
+    let mut watcher = Watcher::new();
+    watcher.read(1);
+    let may_renew = |first_revision, is_adopting| {
+        let group = RecordedGroup { first_revision, id: 1 };
+        watcher.rules.renewal(watcher.now, group, is_adopting, 1).is_some()
+    };
+    assert!(may_renew(200, true) && !may_renew(200, false) && !may_renew(50, true));
+}

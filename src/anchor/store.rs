@@ -1,0 +1,63 @@
+//! What the library needs from the store of an anchor.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// The result of a call of an [`Anchor`].
+pub type AnchorFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+
+/// Makes an anchor from an address and the name of a group, without contacting the store.
+/// `quorate_anchors::open` is such a function.
+pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
+
+/// A store with an atomic compare-and-swap. Test an implementation with `quorate_anchors::check`.
+///
+/// The futures run on a tokio runtime of the replica. They must not block, and are dropped after a
+/// sixth of the permit. Their errors are logged, so they must contain no password. An error of the
+/// kind `PermissionDenied`, `InvalidInput` or `InvalidData` ends a replica that is still starting.
+/// All other errors count as an outage.
+pub trait Anchor: Send + Sync + 'static {
+    /// Reads an object, never from a cache. `None` means that the object certainly does not exist.
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>>;
+
+    /// Writes an object durably if it has the version `old`, or if it is missing and `old` is
+    /// `None`. Otherwise returns `false`. A call that fails may have written the object.
+    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool>;
+}
+
+/// The two objects of an anchor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum AnchorSlot {
+    /// A short JSON text, which the leader writes six times in a permit.
+    Record,
+    /// Up to [`ANCHOR_BYTES_MAX`](crate::limits::ANCHOR_BYTES_MAX) of data, and a header. It
+    /// contains all values and the hashes of passwords, unencrypted.
+    Backup,
+}
+
+/// What [`Anchor::read`] has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredObject {
+    /// The bytes of the latest swap.
+    pub bytes: Vec<u8>,
+    /// Changes with the bytes. No version is used again, not even after a deletion.
+    pub version: String,
+}
+
+impl<A: Anchor + ?Sized> Anchor for Arc<A> {
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
+        (**self).read(slot)
+    }
+
+    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        (**self).swap(slot, old, new)
+    }
+}
+
+/// Shows no details, because they could contain a password.
+impl fmt::Debug for dyn Anchor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Anchor")
+    }
+}

@@ -1,0 +1,136 @@
+//! What an anchor changes for requests: rules 3 and 9 of [`crate::anchor::rules`].
+//!
+//! The leader keeps a session for its whole time to live, but answers with at most the rest of the
+//! permit. Clients of all versions take their deadline from that answer.
+
+use super::forwarding::Attempt;
+use super::gateway::{Gateway, late};
+use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::CopyPosition;
+use crate::api::{Applied, Command, CommandKind, Request, Response};
+use crate::erased::boxed;
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, bug};
+use crate::member::backup::for_anchor::last_entry;
+use crate::raft::Payload;
+use crate::types::{LeaseId, Revision};
+use futures::{FutureExt, select_biased};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+impl Gateway {
+    #[boxed]
+    pub(super) async fn answer_anchor(
+        &self,
+        save: Option<Revision>,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let Some(anchor) = self.context.anchor() else { return Ok(Response::Anchor(None)) };
+        // A caller that has not logged in must not cause writes to the store.
+        self.require_user(self.before_answer(deadline)).await?;
+        let own = || {
+            let answer = async move {
+                let Some(revision) = save else {
+                    return Ok(Some(Arc::new(anchor.status(self.context.identity.group))));
+                };
+                self.save(anchor, revision, deadline).await.map(|()| None)
+            };
+            answer.map(|status| status.map(Response::Anchor)).boxed()
+        };
+        self.on_leader(&own, Request::Anchor { save, forwarded: true }, forwarded, deadline).await
+    }
+
+    /// On the leader: waits until the anchor has all entries that are committed now.
+    #[boxed]
+    async fn save(
+        &self,
+        anchor: &AnchorLink,
+        revision: Revision,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let started = Instant::now();
+        let confirmed = self.confirm_leader(deadline).await?;
+        self.applied(confirmed.index, deadline).await?;
+        let group = self.context.origin();
+        let is_own =
+            (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
+        if !is_own && !bug(Bug::SavedInEarlierGroup) {
+            return Err(Reason::GroupReplaced.into());
+        }
+        let wanted = CopyPosition::new(group, last_entry(self.context.version()?.applied()));
+        anchor.saving.send_modify(|it| it.wanted = it.wanted.max(Some(wanted)));
+        let covers = |at: Option<CopyPosition>| {
+            at.is_some_and(|at| at >= wanted && at.group == wanted.group)
+        };
+        let mut progress = anchor.saving.subscribe();
+        let mut leadership = self.context.leader.changes();
+        let mut waits_ended = self.context.waits_ended.subscribe();
+        loop {
+            let now = *progress.borrow_and_update();
+            if covers(now.saved) || bug(Bug::SavedDoesNotWait) {
+                return Ok(());
+            } else if covers(now.too_large) {
+                return Err(Reason::TooLargeToSave.into());
+            }
+            select_biased! {
+                _ = progress.changed().fuse() => {}
+                () = leadership.wait_for(|it| !it.is_me).map(drop) => return Err(Reason::NoLeader.into()),
+                () = waits_ended.wait_for(|it| *it).map(drop) => return Err(Reason::NoLeader.into()),
+                () = sleep_until(deadline).fuse() => return Err(late(started)),
+            }
+        }
+    }
+
+    /// Adapts the answers to the writes of `batch`, which this leader has applied.
+    pub(super) async fn settle_writes(
+        &self,
+        anchor: &AnchorLink,
+        batch: &[&Payload],
+        answers: &mut [Attempt],
+        deadline: Instant,
+    ) {
+        let has_permit = self.context.has_permit();
+        for (Payload { proposal, .. }, answer) in batch.iter().copied().zip(answers) {
+            let Attempt::Answered(outcome) = answer else { continue };
+            let changes_policy = proposal.summary.kind == CommandKind::Auth
+                && matches!(proposal.command(), Ok(Command::Policy(_)));
+            let settled = match outcome {
+                _ if !has_permit => Err(Reason::NoLeader.into()),
+                Ok(Applied::Granted { id, ttl, .. }) => self.fit_into_permit([(*id, ttl)]),
+                Ok(applied) if changes_policy => {
+                    self.save(anchor, applied.revision(), deadline).await
+                }
+                _ => Ok(()),
+            };
+            // Too much data must not keep an operator from revoking a right.
+            if let Some(error) = settled.err().filter(|it| *it.reason() != Reason::TooLargeToSave) {
+                *outcome = Err(error.unknown_outcome());
+            }
+        }
+    }
+
+    /// Shortens the times for which clients may trust their leases. A long plain lease keeps its
+    /// time: its owner would not renew it sooner.
+    pub(super) fn fit_into_permit<'a>(
+        &self,
+        leases: impl IntoIterator<Item = (LeaseId, &'a mut Duration)>,
+    ) -> Result<(), Error> {
+        let Some(anchor) = self.context.anchor().filter(|_| !bug(Bug::SessionOutlivesPermit))
+        else {
+            return Ok(());
+        };
+        let left = anchor.permit_left(self.context.identity.group);
+        if left < self.context.timing.session_ttl_floor() {
+            return Err(Reason::NoLeader.into());
+        }
+        let is_session = self.context.sessions();
+        for (lease, ttl) in leases {
+            if is_session(lease) || *ttl <= anchor.permit / 2 {
+                *ttl = left.min(*ttl);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! The task that reads the anchor's record. While the replica's member leads, the task also renews
+//! the permit (rule 2 of [`crate::anchor::rules`]), and runs the [saver](super::saver).
+
+use super::saver::save_while_leading;
+use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::AnchorError;
+use crate::erased::boxed;
+use crate::fault::{Bug, Point, bug, point};
+use crate::logging::LoggedCondition;
+use crate::member::context::MemberContext;
+use crate::member::roster::Roster;
+use crate::raft::identity::random_u64;
+use futures::future::OptionFuture;
+use futures::{FutureExt, select_biased};
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The most bytes of addresses in the record, which keeps the record below 2 KiB.
+const ADDRESS_BYTES_MAX: usize = 1000;
+
+struct Keeper<'a> {
+    anchor: &'a AnchorLink,
+    roster: &'a Roster,
+    failing: LoggedCondition,
+}
+
+/// Does nothing if the replica has no anchor.
+#[boxed]
+pub(super) async fn keep_anchor(
+    roster: &Roster,
+    mut member: watch::Receiver<Option<Arc<MemberContext>>>,
+) -> Infallible {
+    let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
+    let mut keeper = Keeper { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
+    loop {
+        let context = member.borrow_and_update().clone();
+        let mut saver =
+            OptionFuture::from(context.as_ref().map(|it| save_while_leading(anchor, it).fuse()));
+        select_biased! {
+            _ = member.changed().fuse() => {}
+            never = keeper.run(context.as_deref()).fuse() => return never,
+            _ = saver => {}
+        }
+    }
+}
+
+impl Keeper<'_> {
+    async fn run(&mut self, member: Option<&MemberContext>) -> Infallible {
+        let mut leadership = member.map(|it| it.leader.changes());
+        let leader = || member.filter(|it| it.leader.current().is_me);
+        loop {
+            let began = Instant::now();
+            let outcome = match (self.anchor.read_record().await, leader()) {
+                (Ok(()), Some(leader)) => self.renew(leader, began).await,
+                (read, _) => read.map(|()| true),
+            };
+            let next = began + self.anchor.period();
+            let is_done = outcome == Ok(true);
+            self.report(outcome.err());
+            loop {
+                let mut changed =
+                    OptionFuture::from(leadership.as_mut().map(|it| it.changed().boxed().fuse()));
+                let is_due = select_biased! {
+                    () = self.anchor.prompted.notified().fuse() => true,
+                    _ = changed => leader().is_some(),
+                    () = sleep_until(next).fuse() => true,
+                    () = sleep(self.anchor.short_pause()).fuse() => !is_done || self.is_urgent(leader()),
+                };
+                if is_due {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Whether the replica has no serving leader, or leads and has to record other members.
+    fn is_urgent(&self, leader: Option<&MemberContext>) -> bool {
+        let group = {
+            let own = self.roster.own();
+            own.group.filter(|_| own.leaderless_since.is_none())
+        };
+        let is_outdated =
+            |members| self.anchor.rules().record().is_some_and(|it| it.members != members);
+        group.is_none_or(|it| self.anchor.lacks_permit(it.id))
+            || leader.map(addresses).is_some_and(is_outdated)
+    }
+
+    fn report(&mut self, error: Option<AnchorError>) {
+        match &error {
+            Some(error) if self.failing.holds().is_some() => {
+                tracing::error!(group = self.roster.name, "{error}")
+            }
+            Some(_) => {}
+            None => {
+                _ = self
+                    .failing
+                    .ends()
+                    .inspect(|after| tracing::info!(?after, "the anchor works again"))
+            }
+        }
+        let mut troubles = self.anchor.troubles();
+        let since = troubles.record.as_ref().map_or_else(Instant::now, |it| it.1);
+        troubles.record = error.map(|error| (error, since));
+    }
+
+    /// Renews the permit after a read that has begun at `began`. Returns whether it has.
+    async fn renew(&self, leader: &MemberContext, began: Instant) -> Result<bool, AnchorError> {
+        let anchor = self.anchor;
+        let group = leader.origin();
+        let (swap, ends_sessions) = {
+            let rules = anchor.rules();
+            // Replicas without an anchor may have renewed sessions for longer than a permit.
+            let are_dead =
+                rules.record().is_some_and(|it| it.names(group.id) && it.has_only_dead_sessions());
+            let swap =
+                rules.renewal(Instant::now(), group.into(), anchor.is_adopting, random_u64());
+            (swap, are_dead && !anchor.is_adopting)
+        };
+        let Some(mut swap) = swap else { return Ok(false) };
+        let Ok(Some(term)) = timeout(anchor.period(), confirmed_term(leader)).await else {
+            return Ok(false);
+        };
+        point(Point::PermitConfirmed);
+        let stored = anchor.saving.borrow().stored.filter(|it| it.group.id == group.id);
+        swap.record.saved = swap.record.saved.max(stored);
+        swap.record.revision = swap.record.revision.max(leader.progress().revision.get());
+        swap.record.members = addresses(leader);
+        if !anchor.swap_record(&swap).await? {
+            return Ok(false);
+        }
+        if ends_sessions {
+            leader.state.lessor.end_early(term, leader.sessions());
+        }
+        let from = if bug(Bug::PermitCountsFromAnswer) { Instant::now() } else { began };
+        anchor.rules().note_permit(group.id, from + anchor.permit);
+        anchor.saving.send_modify(|it| it.saved = stored);
+        Ok(true)
+    }
+}
+
+/// The term in which a majority has confirmed `leader`. Waits until it has applied all committed
+/// entries, and tracks the leases.
+async fn confirmed_term(leader: &MemberContext) -> Option<u64> {
+    let confirmed =
+        leader.read_index.confirm().await.ok().filter(|it| it.node == leader.identity.node)?;
+    leader.applied(confirmed.index).await.ok()?;
+    while leader.state.lessor.remaining(Some(&[])).is_none() {
+        sleep(leader.timing.heartbeat / 50).await;
+    }
+    Some(confirmed.term)
+}
+
+/// The addresses for the record: the leader's, and then those of the newest members.
+fn addresses(leader: &MemberContext) -> Vec<String> {
+    let all = leader.addresses.own().into_iter().chain(leader.other_addresses().into_iter().rev());
+    let mut bytes = 0;
+    let fits = |address: &String| {
+        bytes += address.len();
+        bytes <= ADDRESS_BYTES_MAX
+    };
+    all.take_while(fits).collect()
+}

@@ -1,0 +1,115 @@
+//! An anchor in memory, whose store a test can break.
+
+use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use crate::poison::IgnorePoison;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// An [`Anchor`] for tests. Clones share the objects and the fault.
+///
+/// ```
+/// use quorate::testing::{AnchorFault, Group, MemoryAnchor};
+///
+/// let anchor = MemoryAnchor::default();
+/// let builder = Group::builder(2).anchor(anchor.clone());
+/// anchor.set_fault(Some(AnchorFault::Away));
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct MemoryAnchor(Arc<Mutex<MemoryStore>>);
+
+/// How the store of a [`MemoryAnchor`] fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnchorFault {
+    /// Each call fails.
+    Away,
+    /// Each call is refused for lack of a right.
+    Denies,
+    /// Each swap takes effect, and then fails.
+    LosesAnswers,
+    /// Each call takes effect, and is answered after this time.
+    Slow(Duration),
+}
+
+#[derive(Debug, Default)]
+struct MemoryStore {
+    objects: BTreeMap<AnchorSlot, StoredObject>,
+    fault: Option<AnchorFault>,
+    writes: u64,
+    bytes_written: usize,
+}
+
+impl MemoryStore {
+    fn put(&mut self, slot: AnchorSlot, bytes: Vec<u8>) {
+        self.writes += 1;
+        self.bytes_written += bytes.len();
+        self.objects.insert(slot, StoredObject { bytes, version: self.writes.to_string() });
+    }
+}
+
+impl MemoryAnchor {
+    fn store(&self) -> MutexGuard<'_, MemoryStore> {
+        self.0.lock().ignore_poison()
+    }
+
+    /// Begins a fault, or ends it with `None`.
+    pub fn set_fault(&self, fault: Option<AnchorFault>) {
+        self.store().fault = fault;
+    }
+
+    /// The content of an object, whatever the fault.
+    #[must_use]
+    pub fn get(&self, slot: AnchorSlot) -> Option<Vec<u8>> {
+        self.store().objects.get(&slot).map(|it| it.bytes.clone())
+    }
+
+    /// Overwrites an object, as an operator could.
+    pub fn put(&self, slot: AnchorSlot, bytes: impl Into<Vec<u8>>) {
+        self.store().put(slot, bytes.into());
+    }
+
+    /// Deletes an object, as an operator could.
+    pub fn delete(&self, slot: AnchorSlot) {
+        self.store().objects.remove(&slot);
+    }
+
+    /// The size of all writes so far.
+    #[must_use]
+    pub fn bytes_written(&self) -> usize {
+        self.store().bytes_written
+    }
+
+    async fn call<T>(&self, work: impl FnOnce(&mut MemoryStore) -> io::Result<T>) -> io::Result<T> {
+        let fault = self.store().fault;
+        let answer = match fault {
+            Some(AnchorFault::Away) => Err(io::ErrorKind::ConnectionRefused.into()),
+            Some(AnchorFault::Denies) => Err(io::ErrorKind::PermissionDenied.into()),
+            _ => work(&mut self.store()),
+        };
+        if let Some(AnchorFault::Slow(delay)) = fault {
+            tokio::time::sleep(delay).await;
+        }
+        answer
+    }
+}
+
+impl Anchor for MemoryAnchor {
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(self.call(move |store| Ok(store.objects.get(&slot).cloned())))
+    }
+
+    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        Box::pin(self.call(move |store| {
+            let is_unchanged = store.objects.get(&slot).map(|it| &it.version) == old.as_ref();
+            if is_unchanged {
+                store.put(slot, new);
+            }
+            match store.fault {
+                Some(AnchorFault::LosesAnswers) => Err(io::ErrorKind::ConnectionReset.into()),
+                _ => Ok(is_unchanged),
+            }
+        }))
+    }
+}

@@ -1,0 +1,271 @@
+//! Services with an anchor: what their recipes and clients see of recoveries and of a bad store.
+
+use crate::kit::{SECOND, assert_refused, session};
+use quorate::anchor::AnchorSlot::{Backup, Record};
+use quorate::auth::User;
+use quorate::recipes::Schedule;
+use quorate::testing::{AnchorFault, Group, MemoryAnchor};
+use quorate::{Alarm, App, AppBuilder, GroupEvent, NodeOptions, Problem, Reason, Result};
+use std::sync::{Arc, Mutex};
+
+async fn serve(_: usize, builder: AppBuilder) -> Result<()> {
+    let main = async |app: App| {
+        app.stopping().await;
+        Result::<()>::Ok(())
+    };
+    builder.run(main).await
+}
+
+async fn start(count: usize, anchor: &MemoryAnchor) -> Result<Group> {
+    Group::builder(count).anchor(anchor.clone()).start_service(serve).await
+}
+
+async fn alarms(group: &Group) -> Vec<Alarm> {
+    group.on(0, async |client| client.status().await).await.unwrap().alarms
+}
+
+#[tokio::test]
+async fn saved_changes_outlive_all_replicas_and_the_loss_of_others_is_reported() {
+    let anchor = MemoryAnchor::default();
+    let group = start(1, &anchor).await.unwrap();
+    let large = vec![7; 100_000];
+    let write = group.on(0, async |client| {
+        // The history is larger than an anchor.
+        for _ in 0..8 {
+            client.put("large", large.clone()).ttl(SECOND * 3600).await?;
+        }
+        client.config("limit", 1).await?.set(&250).await?;
+        client.put("unsaved", "").await
+    });
+    let unsaved = write.await.unwrap();
+    group.kill(0).await;
+
+    let next = group.add_replica(serve).await.unwrap();
+    let read = group.on(next, async |client| {
+        assert_eq!(*client.config("limit", 1).await?.get(), 250);
+        assert_eq!(client.get("large").await?.unwrap().value, large);
+        assert_eq!(client.get("unsaved").await?, None);
+        let lost = client.anchor_status().await?.unwrap().lost.unwrap();
+        assert!(lost.after < unsaved && unsaved < lost.before);
+        assert_eq!(*client.saved(unsaved).await.unwrap_err().reason(), Reason::GroupReplaced);
+        client.auth().add_user(User::new("ann")).await
+    });
+    read.await.unwrap();
+    group.kill(next).await;
+    let last = group.add_replica(serve).await.unwrap();
+    group.on(last, async |client| client.auth().user("ann").await).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_remote_client_keeps_its_lock_when_one_of_two_replicas_dies_and_the_other_restarts() {
+    let group = start(2, &MemoryAnchor::default()).await.unwrap();
+    let outside = group.add_client().await.unwrap();
+    let session = session(&group, outside, SECOND * 600).await;
+    assert_eq!(session.ttl(), SECOND * 600);
+    let lock = group.on(outside, async |_| session.lock("report").await).await.unwrap();
+    let dead = group.leader().await;
+    group.kill(dead).await;
+    group.on(outside, async |client| client.get("key").await).await.unwrap();
+    group.shutdown(1 - dead).await;
+    group.restart(1 - dead).await.unwrap();
+    group.run_for(SECOND * 35).await;
+    let check = group.on(outside, async |client| {
+        assert_eq!(client.anchor_status().await?.unwrap().lost, None);
+        lock.run(client.txn().when(lock.held()).into_future()).await?
+    });
+    assert!(check.await.unwrap().succeeded);
+}
+
+#[tokio::test]
+async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
+    let group = start(3, &MemoryAnchor::default()).await.unwrap();
+    let outside = group.add_client().await.unwrap();
+    let app = group.app(0).await;
+    let started = Arc::<Mutex<Vec<&str>>>::default();
+    let spawn = group.on(0, async |_| {
+        app.spawn_leader("relay", Arc::clone(&started), |started, lead| async move {
+            started.lock().unwrap().push("leader");
+            lead.stop_requested().await;
+            Ok::<_, String>(())
+        });
+        app.spawn_shards("carts", 1, Arc::clone(&started), |started, shard| async move {
+            started.lock().unwrap().push("shard");
+            shard.stop_requested().await;
+            Ok::<_, String>(())
+        });
+        let schedule = Schedule::every(SECOND * 2).unwrap();
+        app.spawn_job("report", schedule, Arc::clone(&started), |started, _| async move {
+            started.lock().unwrap().push("job");
+            Ok::<_, String>(())
+        });
+        app.events().await
+    });
+    let mut events = spawn.await;
+    let have_started =
+        || ["leader", "shard", "job"].iter().all(|it| started.lock().unwrap().contains(it));
+    let open = group.on(outside, async |client| {
+        let registered = client.session(SECOND * 5).await?.register("api", &1).await?;
+        let mirror = client.map::<u32>("limits/").mirror().await?;
+        Result::<_>::Ok((client.config("limits/a", 1).await?, mirror, registered))
+    });
+    let (config, mirror, _registered) = open.await.unwrap();
+    group.run_until(have_started).await;
+
+    group.isolate(0).await;
+    group.run_for(SECOND * 3).await;
+    group.on(1, async |client| client.put("limits/a", "2").await).await.unwrap();
+    group.run_until(|| *config.get() == 2).await;
+    group.kill(1).await;
+    group.kill(2).await;
+    group.heal().await;
+    started.lock().unwrap().clear();
+    group.run_until(have_started).await;
+    group.run_until(|| *config.get() == 1 && mirror.get("a").is_some_and(|it| *it == 1)).await;
+    let check = group.on(0, async |client| {
+        while !matches!(events.recv().await.unwrap(), GroupEvent::WritesLost { .. }) {}
+        while client.discover::<u32>("api").await.unwrap().snapshot().is_empty() {
+            tokio::time::sleep(SECOND).await;
+        }
+    });
+    check.await;
+}
+
+#[tokio::test]
+async fn a_short_outage_of_the_store_costs_no_session_and_a_long_one_heals() {
+    let anchor = MemoryAnchor::default();
+    let group = start(3, &anchor).await.unwrap();
+    let app = group.app(0).await;
+    let session = session(&group, 0, SECOND * 5).await;
+    let config = group.on(0, async |_| app.config("limit", 1).await).await.unwrap();
+    group.on(0, async |_| config.set(&2).await).await.unwrap();
+    group.run_for(SECOND).await;
+    let before = anchor.bytes_written();
+    group.run_for(SECOND * 35).await;
+    assert!(anchor.bytes_written() - before < 7 * 600, "an idle group writes only its record");
+
+    anchor.set_fault(Some(AnchorFault::Away));
+    // A new leader serves with the rest of the permit.
+    group.restart(group.leader().await.max(1)).await.unwrap();
+    group.run_for(SECOND * 18).await;
+    assert!(group.on(0, async |_| session.is_alive()).await);
+    assert_eq!(alarms(&group).await, [Alarm::AnchorFails]);
+    group.run_for(SECOND * 20).await;
+    let check = group.on(0, async |client| {
+        let error = client.put("key", "").await.unwrap_err();
+        assert!(format!("{:#}", anyhow::Error::from(error)).contains("no permit"));
+        assert!(!session.is_alive() && app.readiness().is_ok());
+        assert_eq!(app.health().unwrap().problems, [Problem::NoPermit]);
+        assert_eq!(*app.config("limit", 1).await.unwrap().get(), 2);
+    });
+    check.await;
+    anchor.set_fault(Some(AnchorFault::LosesAnswers));
+    group.on(0, async |client| client.saved(client.put("key", "").await?).await).await.unwrap();
+    assert_eq!(group.on(0, async |it| it.anchor_status().await).await.unwrap().unwrap().lost, None);
+}
+
+#[tokio::test]
+async fn a_slot_that_falls_into_an_outage_of_the_store_runs_once_after_it() {
+    let anchor = MemoryAnchor::default();
+    let group = start(1, &anchor).await.unwrap();
+    group.set_clocks(std::time::UNIX_EPOCH + SECOND * (3_600_000 - 5)).await;
+    let app = group.app(0).await;
+    let attempts = Arc::<Mutex<Vec<u32>>>::default();
+    let spawn = group.on(0, async |_| {
+        let hourly = Schedule::every(SECOND * 3600).unwrap();
+        app.spawn_job("report", hourly, Arc::clone(&attempts), |attempts, run| async move {
+            attempts.lock().unwrap().push(run.attempt());
+            Ok::<_, String>(())
+        });
+    });
+    spawn.await;
+    anchor.set_fault(Some(AnchorFault::Away));
+    group.run_for(SECOND * 40).await;
+    assert!(attempts.lock().unwrap().is_empty());
+    anchor.set_fault(None);
+    group.run_for(SECOND * 20).await;
+    assert_eq!(*attempts.lock().unwrap(), [1]);
+}
+
+#[tokio::test]
+async fn a_start_outlasts_its_patience_and_a_restart_without_the_store_halts_its_rollout() {
+    let anchor = MemoryAnchor::default();
+    let impatient = Group::builder(1).node(|it| it.patience(SECOND * 5)).anchor(anchor.clone());
+    let group = impatient.start_service(serve).await.unwrap();
+    anchor.set_fault(Some(AnchorFault::Away));
+    group.restart(0).await.unwrap();
+    group.run_for(SECOND * 10).await;
+    let app = group.app(0).await;
+    let error = group.on(0, async |_| app.readiness()).await.unwrap_err();
+    assert!(error.to_string().contains("store is not reached"), "{error}");
+}
+
+#[tokio::test]
+#[should_panic(expected = "could not leave all data in its anchor")]
+async fn the_last_shutdown_fails_if_the_store_is_away() {
+    let anchor = MemoryAnchor::default();
+    let group = start(1, &anchor).await.unwrap();
+    anchor.set_fault(Some(AnchorFault::Away));
+    group.shutdown(0).await;
+}
+
+#[tokio::test]
+async fn too_much_data_raises_an_alarm_and_stops_only_explicit_saves() {
+    let group = start(1, &MemoryAnchor::default()).await.unwrap();
+    let write = group.on(0, async |client| {
+        let revision = client.put("large", vec![0; quorate::limits::ANCHOR_BYTES_MAX]).await?;
+        assert_eq!(*client.saved(revision).await.unwrap_err().reason(), Reason::TooLargeToSave);
+        client.config("limit", 1).await?.set(&2).await
+    });
+    write.await.unwrap();
+    assert_eq!(alarms(&group).await, [Alarm::NotSaved]);
+    group.on(0, async |client| client.delete("large").await).await.unwrap();
+    group.run_for(SECOND * 2).await;
+    assert_eq!(alarms(&group).await, []);
+}
+
+#[tokio::test]
+async fn an_anchor_that_cannot_be_used_ends_the_start_and_is_not_overwritten() {
+    let anchor = MemoryAnchor::default();
+    start(1, &anchor).await.unwrap().shutdown(0).await;
+    let refuses = async |words| {
+        let before = anchor.bytes_written();
+        assert_refused(&start(1, &anchor).await.unwrap_err(), words);
+        assert_eq!(anchor.bytes_written(), before);
+    };
+    let other = Group::builder(1).node(|it| it.group_name("mail")).anchor(anchor.clone());
+    assert_refused(&other.start_service(serve).await.unwrap_err(), "an anchor of its own");
+    anchor.put(Backup, "QANC");
+    refuses("backup is damaged").await;
+    anchor.delete(Backup);
+    refuses("delete the record to accept the loss").await;
+    anchor.put(Record, "");
+    refuses("record is damaged").await;
+    anchor.delete(Record);
+    anchor.set_fault(Some(AnchorFault::Denies));
+    refuses("denies access").await;
+    anchor.set_fault(None);
+    start(1, &anchor).await.unwrap();
+}
+
+#[tokio::test]
+async fn wrong_options_of_an_anchor_are_named_without_its_password() {
+    let address = ("QUORATE_ANCHOR", "postgres://ann:hunter2@host");
+    let options = NodeOptions::from_vars("QUORATE", [address]).unwrap();
+    assert!(!format!("{options:?}").contains("hunter2"));
+    let without_adapters = serve(0, App::from_vars("test", [address]).unwrap()).await;
+    assert_refused(&without_adapters.unwrap_err(), "quorate_anchors::open");
+    for (variable, words) in [
+        (("QUORATE_SOLO", "true"), "QUORATE_ANCHOR is set, but they exclude"),
+        (("QUORATE_PERMIT", "1s"), "choose from 6s"),
+        (("QUORATE_DURABLE_FOLDER", "true"), "unset durable_folder"),
+        (("QUORATE_ANCHOR", "'postgres://ann:hunter2@host"), "a quote at one end"),
+    ] {
+        let start = async {
+            let builder = App::from_vars("test", [address, variable])?;
+            serve(0, builder.anchors(|_, _| Ok(Arc::new(MemoryAnchor::default())))).await
+        };
+        let error = start.await.unwrap_err();
+        assert_refused(&error, words);
+        assert!(!format!("{error:?}").contains("hunter2"));
+    }
+}

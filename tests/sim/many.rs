@@ -218,6 +218,24 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FailedLookupRestartsWait
         | Bug::InterruptedRefoundingIsEmpty
         | Bug::SecondGroupIsNotSought => "replicas",
+        Bug::SwapKeepsNonce
+        | Bug::RenewsOtherGroup
+        | Bug::PermitCountsFromAnswer
+        | Bug::LongerPermitIsForgotten
+        | Bug::ServesWithoutPermit
+        | Bug::SessionOutlivesPermit
+        | Bug::ClaimsEarly
+        | Bug::ClaimsWithOlderCopy
+        | Bug::AnyVoterClaims
+        | Bug::VoterClaimsOtherGroup
+        | Bug::ClosesWithoutBackup
+        | Bug::ClaimRepeatsRevisions
+        | Bug::ClaimEndsLiveSessions
+        | Bug::BlankIsClaimedAtOnce
+        | Bug::BlankNeedsNoPermit
+        | Bug::SavedDoesNotWait
+        | Bug::SavedInEarlierGroup
+        | Bug::JobStartIsNotSaved => "anchor",
         _ => "",
     }
 }

@@ -9,9 +9,12 @@
 //! The folders are real and lose nothing at a kill, because the simulated disk cannot rename a folder. The other
 //! scenarios test power losses.
 
+pub mod anchored;
+mod anchored_work;
 mod fleet;
 mod healing;
 mod process;
+mod store;
 mod traps;
 
 use crate::book::Book;
@@ -32,12 +35,18 @@ const READY_BEATS: u64 = 400;
 const ALARM_BEATS: u64 = 100;
 
 /// The points at which a replica is killed or paused.
-pub const POINTS: [Point; 5] = [
+pub const POINTS: [Point; 11] = [
     Point::FoundingReserved,
     Point::FoundingChecked,
     Point::FoundingStored,
     Point::AutopilotSteps,
     Point::RefoundingRetired,
+    Point::PermitConfirmed,
+    Point::BackupStored,
+    Point::ClaimPrepared,
+    Point::ClaimWritten,
+    Point::ClosingStored,
+    Point::ClosingRetired,
 ];
 
 /// The documented condition that a run keeps. Under A or B there are never two groups.
@@ -95,20 +104,36 @@ struct Run {
 #[allow(clippy::needless_pass_by_value, reason = "all scenarios are started alike")]
 pub fn run(seed: u64, root: &Path, book: Book) -> Report {
     let (name, condition, plot) = PLOTS[seed as usize % PLOTS.len()];
-    let (dice, summary) = (Dice::new(seed), format!("{name}, condition {condition:?}"));
+    let summary = format!("{name}, condition {condition:?}");
     book.say(|| summary.clone());
-    let (fleet, dice) = (Fleet::new(&dice, root, book.clone()), dice.fork("plot"));
-    let may_found_again = condition == Condition::Neither;
-    let (may_lose_majority, kept) = (false, Vec::new());
-    let mut run = Run { fleet, dice, condition, may_lose_majority, may_found_again, kept };
+    let mut run = Run::new(seed, root, &book, condition);
     plot(&mut run);
     let outcome = run.recover();
     run.check_groups();
     let mut counts = run.fleet.stop();
     counts.insert(format!("{summary}: {outcome}"), 1);
-    let violations = book.pages().violations.iter().map(|it| format!("{it} ({summary})")).collect();
-    let (trace, simulated) = (run.fleet.net.trace(), run.fleet.now);
-    Report { seed, violations, trace, simulated, summary, counts }
+    run.report(seed, summary, counts)
+}
+
+impl Run {
+    fn new(seed: u64, root: &Path, book: &Book, condition: Condition) -> Self {
+        let dice = Dice::new(seed);
+        Self {
+            fleet: Fleet::new(&dice, root, book.clone()),
+            dice: dice.fork("plot"),
+            condition,
+            may_lose_majority: false,
+            may_found_again: condition == Condition::Neither,
+            kept: Vec::new(),
+        }
+    }
+
+    fn report(&self, seed: u64, summary: String, counts: BTreeMap<String, u64>) -> Report {
+        let Fleet { book, net, now, .. } = &self.fleet;
+        let violations =
+            book.pages().violations.iter().map(|it| format!("{it} ({summary})")).collect();
+        Report { seed, violations, trace: net.trace(), simulated: *now, summary, counts }
+    }
 }
 
 /// The plots.

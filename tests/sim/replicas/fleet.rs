@@ -2,6 +2,7 @@
 //!
 //! Invariant: a replica counts as existing from before its first start until its folder is gone.
 
+use super::anchored_work::AnchoredWork;
 use super::process::{Ack, HEARTBEAT, Process, Seen, Shared};
 use super::traps::{Effect, Traps, copy_folder, image_of};
 use crate::book::Book;
@@ -46,6 +47,8 @@ pub struct Fleet {
     pub traps: Traps,
     /// Whether the replicas have `refound_after`.
     pub refounds: bool,
+    /// Set if the replicas have an anchor in place of a list.
+    pub anchored: Option<AnchoredWork>,
     pub learners: usize,
     pub leave_within: Duration,
     /// Whether the faults can keep a shutdown from giving its vote back.
@@ -100,6 +103,7 @@ impl Fleet {
             book,
             traps,
             refounds: false,
+            anchored: None,
             leave_within: HEARTBEAT * 40,
             may_keep_votes: false,
             timed_out_starts: 0,
@@ -153,12 +157,15 @@ impl Fleet {
         let (mut host, seen) = (Host::new(id, self.dice.within(0, 20) as i64 - 10), Arc::default());
         let (book, shared) = (self.book.clone(), Arc::clone(&self.shared));
         let process = Process { host: id, book, shared, seen: Arc::clone(&seen) };
-        host.start().spawn(process.run(
-            folder.clone(),
-            self.learners,
-            self.refounds,
-            self.leave_within,
-        ));
+        match self.anchored.clone() {
+            Some(work) => host.start().spawn(work.run(process, folder.clone(), self.learners)),
+            None => host.start().spawn(process.run(
+                folder.clone(),
+                self.learners,
+                self.refounds,
+                self.leave_within,
+            )),
+        };
         let pod = Pod { host, folder, seen, resumes: None, is_leaving: false, is_copy: false };
         self.pods.insert(id, pod);
     }
@@ -400,6 +407,11 @@ impl Fleet {
     pub fn retired_folders(&self, host: HostId) -> usize {
         let entries = std::fs::read_dir(&self.pods[&host].folder).into_iter().flatten().flatten();
         entries.filter(|it| it.file_name().to_string_lossy().starts_with("retired-")).count()
+    }
+
+    /// Whether no replica is paused, waits for its restart, or shuts down.
+    pub fn all_stay(&self) -> bool {
+        self.pods.values().all(|pod| pod.resumes.is_none() && !pod.is_leaving)
     }
 
     pub fn all_have_started(&self) -> bool {

@@ -81,13 +81,7 @@ impl Process {
         if refounds {
             autopilot = autopilot.refound_after(HEARTBEAT * 40);
         }
-        let builder = Node::builder(folder)
-            .listen(&*address(self.host))
-            .group_name("sim")
-            .heartbeat(HEARTBEAT)
-            .patience(HEARTBEAT * 150)
-            .map_size(64 << 20);
-        let replica = match builder.autopilot(autopilot).await {
+        let replica = match self.builder(folder).autopilot(autopilot).await {
             Ok(replica) => replica,
             Err(error) => return self.seen.lock().unwrap().ended = Some(Err(error)),
         };
@@ -102,8 +96,17 @@ impl Process {
         }
     }
 
+    pub fn builder(&self, folder: PathBuf) -> quorate::NodeBuilder {
+        Node::builder(folder)
+            .listen(&*address(self.host))
+            .group_name("sim")
+            .heartbeat(HEARTBEAT)
+            .patience(HEARTBEAT * 150)
+            .map_size(64 << 20)
+    }
+
     /// A write counts only if the replica has the same group before and after it.
-    async fn write(&self, client: &Client) -> Result<(), Error> {
+    pub async fn write(&self, client: &Client) -> Result<(), Error> {
         let limit = HEARTBEAT * 10;
         let group = client.status().timeout(limit).await?.group;
         let start = self.book.stamp();

@@ -1,0 +1,287 @@
+//! `SCENARIO=anchor`: one to five replicas with an anchor, under the faults of `replicas` and those
+//! of the store.
+//!
+//! | check | holds |
+//! |---|---|
+//! | one holder of the lock; rising tokens and revisions | always |
+//! | no saved write is lost; no slot of the job runs twice | unless both objects were deleted |
+//! | each other lost write is in a loss that a record has reported | likewise |
+//! | all replicas write, and a holder works | two permits, a time to live and 5 s after the faults |
+
+use super::anchored_work::AnchoredWork;
+use super::fleet::{End, Fleet};
+use super::process::HEARTBEAT;
+use super::store::{Store, StoreFault};
+use super::traps::Effect;
+use super::{Condition, POINTS, Plot, Run};
+use crate::book::Book;
+use crate::net::HostId;
+use crate::run::Report;
+use quorate::KeyRange;
+use quorate::anchor::AnchorSlot;
+use quorate::sim::Point;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// The shortest permit: 30 heartbeats.
+const PERMIT: Duration = Duration::from_secs(6);
+
+const PLOTS: [(&str, Plot); 10] = [
+    ("random faults", Run::any_faults),
+    ("a hidden group", Run::hidden_group),
+    ("random faults", Run::any_faults),
+    ("a survivor that lags", Run::lagging_survivor),
+    ("random faults", Run::any_faults),
+    ("all replicas stop", Run::recreate),
+    ("random faults", Run::any_faults),
+    ("a partition while the voters change", Run::changing_voters),
+    ("a hidden group", Run::hidden_group),
+    ("permits that differ", Run::shorter_permit),
+];
+
+pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
+    let (name, plot) = PLOTS[seed as usize % PLOTS.len()];
+    book.say(|| name.to_owned());
+    let mut run = Run::new(seed, root, book, Condition::Neither);
+    run.fleet.may_keep_votes = true;
+    run.fleet.anchored = Some(AnchoredWork {
+        store: Arc::new(Mutex::new(Store::new(run.dice.fork("store"), book.clone()))),
+        permit: PERMIT,
+        ttl: Duration::from_secs(*run.dice.pick(&[2, 2, 5, 10])),
+        holds: *run.dice.pick(&[10, 50, 1000]),
+        done: Arc::default(),
+    });
+    plot(&mut run);
+    run.await_healing();
+    run.check_writes();
+    let mut counts = run.fleet.stop();
+    counts.append(&mut run.store().phases);
+    counts.insert("reported losses".to_owned(), run.store().losses.len() as u64);
+    let done = Arc::clone(&run.work().done);
+    let done = done.lock().unwrap();
+    counts.insert("saved writes".to_owned(), done.saved.len() as u64);
+    counts.insert("slots".to_owned(), done.slots.len() as u64);
+    run.report(seed, name.to_owned(), counts)
+}
+
+/// The plots.
+impl Run {
+    fn any_faults(&mut self) {
+        let count = *self.dice.pick(&[1, 2, 2, 2, 3, 3, 4, 5]);
+        self.add(count);
+        // The first claim comes after 32 heartbeats.
+        self.wait(28, 50);
+        for _ in 0..self.dice.within(2, 7) {
+            self.any_fault();
+            let longest = *self.dice.pick(&[2, 10, 40]);
+            self.wait(0, longest);
+        }
+    }
+
+    fn any_fault(&mut self) {
+        self.add(usize::from(self.fleet.hosts().is_empty()));
+        let all = self.fleet.hosts();
+        let (some, others) = self.parts();
+        let hosts = if self.dice.percent(35) { &all } else { &some };
+        let beats = self.dice.within(1, 50);
+        match self.dice.roll(12) {
+            0 | 1 => self.fleet.cut(&some, &others),
+            2 => self.mend(),
+            3 => {
+                let end = *self.dice.pick(&[End::Kill, End::PowerLoss]);
+                hosts.iter().for_each(|host| self.fleet.remove(*host, end));
+                self.add(hosts.len());
+            }
+            4 => hosts.iter().for_each(|host| self.fleet.restart(*host, self.dice.roll(beats))),
+            5 => hosts.iter().for_each(|host| self.fleet.pause(*host, beats)),
+            6 | 7 => self.arm(&POINTS[2..]),
+            8 => {
+                hosts.iter().for_each(|host| self.fleet.shut_down(*host));
+                self.add(usize::from(all.len() < 5));
+            }
+            9 => self.delete(),
+            _ => {
+                let fault = *self.dice.pick(&StoreFault::ALL);
+                self.break_store(hosts, fault);
+            }
+        }
+    }
+
+    /// New replicas start while a whole group runs that they cannot reach.
+    fn hidden_group(&mut self) {
+        let count = *self.dice.pick(&[1, 1, 2, 2, 3]);
+        let old = self.found(count);
+        let new = self.add(1);
+        self.fleet.cut(&old, &new);
+        if self.dice.percent(50) {
+            self.break_store(&old, StoreFault::Slow);
+        }
+        self.wait(2, 12);
+        if self.dice.percent(50) {
+            self.fleet.traps.arm(Point::PermitConfirmed, Effect::Pause);
+            self.fleet.until(10, |it| !it.all_stay());
+        }
+        if self.dice.percent(85) {
+            self.break_store(&old, StoreFault::Refuses);
+        }
+        if self.dice.percent(25) {
+            self.delete();
+        }
+        self.wait(38, 48);
+        match self.dice.roll(3) {
+            0 => self.delete(),
+            1 => self.fleet.cut(&old[..1], &old[1..]),
+            _ => {}
+        }
+        self.store().faults.clear();
+        self.wait(10, 30);
+    }
+
+    fn lagging_survivor(&mut self) {
+        let mut hosts = self.found(3);
+        self.dice.shuffle(&mut hosts);
+        self.fleet.cut(&hosts[..1], &hosts[1..]);
+        self.wait(5, 30);
+        self.arm(&POINTS[2..]);
+        hosts[1..].iter().for_each(|host| self.fleet.remove(*host, End::PowerLoss));
+        self.wait(30, 45);
+    }
+
+    /// Without a fault this loses nothing, and the new replicas do not wait for a permit.
+    fn recreate(&mut self) {
+        let count = *self.dice.pick(&[1, 1, 2, 2, 3, 5]);
+        let old = self.found(count);
+        self.wait(0, 10);
+        let has_fault = self.dice.percent(50);
+        if has_fault {
+            self.arm(&POINTS[POINTS.len() - 4..]);
+        }
+        old.iter().for_each(|host| self.fleet.shut_down(*host));
+        let overlaps = self.dice.percent(50);
+        let beats = if overlaps { self.dice.roll(10) } else { 45 };
+        self.fleet.until(beats, |it| it.hosts().is_empty());
+        self.add(count.min(2));
+        let since = self.fleet.now;
+        let done = Arc::clone(&self.work().done);
+        let is_quick = self.fleet.until(25, |_| done.lock().unwrap().held.1 > since + HEARTBEAT);
+        if !has_fault && (!is_quick || !self.store().losses.is_empty()) {
+            self.fleet.violation("liveness: an orderly stop is followed by a wait or a loss");
+        }
+    }
+
+    fn changing_voters(&mut self) {
+        let count = self.dice.within(1, 3) as usize;
+        let hosts = self.found(count);
+        self.wait(0, 5);
+        if count > 1 && self.dice.percent(50) {
+            self.fleet.shut_down(*self.dice.pick(&hosts));
+        }
+        let added = self.dice.roll(3) as usize;
+        self.add(added);
+        self.wait(0, 7);
+        let (some, others) = self.parts();
+        self.fleet.cut(&some, &others);
+        self.wait(15, 40);
+    }
+
+    /// A replica with a short permit replaces a group whose holder relies on a longer one, and dies.
+    fn shorter_permit(&mut self) {
+        let mut hosts = self.add(1);
+        self.wait(1, 1);
+        self.work().permit = PERMIT * 3;
+        self.work().ttl = PERMIT * 3;
+        self.fleet.restart(hosts[0], 0);
+        self.await_ready();
+        self.work().permit = PERMIT;
+        hosts.extend(self.found(1));
+        self.wait(0, 15);
+        self.break_store(&hosts[..1], StoreFault::Refuses);
+        self.fleet.cut(&hosts[..1], &hosts[1..]);
+        self.wait(15, 22);
+        self.fleet.remove(hosts[1], End::Kill);
+        let new = self.add(1);
+        self.fleet.cut(&hosts[..1], &new);
+        self.wait(35, 45);
+        self.work().permit = PERMIT * 3;
+    }
+}
+
+/// The parts of the plots, and the checks.
+impl Run {
+    fn work(&mut self) -> &mut AnchoredWork {
+        self.fleet.anchored.as_mut().unwrap()
+    }
+
+    fn store(&mut self) -> MutexGuard<'_, Store> {
+        self.work().store.lock().unwrap()
+    }
+
+    fn break_store(&mut self, hosts: &[HostId], fault: StoreFault) {
+        self.fleet.book.say(|| format!("the store of {hosts:?}: {fault:?}"));
+        self.store().faults.extend(hosts.iter().map(|host| (*host, fault)));
+    }
+
+    /// Deletes the record, and sometimes the backup with it.
+    fn delete(&mut self) {
+        let objects = self.store().objects.clone();
+        objects.delete(AnchorSlot::Record);
+        if self.dice.percent(30) {
+            objects.delete(AnchorSlot::Backup);
+        }
+        let is_wiped = objects.get(AnchorSlot::Backup).is_none();
+        self.fleet.book.say(|| format!("the record is deleted; the backup is missing: {is_wiped}"));
+        self.work().done.lock().unwrap().is_wiped |= is_wiped;
+    }
+
+    fn mend(&mut self) {
+        self.fleet.heal();
+        self.store().faults.clear();
+    }
+
+    fn await_healing(&mut self) {
+        self.mend();
+        self.store().late.clear();
+        self.fleet.require(200, "a shutdown does not end", Fleet::all_stay);
+        self.add(usize::from(self.fleet.hosts().is_empty()));
+        let work = self.work().clone();
+        let limit = work.permit * 2 + work.ttl + Duration::from_secs(5);
+        let since = self.fleet.now;
+        let works = |it: &Fleet| it.all_write(since) && work.done.lock().unwrap().held.1 > since;
+        self.fleet.require(
+            limit.div_duration_f64(HEARTBEAT) as u64,
+            "no work after the faults",
+            works,
+        );
+    }
+
+    fn check_writes(&mut self) {
+        let acks = self.fleet.acks();
+        for old in &acks {
+            if let Some(new) =
+                acks.iter().find(|it| old.end < it.start && it.revision <= old.revision)
+            {
+                return self.fleet.book.violation(format!("revisions: {new:?} follows {old:?}"));
+            }
+        }
+        let done = Arc::clone(&self.work().done);
+        let saved = done.lock().unwrap().saved.clone();
+        let Some(&host) = self.fleet.hosts().first().filter(|_| !done.lock().unwrap().is_wiped)
+        else {
+            return;
+        };
+        let read =
+            |it: quorate::Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
+        let Some((stored, _)) = self.fleet.request(host, read) else { return };
+        for ack in acks.iter().filter(|ack| !stored.iter().any(|it| it.key == ack.key)) {
+            let covers = |it: &quorate::LostWrites| {
+                it.after.get() < ack.revision && ack.revision < it.before.get()
+            };
+            if saved.iter().any(|it| it.key == ack.key) {
+                self.fleet.book.violation(format!("lost writes: {ack:?} was saved"));
+            } else if !self.store().losses.iter().any(covers) {
+                self.fleet.book.violation(format!("lost writes: {ack:?} is in no reported loss"));
+            }
+        }
+    }
+}

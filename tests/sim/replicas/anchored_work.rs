@@ -1,0 +1,110 @@
+//! The application in a replica with an anchor. It holds a lock, runs a job, and saves writes.
+
+use super::process::{Ack, HEARTBEAT, Process};
+use super::store::{Store, StoreClient};
+use crate::history::Moment;
+use quorate::recipes::Schedule;
+use quorate::{Autopilot, Client, Error};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+use tokio::time::sleep;
+
+/// Longer than a takeover, so that a successor finds the same slot due. The first slot is at
+/// 10 s, when most plots have their first fault.
+const SLOT: Duration = Duration::from_secs(22);
+
+/// The options of the replicas that start from now on, and what all have done.
+#[derive(Clone)]
+pub struct AnchoredWork {
+    pub store: Arc<Mutex<Store>>,
+    pub permit: Duration,
+    pub ttl: Duration,
+    /// For how many heartbeats a replica holds the lock.
+    pub holds: u64,
+    pub done: Arc<Mutex<Done>>,
+}
+
+#[derive(Default)]
+pub struct Done {
+    /// The highest fencing token, and when its holder has last worked.
+    pub held: (u64, Moment),
+    pub slots: BTreeSet<SystemTime>,
+    pub saved: Vec<Ack>,
+    /// Whether the anchor has lost both objects, and so promises nothing about the data.
+    pub is_wiped: bool,
+}
+
+impl AnchoredWork {
+    pub async fn run(self, process: Process, folder: PathBuf, learners: usize) {
+        let store = StoreClient { host: process.host, store: Arc::clone(&self.store) };
+        let autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
+        let opened = process.builder(folder).open_replica(autopilot.leave_within(HEARTBEAT * 40));
+        let replica = match opened.await {
+            Ok(replica) => replica,
+            Err(error) => return process.seen.lock().unwrap().ended = Some(Err(error)),
+        };
+        let client = replica.client();
+        process.seen.lock().unwrap().replica = Some(replica);
+        tokio::join!(
+            repeat(4, || process.write(&client)),
+            repeat(15, || self.save(&process, &client)),
+            repeat(1, || self.hold(&process, &client)),
+            repeat(1, || self.run_job(&process, &client)),
+        );
+    }
+
+    /// Saves a recent write of any replica, which an earlier group may have acknowledged.
+    async fn save(&self, process: &Process, client: &Client) -> Result<(), Error> {
+        let Some(ack) = process.shared.lock().unwrap().acks.last().cloned() else { return Ok(()) };
+        client.saved(ack.revision.into()).await?;
+        if !process.book.has_stopped(process.host) {
+            self.done.lock().unwrap().saved.push(ack);
+        }
+        Ok(())
+    }
+
+    async fn hold(&self, process: &Process, client: &Client) -> Result<(), Error> {
+        let lock = client.session(self.ttl).await?.lock("lock").await?;
+        let token = lock.token().get();
+        process.book.say(|| format!("h{} holds the lock with {token}", process.host));
+        let work = async {
+            for _ in 0..self.holds {
+                let now = (token, process.book.now());
+                if !process.book.has_stopped(process.host) {
+                    let (last, _) = std::mem::replace(&mut self.done.lock().unwrap().held, now);
+                    if last > token {
+                        process.book.violation(format!("two holders: {token} works after {last}"));
+                    }
+                }
+                sleep(HEARTBEAT).await;
+            }
+        };
+        lock.run(work).await
+    }
+
+    async fn run_job(&self, process: &Process, client: &Client) -> Result<(), Error> {
+        let job = client.session(self.ttl).await?.job("job", Schedule::every(SLOT)?);
+        let (done, process) = (Arc::clone(&self.done), process.clone());
+        let work = move |run: Arc<quorate::recipes::JobRun>| {
+            let mut done = done.lock().unwrap();
+            if !process.book.has_stopped(process.host)
+                && !done.slots.insert(run.slot())
+                && !done.is_wiped
+            {
+                process.book.violation(format!("job: the slot {:?} runs twice", run.slot()));
+            }
+            std::future::ready(Ok::<_, Error>(()))
+        };
+        job.run("replica", work).await
+    }
+}
+
+/// Faults make steps fail. The checks notice if none succeeds after the faults.
+async fn repeat<F: Future<Output = Result<(), Error>>>(beats: u32, step: impl Fn() -> F) {
+    loop {
+        _ = step().await;
+        sleep(HEARTBEAT * beats).await;
+    }
+}

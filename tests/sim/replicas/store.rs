@@ -1,0 +1,129 @@
+//! The store of an anchor, as one replica reaches it.
+
+use crate::book::Book;
+use crate::dice::Dice;
+use crate::history::Moment;
+use crate::net::HostId;
+use futures::FutureExt;
+use quorate::LostWrites;
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::testing::MemoryAnchor;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How the store fails for one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreFault {
+    Refuses,
+    Silent,
+    /// Requests and answers take up to a second, which is the time limit of the shortest permit.
+    Slow,
+    /// Half of the calls take effect, and then fail.
+    LosesAnswers,
+    /// Swaps fail, and take effect up to 15 s later.
+    Late,
+    ReadOnly,
+}
+
+impl StoreFault {
+    pub const ALL: [Self; 6] =
+        [Self::Refuses, Self::Silent, Self::Slow, Self::LosesAnswers, Self::Late, Self::ReadOnly];
+}
+
+pub struct Swap {
+    slot: AnchorSlot,
+    old: Option<String>,
+    new: Vec<u8>,
+}
+
+pub struct Store {
+    pub objects: MemoryAnchor,
+    pub faults: BTreeMap<HostId, StoreFault>,
+    pub late: Vec<(Moment, Swap)>,
+    /// The losses that records have reported.
+    pub losses: Vec<LostWrites>,
+    /// How many records of each phase were written.
+    pub phases: BTreeMap<String, u64>,
+    dice: Dice,
+    book: Book,
+}
+
+impl Store {
+    pub fn new(dice: Dice, book: Book) -> Self {
+        let (objects, faults, late, losses, phases) = Default::default();
+        Self { objects, faults, late, losses, phases, dice, book }
+    }
+
+    fn apply(&mut self, Swap { slot, old, new }: Swap) -> io::Result<bool> {
+        let sealed = serde_json::from_slice::<serde_json::Value>(&new);
+        let is_written = self.objects.swap(slot, old, new).now_or_never().unwrap()?;
+        if let Some(record) = sealed.as_ref().ok().filter(|_| is_written).map(|it| &it["record"]) {
+            self.book.say(|| format!("record: {record}"));
+            *self.phases.entry(format!("records: {}", record["phase"])).or_default() += 1;
+            self.losses.extend(serde_json::from_value::<LostWrites>(record["lost"].clone()));
+            self.losses.dedup();
+        }
+        Ok(is_written)
+    }
+}
+
+pub struct StoreClient {
+    pub host: HostId,
+    pub store: Arc<Mutex<Store>>,
+}
+
+impl StoreClient {
+    async fn travel(&self) {
+        let millis = {
+            let store = &mut *self.store.lock().unwrap();
+            match store.faults.get(&self.host) {
+                Some(StoreFault::Silent) => 60_000,
+                Some(StoreFault::Slow) => *store.dice.pick(&[0, 0, 100, 450, 950]),
+                _ => *store.dice.pick(&[0, 0, 5, 30]),
+            }
+        };
+        sleep(Duration::from_millis(millis)).await;
+    }
+
+    async fn call<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<T> {
+        self.travel().await;
+        let answer = {
+            let store = &mut *self.store.lock().unwrap();
+            let now = store.book.now();
+            for (_, swap) in store.late.extract_if(.., |it| it.0 <= now).collect::<Vec<_>>() {
+                store.apply(swap)?;
+            }
+            let broken = Err(io::ErrorKind::ConnectionReset.into());
+            match store.faults.get(&self.host).copied() {
+                _ if store.book.has_stopped(self.host) => broken,
+                Some(StoreFault::Refuses) => broken,
+                Some(StoreFault::LosesAnswers) if store.dice.percent(50) => work(store).and(broken),
+                _ => work(store),
+            }
+        };
+        self.travel().await;
+        answer
+    }
+}
+
+impl Anchor for StoreClient {
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(self.call(move |store| store.objects.read(slot).now_or_never().unwrap()))
+    }
+
+    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        let swap = Swap { slot, old, new };
+        Box::pin(self.call(move |store| match store.faults.get(&self.host) {
+            Some(StoreFault::Late) => {
+                let delay = Duration::from_millis(store.dice.within(0, 15_000));
+                store.late.push((store.book.now() + delay, swap));
+                Err(io::ErrorKind::TimedOut.into())
+            }
+            Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
+            _ => store.apply(swap),
+        }))
+    }
+}

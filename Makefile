@@ -13,7 +13,7 @@ TIMED ?=
 	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
-OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
+OTHER_CRATES = -p quorate-anchors -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
 	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
@@ -21,7 +21,7 @@ OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-exampl
 ## Check formatting, lints, all tests, the examples and the documentation (the default)
 verify:
 	$(TIMED) cargo fmt --all --check
-	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz --all-targets -- -D warnings
+	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz,kubernetes --all-targets -- -D warnings
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) cargo test --locked
@@ -165,6 +165,7 @@ sim-long:
 	SEEDS=2000 SCENARIO=transact $(LONG)
 	SEEDS=5000 SCENARIO=recipes $(LONG)
 	SEEDS=10000 SCENARIO=replicas $(LONG)
+	SEEDS=10000 SCENARIO=anchor $(LONG)
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.
 TTL ?= 5
@@ -211,7 +212,7 @@ replicas:
 cluster:
 	tests/cluster/cluster check
 	python3 -B tests/cluster/judge_test.py
-	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service)
+	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service -p quorate-anchors --features kubernetes)
 	tests/cluster/run $(SCENARIOS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
@@ -265,7 +266,7 @@ fuzz:
 MEMBER = target/released/member
 # A shell pattern for the versions that have neither replicas nor users.
 BEFORE_0_1_2 = 5fdf7b6|5570fb80
-UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features since-0-1-2 --target-dir target/outside/build
+UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features since-0-1-3 --target-dir target/outside/build
 ## Upgrade a group of each released version to this one under writes, and downgrade it again
 upgrade: upgrade-build
 	$(MAKE) upgrade-run

@@ -2,10 +2,10 @@
 #
 #     docker build -f examples/kubernetes/Dockerfile -t quorate-example:1 .
 
-FROM rust:1.89-bookworm AS build
+FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release -p quorate-example-service -p quorate-cli
+RUN cargo build --locked --release -p quorate-example-service -p quorate-cli --features kubernetes
 
 FROM debian:bookworm-slim
 # curl shows why a probe fails, and is the health check of compose.yaml.

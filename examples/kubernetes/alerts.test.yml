@@ -192,3 +192,22 @@ tests:
           - { value: 1, labels: '{alertname="QuorateNoLeader", severity="critical", group="g"}' }
           - { value: 1, labels: '{alertname="QuorateMajorityLost", severity="critical", group="g"}' }
           - { value: 1, labels: '{alertname="QuorateTwoGroups", severity="critical", group="h"}' }
+
+  - name: the leader of a group with an anchor alerts for its permit and its backup, and no other member does
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_anchor_permit_seconds{group="g", member="1"}', values: 30x17 }
+      - { series: 'quorate_anchor_permit_left_seconds{group="g", member="1"}', values: 25x7 0x9 }
+      - { series: 'quorate_anchor_backup_age_seconds{group="g", member="1"}', values: 29x7 60+60x9 }
+      - { series: 'quorate_anchor_permit_seconds{group="g", member="2"}', values: 0x17 }
+      - { series: 'quorate_anchor_permit_left_seconds{group="g", member="2"}', values: 0x17 }
+    promql_expr_test:
+      - eval_time: 7m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuoratePermitEnds", severity="critical", group="g", member="1"}' }
+          - { value: 1, labels: '{alertname="QuorateAnchorBackupIsOld", severity="warning", group="g", member="1"}' }

@@ -41,6 +41,20 @@ groups:
         annotations:
           summary: Two groups are named {{ $labels.group }}, and each can grant the same lock. Stop all replicas of one.
 
+      - alert: QuoratePermitEnds
+        expr: quorate_anchor_permit_left_seconds < quorate_anchor_permit_seconds / 2
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: Group {{ $labels.group }} cannot renew its permit, and stops without it. Check the store of its anchor.
+
+      - alert: QuorateAnchorBackupIsOld
+        expr: quorate_anchor_backup_age_seconds > 3 * quorate_anchor_permit_seconds
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The anchor of group {{ $labels.group }} lacks recent writes. `quorate status` shows why.
+
       # A group of one or two voters never has one to spare, and is left out.
       - alert: QuorateNoVoterToSpare
         expr: |

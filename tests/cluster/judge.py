@@ -90,6 +90,27 @@ def timing(steps, applied, now):
     return {"first": f"{first - applied:.0f}s", "gap": f"{longest_gap(steps, first, now):.0f}s"}
 
 
+def recovery(steps, terms, lives, event):
+    """The longest time after `event` in which a process has run, and no leader has worked.
+
+    `lives` has only the processes that the event has spared. If a successor has replaced the group,
+    the time counts from the event, although a group that is cut off counts on for a while.
+    """
+    moments = [it.at for it in steps] + [it.began for it in terms]
+    gaps = list(pairwise([event, *sorted(it for it in moments if it > event)]))
+    successors = [it.began for it in terms_of_groups(steps) if it.began > event]
+    if successors:
+        # The observer can miss the first steps of a term.
+        begins = [it.began for it in terms if max(event, successors[0] - 5) < it.began]
+        gaps.append((event, min([successors[0], *begins])))
+
+    def waited(early, late):
+        starts = [it.began for it in lives if it.began <= late <= it.ended + 1]
+        return late - max(early, min(starts, default=early))
+
+    return max((waited(*gap) for gap in gaps), default=float("inf"))
+
+
 def safety(steps, terms, is_counting, keeps_data):
     """Returns the columns `two` and `data`, and the complaints."""
     columns = {"two": "no", "data": "kept" if is_counting else "?"}

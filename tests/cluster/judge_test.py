@@ -1,7 +1,7 @@
 """Shows that the judge finds two leaders and lost data. These tests need no cluster."""
 import unittest
 
-from judge import Step, longest_gap, safety, terms_in
+from judge import Step, Term, longest_gap, recovery, safety, terms_in
 
 LEADS = "pod counts now, with the fencing token 7"
 
@@ -55,6 +55,11 @@ class Judge(unittest.TestCase):
 
     def test_a_gap_at_the_end_counts(self):
         self.assertEqual(longest_gap(group(0, range(5)), 0, 30), 26)
+
+    def test_a_recovery_counts_from_the_event_or_from_the_first_pod_after_it(self):
+        steps = group(0, range(20)) + group(10**9, range(25, 30))
+        self.assertEqual(recovery(steps, [], [Term("survivor", 0, 30)], event=5), 20)
+        self.assertEqual(recovery(steps, [], [Term("old", 0, 19), Term("new", 21, 30)], 5), 4)
 
 
 if __name__ == "__main__":

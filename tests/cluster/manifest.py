@@ -23,7 +23,7 @@ class Manifest:
         self.workload = workload["spec"]
         self.pod = self.workload["template"]["spec"]
         self.container = self.pod["containers"][0]
-        self.peers = by_kind["Service"]["spec"]
+        self.peers = by_kind.get("Service", {}).get("spec", {})
 
     def text(self):
         return json.dumps({"apiVersion": "v1", "kind": "List", "items": self.items}, indent=2)

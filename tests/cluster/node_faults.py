@@ -23,6 +23,10 @@ def run_with_fault(fault, trials, start):
         kubectl("uncordon", ALL_NODES)
         for trial in trials:
             trial.prepared.wait()
+        for trial in trials:
+            trial.event = time.time()
+            if fault is not drain:
+                trial.victims = {pod.name for pod in trial.pods() if pod.node == "node3"}
         with fault():
             finish(trials, results)
         kubectl("wait", "--for=create", "node/node3", "--timeout=120s")

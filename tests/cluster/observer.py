@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from commands import Failure, Stream, Watch
-from judge import TERM_BEGINS, Step, terms_in
+from judge import TERM_BEGINS, TIME, Step, Term, terms_in, time_of
 from pods import STATE, Pod
 
 TICK_SECONDS = 0.5
@@ -28,6 +28,8 @@ class Log:
         self.text = ""
         self.leader_pid = None
         self.last_alive = 0
+        self.pid = None
+        self.last_run = 0
 
     def follow(self):
         added = self.source.read()
@@ -40,6 +42,9 @@ class Log:
             self.last_alive = now
         else:
             self.leader_pid = None
+        self.pid = self.pid or (self.pod.process() if added else None)
+        if self.pid and Path(f"/proc/{self.pid}/exe").exists():
+            self.last_run = now
 
     def close(self):
         self.source.close()
@@ -82,6 +87,11 @@ class Observer:
     def terms(self):
         logs = list(self.logs.values())
         return [term for log in logs for term in terms_in(log.text, log.pod.name, log.last_alive)]
+
+    def lives(self):
+        """When each process has run. The holder is its pod."""
+        logs = [log for log in list(self.logs.values()) if TIME.match(log.text)]
+        return [Term(it.pod.name, time_of(it.text.split("\n")[0]), it.last_run) for it in logs]
 
     def has_logged(self, text):
         return any(text in log.text for log in list(self.logs.values()))

@@ -10,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import anchor_goals
 from commands import Failure, cluster, kubectl
 from node_faults import ALL_NODES, run_with_fault
 from pods import SERVICE, STATE
@@ -107,6 +108,7 @@ def perform_all(trials, jobs):
 def main(arguments):
     settings = Settings()
     names = [it for it in arguments if it != "--check"]
+    names = [it for name in names for it in (anchor_goals.ALL if name == "anchor" else [name])]
     trials = list(plan(settings, names or DEFAULT))
     if "--check" in arguments:
         return 0

@@ -8,13 +8,15 @@ import re
 import signal
 import time
 from collections.abc import Callable
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
 import node_faults
 from commands import Failure, cluster, run
+from manifest import Manifest
 from pods import SERVICE
-from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL
+from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL, SAVED
 
 # The long ones come first, so that the jobs end at about the same time.
 DEFAULT = """crash-all dropped-packets crash-at-once scale-8-1-3 spread delete-all rollout+noprobe
@@ -152,6 +154,88 @@ def force_all(trial):
     trial.kubectl("delete", "pods", "--force", "--all")
 
 
+def lose(trial, count):
+    """Ends pods with their folders, the leader first. A deletion alone would send SIGTERM."""
+    trial.start()
+    leader = trial.leader()
+    pods = sorted(trial.pods(), key=lambda pod: pod.name != leader)[:count]
+    trial.victims = {pod.name for pod in pods}
+    for pod in pods:
+        os.kill(pod.process("kube-scheduler" if trial.has_lease else SERVICE), signal.SIGSTOP)
+    trial.kubectl("delete", "pods", "--force", *trial.victims)
+    time.sleep(GAP_SECONDS_MAX)
+
+
+SCENARIOS["lose-1"] = Scenario(partial(lose, count=1))
+SCENARIOS["lose-2"] = Scenario(partial(lose, count=2))
+
+
+# The anchor.
+
+
+@scenario()
+def conformance(trial):
+    trial.needs_leader = False
+    run(trial.settings.programs / "check-kubernetes-anchor", trial.namespace)
+
+
+@scenario()
+def gain_anchor(trial):
+    trial.apply()
+    trial.wait_for_group()
+    for peers in ["counter-peers:7401", ""]:
+        manifest = Manifest(trial.settings.examples / "anchored.yaml", trial.namespace)
+        manifest.workload["replicas"] = 3
+        manifest.set_variable("QUORATE_PEERS", peers)
+        trial.apply(manifest)
+        trial.wait_for_group()
+        trial.wait_for_leaving_pods()
+    trial.scale(0)
+    trial.wait_for_rollout()
+    trial.wait_for_leaving_pods()
+    trial.scale(1)
+    trial.wait_for_rollout()
+
+
+@contextmanager
+def without_api(trial):
+    rules = """table ip api {
+        chain output {
+            type filter hook output priority 0
+            ip daddr 10.96.0.1 drop
+        }
+    }
+    """
+    pods = trial.pods()
+    for pod in pods:
+        run(*pod.in_network(), "nft", "-f", "-", stdin=rules)
+    yield
+    for pod in pods:
+        run(*pod.in_network(), "nft", "delete table ip api")
+
+
+@scenario()
+def api_away(trial):
+    trial.start()
+    with without_api(trial):
+        time.sleep(15)
+    time.sleep(15)
+    if len(trial.observer.terms()) > 1:
+        raise Failure("the leader has changed")
+
+
+@scenario()
+def api_outage(trial):
+    trial.start()
+    with without_api(trial):
+        time.sleep(35)
+        if trial.is_counting() or not all(it.is_ready and not it.restarts for it in trial.pods()):
+            raise Failure("the group has served without a permit, or a pod is not ready")
+        if SAVED not in trial.quorate("get", "--serializable", "saved"):
+            raise Failure("the configuration cannot be read")
+    trial.event = time.time()
+
+
 # Bad releases, each of which is undone.
 
 
@@ -241,7 +325,7 @@ def crash_all(trial):
     program = release_behind(trial, ["bash", "-c", '[ ! -e /data/crash ] && exec "$@"', "-"])
     trial.wait_for_group()
     trial.wait_for_leaving_pods()
-    trial.vary_dns_age()
+    trial.settle()
     pods = trial.pods()
     for pod in pods:
         (pod.data_folder() / "crash").touch()
@@ -315,7 +399,7 @@ def replicas_meet_fault(trial, count):
         trial.create(dict(apiVersion="v1", kind="Binding", **binding))
     trial.placed.set()
     trial.wait_for_group()
-    trial.vary_dns_age()
+    trial.settle()
     meet_fault(trial)
 
 

@@ -7,8 +7,9 @@ import time
 import traceback
 from contextlib import ExitStack, contextmanager
 
+import anchor_goals
 import judge
-from commands import Failure, Watch, kubectl, wait_for
+from commands import Failure, Watch, kubectl, run, wait_for
 from manifest import Manifest
 from observer import Observer
 from variants import find_variant
@@ -18,6 +19,7 @@ DNS_CACHE_SECONDS = 30
 # The counter runs if it has had no longer gap in the last STEADY_SECONDS.
 GAP_SECONDS_MAX = 4
 STEADY_SECONDS = 10
+SAVED = "314159"
 
 
 class Trial:
@@ -28,6 +30,11 @@ class Trial:
         self.run = run
         self.variants = name.split("+")[1:]
         self.has_lease = "lease" in self.variants
+        self.has_anchor = "anchor" in self.variants and not self.has_lease
+        self.has_saved = False
+        # When the scenario has begun to disturb the pods, and the pods that it has taken away.
+        self.event = time.time()
+        self.victims = set()
         self.namespace = f"{name.replace('+', '-')[:50]}-{random.getrandbits(24):06x}"
         self.folder = settings.out / f"{name}.{run}"
         self.columns = {}
@@ -96,10 +103,26 @@ class Trial:
         self.columns |= judge.timing(steps, self.applied, time.time())
         if not self.has_lease:
             keeps_data = self.scenario.keeps_data and "recreate" not in self.variants
+            if self.has_anchor:
+                keeps_data = self.evaluate_anchor(steps, terms)
             columns, complaints = judge.safety(steps, terms, is_counting, keeps_data)
             self.columns |= columns
             self.complaints += complaints
         self.columns["nodes"] = self.placement()
+
+    def evaluate_anchor(self, steps, terms):
+        """Returns whether unsaved writes have to be kept too."""
+        goal = anchor_goals.of(self.name)
+        lives = [it for it in self.observer.lives() if it.holder not in self.victims]
+        seconds = judge.recovery(steps, terms, lives, self.event)
+        self.columns["after"] = f"{seconds:.1f}s"
+        if seconds > goal.seconds:
+            self.complaints.append(f"no leader has worked for more than {goal.seconds} s")
+        if self.has_saved:
+            self.columns["saved"] = "kept" if SAVED in self.quorate("get", "saved") else "lost"
+            if self.columns["saved"] == "lost":
+                self.complaints.append("a saved write is lost")
+        return goal.keeps_all
 
     # What an operator does.
 
@@ -108,11 +131,17 @@ class Trial:
             print(time.strftime("%T", time.gmtime()), "kubectl", *arguments, file=log)
         return kubectl("-n", self.namespace, *arguments, stdin=stdin)
 
+    def quorate(self, *arguments):
+        endpoints = ",".join(f"{it.address}:7401" for it in self.pods() if it.is_ready)
+        program = self.settings.programs / "quorate"
+        return run(program, "--plaintext", f"--endpoints={endpoints}", *arguments)
+
     def create(self, item):
         self.kubectl("create", "--validate=false", "-f", "-", stdin=json.dumps(item))
 
     def manifest(self):
-        manifest = Manifest(self.settings.examples / self.scenario.manifest, self.namespace)
+        file = "anchored.yaml" if "anchor" in self.variants else self.scenario.manifest
+        manifest = Manifest(self.settings.examples / file, self.namespace)
         for word in self.variants:
             find_variant(word)(manifest)
         return manifest
@@ -129,7 +158,7 @@ class Trial:
     def start(self):
         self.apply()
         self.wait_for_group()
-        self.vary_dns_age()
+        self.settle()
 
     def scale(self, count):
         self.kubectl("scale", self.workload, f"--replicas={count}")
@@ -204,7 +233,17 @@ class Trial:
         time.sleep(STEADY_SECONDS)
         self.wait(lambda: self.is_counting(STEADY_SECONDS), "no steady leader")
 
-    def vary_dns_age(self):
+    def settle(self):
         """Pauses, so that each run meets the DNS caches in another part of their cycle."""
+        if "anchor" in self.variants:
+            return self.save()
         share = (self.run - random.random()) / self.settings.runs
         time.sleep(3 + DNS_CACHE_SECONDS * share)
+
+    def save(self):
+        """Makes a write that has to survive the event, which follows at a random time."""
+        time.sleep(2 + 3 * random.random())
+        if self.has_anchor:
+            self.quorate("config", "set", "saved", SAVED)
+            self.has_saved = True
+        self.event = time.time()

@@ -71,6 +71,18 @@ def refound(manifest):
 
 
 @variant
+def anchor(manifest):
+    """The trial takes anchored.yaml. These times compare with a Lease of 15 s."""
+    permit(manifest, 15)
+    manifest.set_variable("TIME_TO_LIVE_SECONDS", 5)
+
+
+@variant
+def permit(manifest, seconds):
+    manifest.set_variable("QUORATE_PERMIT", f"{seconds}s")
+
+
+@variant
 def plain(manifest):
     for variable in manifest.container["env"]:
         if variable["name"].startswith("QUORATE_SECRET"):
@@ -124,7 +136,7 @@ def lease(manifest):
     }
     rbac = "rbac.authorization.k8s.io"
     role = {"apiGroup": rbac, "kind": "Role", "name": "lease"}
-    account = {"kind": "ServiceAccount", "name": "default"}
+    account = {"kind": "ServiceAccount", "name": manifest.pod.get("serviceAccountName", "default")}
     manifest.add("v1", "ConfigMap", "lease", data={"config": json.dumps(config)})
     manifest.add(f"{rbac}/v1", "RoleBinding", "lease", roleRef=role, subjects=[account])
     manifest.add(f"{rbac}/v1", "Role", "lease", rules=[rule])

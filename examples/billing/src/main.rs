@@ -7,6 +7,7 @@
 //! ```
 //!
 //! With several processes, set `HTTP` to the address at which the others reach each of them.
+//! `QUORATE_ANCHOR=$DATABASE_URL`, in place of `QUORATE_SOLO`, makes them replicas.
 
 mod database;
 mod http;
@@ -45,7 +46,7 @@ async fn main() -> Result<()> {
     let address = std::env::var("HTTP").unwrap_or("127.0.0.1:8080".to_owned());
 
     let builder = App::from_env("billing")?.address(&address).stop_on_signals();
-    let running = builder.run(async |app| {
+    let running = builder.anchors(quorate_anchors::open).run(async |app| {
         let database = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
         connect(&database).await?.batch_execute(SCHEMA).await?;
         let listener = TcpListener::bind(&address).await.context("cannot listen on HTTP")?;

@@ -3,9 +3,10 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `QUORATE_PEERS`, and the others of `NodeOptions` | The process is a replica, and the group gives it its role |
-//! | `QUORATE_DATA_DIR`, without `QUORATE_PEERS` | The process is a member of the group |
+//! | `QUORATE_ANCHOR` or `QUORATE_PEERS`, and the others of `NodeOptions` | The process is a replica, and the group gives it its role |
+//! | `QUORATE_DATA_DIR`, without these two | The process is a member of the group |
 //! | `QUORATE_ENDPOINTS`, without `QUORATE_DATA_DIR` | The process is a remote client |
+//! | `TIME_TO_LIVE_SECONDS` | When another process leads after the leader is killed; 10 by default |
 //! | `HTTP_LISTEN` | The address of the probes and of `/metrics`; `127.0.0.1:8080` by default |
 //!
 //! The exit code is 0 after SIGTERM or Ctrl-C, and 1 after a failure. A supervisor should then start it again.
@@ -25,9 +26,6 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// If the leader of the election is killed or cut off, another process leads after this time.
-const TIME_TO_LIVE: Duration = Duration::from_secs(10);
-
 #[tokio::main]
 async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
@@ -41,10 +39,15 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<()> {
-    let mut builder =
-        App::from_vars("counter", variables())?.stop_on_signals().time_to_live(TIME_TO_LIVE);
+    let seconds = variable("TIME_TO_LIVE_SECONDS").map_or(Ok(10), |it| it.parse());
+    let seconds = seconds.context("set TIME_TO_LIVE_SECONDS to a whole number")?;
+    let mut builder = App::from_vars("counter", variables())?
+        .anchors(quorate_anchors::open)
+        .stop_on_signals()
+        .time_to_live(Duration::from_secs(seconds));
     let options = NodeOptions::from_vars("QUORATE_", variables())?;
-    let is_fixed = options.data_dir.is_some() && options.peers.is_empty();
+    let is_fixed =
+        options.data_dir.is_some() && options.peers.is_empty() && options.anchor.is_none();
     if let Some(host) = variable("HOSTNAME").filter(|_| !is_fixed) {
         builder = builder.address(host);
     }
@@ -78,7 +81,7 @@ async fn run() -> Result<()> {
 /// The environment. A client ignores the variables of members, so that all pods can share them.
 fn variables() -> impl Iterator<Item = (OsString, OsString)> {
     let is_set = |name: &str| variable(&format!("QUORATE_{name}")).is_some();
-    let is_client = is_set("ENDPOINTS") && !is_set("PEERS") && !is_set("DATA_DIR");
+    let is_client = is_set("ENDPOINTS") && !["ANCHOR", "PEERS", "DATA_DIR"].into_iter().any(is_set);
     std::env::vars_os().filter(move |(name, _)| {
         match name.to_str().and_then(|it| it.strip_prefix("QUORATE_")) {
             Some("ENDPOINTS" | "PLAINTEXT" | "CACERT" | "CERT" | "KEY") => true,

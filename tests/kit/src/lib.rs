@@ -1,11 +1,13 @@
-//! Processes, ports and waiting, for the tests of all crates and for the benchmarks.
+//! Processes, ports, waiting and PostgreSQL, for the tests of all crates and for the benchmarks.
 //!
 //! This crate does not depend on quorate, so the tests of released versions can use it too.
 
 mod ports;
+mod postgres;
 mod process;
 mod waiting;
 
 pub use ports::{free_address, free_addresses, free_port};
+pub use postgres::Postgres;
 pub use process::{ChildProcess, Signal};
 pub use waiting::{Condition, PATIENCE, eventually, until, wait_for};

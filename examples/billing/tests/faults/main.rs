@@ -1,10 +1,11 @@
 //! Real processes and a real PostgreSQL go through the faults of a service, without an operator.
 
-mod postgres;
+mod anchored;
 
-use postgres::Postgres;
 use quorate::Client;
-use quorate_test_kit::{ChildProcess, Signal, eventually, free_address, free_addresses, until};
+use quorate_test_kit::{
+    ChildProcess, Postgres, Signal, eventually, free_address, free_addresses, until,
+};
 use std::io;
 use std::process::Command;
 use tempfile::TempDir;
@@ -22,6 +23,7 @@ struct Service {
     pods: Vec<Pod>,
     /// The addresses of all replicas so far.
     peers: Vec<String>,
+    has_anchor: bool,
     postgres: Postgres,
     folder: TempDir,
 }
@@ -49,12 +51,35 @@ async fn number(db: &tokio_postgres::Client, query: &str) -> i64 {
 }
 
 impl Service {
+    async fn start(count: usize, has_anchor: bool) -> Self {
+        let postgres = Postgres::new().await;
+        let folder = tempfile::tempdir().unwrap();
+        let peers = free_addresses(count);
+        let mut service = Self { pods: Vec::new(), peers, has_anchor, postgres, folder };
+        service.pods =
+            service.peers.iter().map(|it| service.spawn(it, &service.postgres.url())).collect();
+        service.works().await;
+        service
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the task ends when its client is dropped")]
+    async fn database(&self) -> tokio_postgres::Client {
+        let (client, connection) =
+            tokio_postgres::connect(&self.postgres.url(), tokio_postgres::NoTls).await.unwrap();
+        tokio::spawn(connection);
+        client
+    }
+
     fn spawn(&self, address: &str, database: &str) -> Pod {
         let http = free_address();
         let folder = self.folder.path().join(address.replace([':', '.'], "-"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-billing"));
         command.env_clear().env("HTTP", &http).env("DATABASE_URL", database);
-        command.env("QUORATE_PEERS", self.peers.join(",")).env("QUORATE_LISTEN", address);
+        match self.has_anchor {
+            true => command.env("QUORATE_ANCHOR", self.postgres.url()).env("QUORATE_PERMIT", "15s"),
+            false => command.env("QUORATE_PEERS", self.peers.join(",")),
+        };
+        command.env("QUORATE_LISTEN", address);
         command.env("QUORATE_DATA_DIR", &folder);
         Pod { process: ChildProcess::with_log(&mut command, &folder.with_extension("log")), http }
     }
@@ -73,7 +98,7 @@ impl Service {
             assert!(pod.answer("GET /cart/5").await.contains("has cart 5"));
             pod.answer("GET /livez").await;
         }
-        let db = self.postgres.connect().await;
+        let db = self.database().await;
         eventually("the relay", async || number(&db, "SELECT count(*) FROM outbox").await == 0)
             .await;
     }
@@ -90,7 +115,7 @@ impl Service {
 
     /// The relay panics at a row without a customer.
     async fn panic_in_each_leader(&self) {
-        let db = self.postgres.connect().await;
+        let db = self.database().await;
         db.batch_execute("INSERT INTO outbox DEFAULT VALUES").await.unwrap();
         self.all_log("it has panicked").await;
         db.batch_execute("DELETE FROM outbox WHERE customer IS NULL").await.unwrap();
@@ -112,7 +137,7 @@ impl Service {
     async fn pause_the_leader(&mut self) {
         let relay = self.pods[0].answer("GET /relay").await;
         let leader = self.pods.iter().position(|it| relay.starts_with(&it.http)).unwrap();
-        let db = self.postgres.connect().await;
+        let db = self.database().await;
         db.batch_execute("BEGIN; LOCK TABLE outbox").await.unwrap();
         let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
         eventually("the relay waits", async || number(&db, waiting).await > 0).await;
@@ -138,12 +163,7 @@ impl Service {
 }
 
 async fn survives(count: usize) {
-    let postgres = Postgres::new().await;
-    let folder = tempfile::tempdir().unwrap();
-    let mut service = Service { pods: Vec::new(), peers: free_addresses(count), postgres, folder };
-    service.pods =
-        service.peers.iter().map(|it| service.spawn(it, &service.postgres.url())).collect();
-    service.works().await;
+    let mut service = Service::start(count, false).await;
     let client = Client::connect(&service.peers).await.unwrap();
     client.put("billing/settings", SETTINGS).await.unwrap();
 
@@ -157,9 +177,12 @@ async fn survives(count: usize) {
     service.works().await;
     service.update().await;
     service.works().await;
+    check_data(service, &client).await;
+}
 
+async fn check_data(mut service: Service, client: &Client) {
     assert_eq!(client.get("billing/settings").await.unwrap().unwrap().value, SETTINGS);
-    let db = service.postgres.connect().await;
+    let db = service.database().await;
     let cents = number(&db, "SELECT cents FROM balances").await;
     assert_eq!(number(&db, "SELECT count(*) FROM sent").await, cents);
     assert_eq!(number(&db, "SELECT count(DISTINCT id) FROM sent").await, cents);

@@ -20,6 +20,8 @@
 //!
 //! Each line is written at once, so that a kill cannot cut it.
 
+#[cfg(feature = "since-0-1-3")]
+mod anchor;
 mod data;
 mod level;
 mod permissions;

@@ -38,7 +38,10 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
         async { text.await.map(|text| text.lines().map(str::to_owned).collect()) }
     };
     let builder = Node::builder(shared.join(name)).listen(address).group_name("rolled");
-    let replica = builder.autopilot(Autopilot::from_fn(list, 3)).await?;
+    let autopilot = Autopilot::from_fn(list, 3);
+    #[cfg(feature = "since-0-1-3")]
+    let autopilot = crate::anchor::by_name(name, autopilot, shared);
+    let replica = builder.autopilot(autopilot).await?;
     let client = replica.client();
     let session = client.session(TTL).await?;
     tokio::select! {

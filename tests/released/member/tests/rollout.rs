@@ -15,10 +15,11 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-/// All replicas, in the order of their starts. A name begins with the version.
-const REPLICAS: [&str; 11] = [
+/// All replicas, in the order of their starts. A name begins with the version, or with how a new
+/// replica finds its group.
+const REPLICAS: [&str; 16] = [
     "old-1", "old-2", "old-3", "new-1", "new-2", "old-4", "old-5", "new-3", "new-4", "new-5",
-    "new-6",
+    "new-6", "both-1", "both-2", "both-3", "anchor-1", "anchor-2",
 ];
 const CLIENT: &str = "client";
 /// How often each process writes before the next replica starts or stops.
@@ -58,6 +59,23 @@ fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeate
     service.shut_down("new-5");
     // The last replica is killed when the test ends. Its shutdown would wait for a successor.
     service.shut_down(CLIENT);
+    service.check_leaders();
+}
+
+#[test]
+fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
+    let mut service = Service::start();
+    service.roll(&Step { leader: "old-1", joins: "both-1", leaves: "old-1" });
+    service.roll(&Step { leader: "both-1", joins: "both-2", leaves: "old-2" });
+    service.roll(&Step { leader: "old-3", joins: "both-3", leaves: "old-3" });
+    service.roll(&Step { leader: "both-1", joins: "anchor-1", leaves: "both-1" });
+    for name in ["both-2", "both-3", CLIENT] {
+        service.shut_down(name);
+    }
+    service.end("anchor-1");
+    service.spawn("anchor-2");
+    assert_eq!(service.processes["anchor-2"].line(), "ready");
+    service.check();
     service.check_leaders();
 }
 
@@ -126,12 +144,16 @@ impl Service {
     }
 
     fn shut_down(&mut self, name: &'static str) {
+        self.end(name);
+        self.check();
+    }
+
+    fn end(&mut self, name: &'static str) {
         let mut process = self.processes.remove(name).unwrap();
         self.written.insert(name, process.ask("stop"));
         assert_eq!(process.ask("end"), "ended", "{name}");
         drop(process);
         self.publish();
-        self.check();
     }
 
     /// Checks that exactly the running replicas are members and vote, that one of them leads the

@@ -1,12 +1,12 @@
 //! A PostgreSQL server in a temporary folder.
 
-use quorate_test_kit::{ChildProcess, Signal, eventually, free_port};
+use crate::{ChildProcess, Signal, free_port, until};
+use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use tokio_postgres::{Client, NoTls};
 
 /// PostgreSQL refuses to run as root.
 const UNPRIVILEGED: u32 = 65534;
@@ -45,10 +45,18 @@ impl Postgres {
         postgres
     }
 
+    /// A command that runs as the server's user, in its folder.
+    pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.uid(self.folder().metadata().unwrap().uid()).current_dir(&self.folder);
+        // Debian installs PgBouncer there.
+        command.env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin");
+        command
+    }
+
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(programs().join(program));
-        let owner = self.folder.path().metadata().unwrap().uid();
-        command.uid(owner).current_dir(&self.folder).args(["-D", "data"]);
+        let mut command = self.as_owner(programs().join(program));
+        command.args(["-D", "data"]);
         command
     }
 
@@ -56,7 +64,7 @@ impl Postgres {
         let mut command = self.command("postgres");
         command.args(["-F", "-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
         self.server = Some(ChildProcess::with_log(&mut command, &self.folder.path().join("log")));
-        self.connect().await;
+        until("PostgreSQL answers", || self.psql("SELECT")).await;
     }
 
     pub async fn stop(&mut self) {
@@ -69,11 +77,21 @@ impl Postgres {
         format!("postgres://postgres@127.0.0.1:{}", self.port)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the task ends when its client is dropped")]
-    pub async fn connect(&self) -> Client {
-        let connect = async || tokio_postgres::connect(&self.url(), NoTls).await;
-        let (client, connection) = eventually("PostgreSQL answers", connect).await;
-        tokio::spawn(connection);
-        client
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub fn execute(&self, statement: &str) {
+        self.psql(statement).unwrap();
+    }
+
+    fn psql(&self, statement: &str) -> Result<(), String> {
+        let mut command = Command::new(programs().join("psql"));
+        let ran = command.args(["-X", "-c", statement, &self.url()]).output().unwrap();
+        ran.status.success().then_some(()).ok_or_else(|| format!("{ran:?}"))
     }
 }

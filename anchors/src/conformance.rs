@@ -1,0 +1,98 @@
+//! The test that every implementation of `Anchor` has to pass against its real store.
+
+use futures::future::try_join_all;
+use quorate::anchor::{Anchor, AnchorSlot};
+use quorate::limits::ANCHOR_BYTES_MAX;
+use std::io;
+
+/// How many writers race for one version.
+const RIVALS: usize = 8;
+
+/// Tests the behaviour on which quorate's guarantees rest. **Use an anchor that no group uses.**
+/// `delete` has to delete an object from the store, as an operator would.
+///
+/// The test cannot show whether a write survives a crash or a failover of the store.
+///
+/// # Errors
+///
+/// The first rule that the store breaks, or the error of a call. Also if an object already exists.
+pub async fn check(anchor: &dyn Anchor, mut delete: impl AsyncFnMut(AnchorSlot)) -> io::Result<()> {
+    let slots = [AnchorSlot::Record, AnchorSlot::Backup];
+    for slot in slots {
+        Object { anchor, slot }
+            .ensure(anchor.read(slot).await?.is_none(), "it is missing at first")?;
+    }
+    for slot in slots {
+        let object = Object { anchor, slot };
+        let first = object.race(None, 100).await?;
+        object.refuses(None, "creating an existing object fails").await?;
+        let second = object.race(Some(&first), 200).await?;
+        object.refuses(Some(&first), "a swap of an outdated version fails").await?;
+        let earlier = anchor.read(slot).await?.map(|it| it.bytes).unwrap_or_default();
+        let largest = object.write(Some(&second), object.largest()).await?;
+        let last = object.write(Some(&largest), earlier).await?;
+        object.refuses(Some(&second), "equal bytes do not bring a version back").await?;
+
+        delete(slot).await;
+        object.ensure(anchor.read(slot).await?.is_none(), "a deleted object is missing")?;
+        object.refuses(Some(&last), "a swap of a deleted object fails").await?;
+        object.write(None, object.content(1)).await?;
+        for old in [&first, &second, &last] {
+            object.refuses(Some(old), "no version returns after a deletion").await?;
+        }
+    }
+    for slot in slots {
+        delete(slot).await;
+    }
+    Ok(())
+}
+
+struct Object<'a> {
+    anchor: &'a dyn Anchor,
+    slot: AnchorSlot,
+}
+
+impl Object<'_> {
+    fn ensure(&self, holds: bool, rule: &str) -> io::Result<()> {
+        let broken = || io::Error::other(format!("{:?} breaks this rule: {rule}", self.slot));
+        holds.then_some(()).ok_or_else(broken)
+    }
+
+    fn content(&self, number: usize) -> Vec<u8> {
+        format!(r#"{{"name":"ä'\\","number":{number}}}"#).into_bytes()
+    }
+
+    fn largest(&self) -> Vec<u8> {
+        match self.slot {
+            AnchorSlot::Record => vec![b'7'; 4096],
+            AnchorSlot::Backup => (0..=u8::MAX).cycle().take(ANCHOR_BYTES_MAX + 4096).collect(),
+        }
+    }
+
+    /// Checks that the object has `bytes`, and returns its version.
+    async fn version_of(&self, bytes: &[u8]) -> io::Result<String> {
+        let found = self.anchor.read(self.slot).await?.filter(|it| it.bytes == bytes);
+        self.ensure(found.is_some(), "a read returns the latest swap")?;
+        Ok(found.map(|it| it.version).unwrap_or_default())
+    }
+
+    async fn write(&self, old: Option<&String>, bytes: Vec<u8>) -> io::Result<String> {
+        let is_written = self.anchor.swap(self.slot, old.cloned(), bytes.clone()).await?;
+        self.ensure(is_written, "a swap of the present version succeeds")?;
+        self.version_of(&bytes).await
+    }
+
+    async fn refuses(&self, old: Option<&String>, rule: &str) -> io::Result<()> {
+        let before = self.anchor.read(self.slot).await?;
+        let is_written = self.anchor.swap(self.slot, old.cloned(), self.content(0)).await?;
+        self.ensure(!is_written && self.anchor.read(self.slot).await? == before, rule)
+    }
+
+    async fn race(&self, old: Option<&String>, first: usize) -> io::Result<String> {
+        let swap = |rival| self.anchor.swap(self.slot, old.cloned(), self.content(first + rival));
+        let results = try_join_all((0..RIVALS).map(swap)).await?;
+        let winners: Vec<usize> = (0..RIVALS).filter(|it| results[*it]).collect();
+        self.ensure(winners.len() == 1, "exactly one of several concurrent swaps succeeds")?;
+        self.version_of(&self.content(first + winners[0])).await
+    }
+}

@@ -1,0 +1,55 @@
+//! Keeps the [anchor](quorate::anchor) of a group in Kubernetes or in PostgreSQL.
+//!
+//! | feature | address |
+//! |---|---|
+//! | `kubernetes` | `kubernetes:billing`, or `kubernetes:<namespace>/billing` |
+//! | `postgres` | `postgres://user:password@host/database?sslmode=verify-full` |
+//!
+//! ```no_run
+//! # fn f() -> quorate::Result<()> {
+//! let builder = quorate::App::from_env("billing")?.anchors(quorate_anchors::open);
+//! # Ok(()) }
+//! ```
+
+#![deny(missing_docs, unsafe_code)]
+
+mod conformance;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(feature = "postgres")]
+mod postgres;
+
+pub use conformance::check;
+
+use quorate::anchor::Anchor;
+use std::io;
+use std::sync::Arc;
+
+/// Makes the anchor at `address` for the group `group_name`. Does not contact the store.
+///
+/// # Errors
+///
+/// If the address is malformed, or its feature is off. The text never contains the address.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
+pub fn open(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
+    let (scheme, rest) = address.trim().split_once(':').unwrap_or_default();
+    match scheme.trim().to_ascii_lowercase().as_str() {
+        #[cfg(feature = "kubernetes")]
+        "kubernetes" | "k8s" => Ok(Arc::new(kubernetes::Kubernetes::new(rest)?)),
+        #[cfg(not(feature = "kubernetes"))]
+        "kubernetes" | "k8s" => Err(invalid("enable the feature `kubernetes` of quorate-anchors")),
+        #[cfg(feature = "postgres")]
+        "postgres" | "postgresql" => Ok(Arc::new(postgres::Postgres::new(rest, group_name)?)),
+        #[cfg(not(feature = "postgres"))]
+        "postgres" | "postgresql" => {
+            Err(invalid("enable the feature `postgres` of quorate-anchors"))
+        }
+        _ => Err(invalid(
+            "the store is unknown: write kubernetes:<name>, or postgres://<user>@<host>/<database>",
+        )),
+    }
+}
+
+fn invalid(text: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, text.into())
+}

@@ -1,0 +1,57 @@
+//! One and two processes whose anchor is in their own database. `--nocapture` shows the times.
+
+use super::{SETTINGS, Service, check_data};
+use quorate::Client;
+use quorate_test_kit::Signal;
+use tokio::time::Instant;
+
+impl Service {
+    /// Ends the oldest processes, and then starts as many with empty folders.
+    async fn replace(&mut self, count: usize, signal: Signal) {
+        let mut old: Vec<_> = self.pods.drain(..count).collect();
+        old.iter().for_each(|pod| pod.process.signal(signal));
+        for pod in &mut old {
+            assert_eq!(pod.process.ended().await.success(), signal == Signal::TERM);
+        }
+        let began = Instant::now();
+        for _ in 0..count {
+            let pod = self.add(&self.postgres.url());
+            self.pods.push(pod);
+        }
+        self.works().await;
+        println!("{signal:?} for {count} of {}: {:.1?}", self.pods.len(), began.elapsed());
+    }
+}
+
+async fn survives(count: usize) {
+    let mut service = Service::start(count, true).await;
+    let client = Client::connect(&service.peers).await.unwrap();
+    client.saved(client.put("billing/settings", SETTINGS).await.unwrap()).await.unwrap();
+
+    service.restart_database().await;
+    service.works().await;
+    service.update().await;
+    service.replace(count, Signal::TERM).await;
+    if count == 2 {
+        service.pods[0].answer("GET /readyz").await;
+        service.pods[1].answer("GET /readyz").await;
+        service.replace(1, Signal::KILL).await;
+    }
+    let client = Client::connect(&service.peers).await.unwrap();
+    assert_eq!(client.anchor_status().await.unwrap().unwrap().lost, None);
+
+    service.replace(count, Signal::KILL).await;
+    let client = Client::connect(&service.peers).await.unwrap();
+    assert!(client.anchor_status().await.unwrap().unwrap().lost.is_some());
+    check_data(service, &client).await;
+}
+
+#[tokio::test]
+async fn one_process_with_an_anchor_needs_no_operator() {
+    survives(1).await;
+}
+
+#[tokio::test]
+async fn two_processes_with_an_anchor_need_no_operator() {
+    survives(2).await;
+}

@@ -1,0 +1,171 @@
+# Any number of replicas, with an anchor in Kubernetes' API. docs/anchor.md explains it.
+# Do not apply this over a running replicas.yaml: that page has the two steps that keep the data.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: counter
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: counter
+rules: # the replicas create both objects, so no manifest may contain them
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [counter-anchor]
+    verbs: [get, update]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [counter-anchor]
+    verbs: [get, update]
+  # Kubernetes cannot limit this verb to a name.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [create]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: counter
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: counter
+subjects:
+  - kind: ServiceAccount
+    name: counter
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: counter
+spec:
+  replicas: 2
+  strategy:
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0 # a voter that stops finds a successor at once
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: counter
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: counter
+    spec:
+      terminationGracePeriodSeconds: 40 # a voter waits for a successor for up to 20 s
+      serviceAccountName: counter
+      enableServiceLinks: false # a service named quorate-something would add variables that begin with QUORATE_
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        # Replicas on one host fail together, and their successors then wait for a permit.
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: counter
+          matchLabelKeys: [pod-template-hash] # the old pods of a rollout do not count
+      affinity:
+        # A spread constraint for zones would turn the one above off on nodes without a zone.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: counter
+                matchLabelKeys: [pod-template-hash]
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: counter
+                matchLabelKeys: [pod-template-hash]
+      containers:
+        - name: service
+          image: quorate-example:1
+          ports:
+            - name: quorate
+              containerPort: 7401
+            - name: http
+              containerPort: 8080
+          env:
+            - name: QUORATE_ANCHOR
+              value: kubernetes:counter
+            - name: QUORATE_GROUP_NAME
+              value: counter
+            - name: QUORATE_ZONE # empty, and so not set, unless the cluster copies this label from the host to the pod
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: QUORATE_HOST_ID # the leader gives the votes to pods on different hosts
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: QUORATE_DATA_DIR
+              value: /data/replica
+            - name: QUORATE_LISTEN
+              value: 0.0.0.0:7401 # "[::]:7401" if the pods have only IPv6, and likewise for HTTP_LISTEN
+            - name: QUORATE_PLAINTEXT # every pod that reaches the port may read and write: use certificates in production
+              value: "true"
+            - name: HTTP_LISTEN
+              value: 0.0.0.0:8080
+            - name: QUORATE_ENDPOINTS # for `kubectl exec deployment/counter -- quorate status`
+              value: 127.0.0.1:7401
+          # The service answers from its first moment, so it needs no startup probe.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+          readinessProbe:
+            httpGet:
+              path: /rolloutz # /readyz fails during a long outage of the API
+              port: http
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          resources:
+            # There is no limit for the processor: a throttled leader sends its heartbeats late.
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /data
+      volumes:
+        - name: data
+          emptyDir: {} # outlasts a restart of the container
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: counter
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: counter

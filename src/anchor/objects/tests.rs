@@ -35,7 +35,9 @@ fn both_objects_keep_their_bytes_and_no_damage_changes_their_meaning() {
             [flipped, bytes[..at].to_vec()]
         })
     };
-    assert!(damaged(record.encode()).all(|it| AnchorRecord::decode(&it, "billing").is_err()));
+    // Damage to the name of a field whose value is `null` changes nothing.
+    let decoded = |it: Vec<u8>| AnchorRecord::decode(&it, "billing").ok();
+    assert!(damaged(record.encode()).filter_map(decoded).all(|it| it == record));
     assert!(
         damaged(bytes).all(|it| AnchorBackup::decode(&it, "b") == Err(AnchorError::DamagedBackup))
     );

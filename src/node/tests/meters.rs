@@ -4,6 +4,7 @@
 use super::reports::is_alone;
 use super::*;
 use crate::telemetry::meters::names::{RequestKind, RequestOutcome};
+use crate::testing::{AnchorFault, MemoryAnchor};
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
@@ -121,6 +122,7 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
         snapshots_and_leases(&values, &nodes, &remote).await;
         outages(&values, nodes, folder.path()).await;
         replicas(&values, folder.path()).await;
+        anchored_replica(&values, folder.path()).await;
     });
     let described = values.described.lock().unwrap().clone();
     let names: BTreeSet<String> = described.keys().cloned().collect();
@@ -148,6 +150,25 @@ async fn replicas(values: &Values, folder: &std::path::Path) {
     values.becomes(id, "autopilot_clients", 0).await;
     second.crash();
     values.becomes(id, "majority_lost", 1).await;
+}
+
+/// A replica gets a permit and saves a write. Then its store goes away.
+async fn anchored_replica(values: &Values, folder: &std::path::Path) {
+    let anchor = MemoryAnchor::default();
+    let autopilot = crate::node::Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
+    let builder = Node::builder(folder.join("anchored")).listen(free_addresses(1).remove(0));
+    let replica = builder.group_name("tested").heartbeat(HEARTBEAT).autopilot(autopilot);
+    let replica = replica.await.unwrap();
+    let id = replica.member_id().unwrap();
+    let revision = replica.client().put("saved", "").await.unwrap();
+    replica.client().saved(revision).await.unwrap();
+    values.becomes(id, "anchor_permit_seconds", 3).await;
+    values.reaches(id, "anchor_permit_left_seconds", 2).await;
+    anchor.set_fault(Some(AnchorFault::Away));
+    replica.client().put("not saved", "").await.unwrap();
+    values.reaches(id, "anchor_backup_age_seconds", 1).await;
+    values.becomes(id, "anchor_permit_left_seconds", 0).await;
+    replica.crash();
 }
 
 /// The sum of a metric over all members. Use it for metrics that only the leader records, because on a busy machine the

@@ -27,7 +27,7 @@ use std::time::Duration;
 /// The shortest permit: 30 heartbeats.
 const PERMIT: Duration = Duration::from_secs(6);
 
-const PLOTS: [(&str, Plot); 10] = [
+const PLOTS: [(&str, Plot); 12] = [
     ("random faults", Run::any_faults),
     ("a hidden group", Run::hidden_group),
     ("random faults", Run::any_faults),
@@ -38,6 +38,8 @@ const PLOTS: [(&str, Plot); 10] = [
     ("a partition while the voters change", Run::changing_voters),
     ("a hidden group", Run::hidden_group),
     ("permits that differ", Run::shorter_permit),
+    ("random faults", Run::any_faults),
+    ("a slot in an outage of the store", Run::unsaved_slot),
 ];
 
 pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
@@ -128,11 +130,13 @@ impl Run {
         if self.dice.percent(25) {
             self.delete();
         }
-        self.wait(38, 48);
-        match self.dice.roll(3) {
-            0 => self.delete(),
-            1 => self.fleet.cut(&old[..1], &old[1..]),
-            _ => {}
+        self.wait(5, 20);
+        if self.dice.percent(50) {
+            self.fleet.cut(&old[..1], &old[1..]);
+        }
+        self.wait(30, 35);
+        if self.dice.percent(35) {
+            self.delete();
         }
         self.store().faults.clear();
         self.wait(10, 30);
@@ -185,12 +189,25 @@ impl Run {
         self.wait(15, 40);
     }
 
+    /// The second slot of the job comes while the store is away. Then the only replica dies.
+    fn unsaved_slot(&mut self) {
+        let old = self.add(1);
+        self.wait(150, 160);
+        self.break_store(&old, StoreFault::Refuses);
+        self.wait(5, 20);
+        self.fleet.remove(old[0], End::Kill);
+        self.mend();
+        self.add(1);
+        self.wait(45, 50);
+    }
+
     /// A replica with a short permit replaces a group whose holder relies on a longer one, and dies.
     fn shorter_permit(&mut self) {
         let mut hosts = self.add(1);
         self.wait(1, 1);
-        self.work().permit = PERMIT * 3;
-        self.work().ttl = PERMIT * 3;
+        self.work().permit = PERMIT * 5;
+        self.work().ttl = PERMIT * 5;
+        self.work().holds = 1000;
         self.fleet.restart(hosts[0], 0);
         self.await_ready();
         self.work().permit = PERMIT;
@@ -198,12 +215,12 @@ impl Run {
         self.wait(0, 15);
         self.break_store(&hosts[..1], StoreFault::Refuses);
         self.fleet.cut(&hosts[..1], &hosts[1..]);
-        self.wait(15, 22);
+        self.wait(20, 35);
         self.fleet.remove(hosts[1], End::Kill);
         let new = self.add(1);
         self.fleet.cut(&hosts[..1], &new);
         self.wait(35, 45);
-        self.work().permit = PERMIT * 3;
+        self.work().permit = PERMIT * 5;
     }
 }
 

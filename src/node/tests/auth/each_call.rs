@@ -189,7 +189,7 @@ fn the_table_has_every_request_and_every_command() {
         assert!(!is_request || methods.contains(&number.into()), "request {number} is missing");
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (24, 14));
+    assert_eq!((methods.len(), commands.len()), (25, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -237,6 +237,9 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
             let stub =
                 RpcClient::with_renewals(address, endpoint, security, Handle::current(), None);
             for (request, served) in requests(lease, forwarded) {
+                if level == old && matches!(request, Request::Anchor { .. }) {
+                    continue; // The stub sends `Status` in its place.
+                }
                 let is_served = match served {
                     Served::None => false,
                     Served::All => true,

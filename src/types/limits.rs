@@ -85,4 +85,4 @@ pub const TOKENS_MAX: usize = 10 * THOUSAND;
 
 /// The largest backup that an [anchor](crate::_docs::anchor) keeps: the current keys, values,
 /// leases, users and roles.
-pub const ANCHOR_BYTES_MAX: usize = 512 << 10;
+pub const ANCHOR_BYTES_MAX: usize = 512 * 1024;

@@ -155,6 +155,11 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
         set(variable(field), value, flag(field));
     }
     let options = NodeOptions::from_vars(PREFIX, values).map_err(|it| sources.explain(it))?;
+    if options.anchor.is_some() {
+        return Err(Failure::usage(
+            "this program cannot use an anchor: remove QUORATE_ANCHOR or `anchor`, and use --peers",
+        ));
+    }
     Ok((options, sources))
 }
 
@@ -218,6 +223,7 @@ mod tests {
     fn each_option_of_the_library_has_a_flag() {
         let error = serde_json::from_str::<NodeOptions>(r#"{"?":1}"#).unwrap_err().to_string();
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
-        assert_eq!(fields().collect::<BTreeSet<_>>(), expected);
+        // The program links no adapter for an anchor.
+        assert_eq!(fields().chain(["anchor", "permit"]).collect::<BTreeSet<_>>(), expected);
     }
 }

@@ -437,7 +437,11 @@ impl RunningNode {
             {
                 server.refer_clients_to(&context.other_addresses());
             }
-            server.shutdown(GRACE).await;
+            // A caller that is cut off never closes its connection. It must not delay a replica
+            // that has no leader, and stops its member to found a group.
+            let is_leaderless =
+                context.roster.as_ref().is_some_and(|it| it.own().leaderless_since.is_some());
+            server.shutdown(if is_leaderless { context.timing.heartbeat } else { GRACE }).await;
         }
         let (log, state) = member.stop(GRACE).await;
         #[cfg(feature = "testing")]

@@ -77,6 +77,22 @@ async fn a_remote_client_keeps_its_lock_when_one_of_two_replicas_dies_and_the_ot
 }
 
 #[tokio::test]
+async fn silent_clients_do_not_delay_the_survivor_of_two_replicas() {
+    let group = start(2, &MemoryAnchor::default()).await.unwrap();
+    let silent = group.leader().await;
+    let outside = group.add_client().await.unwrap();
+    let survivor = group.addresses().remove(1 - silent);
+    let connect = quorate::Client::builder().endpoints([survivor]).only_endpoints().plaintext();
+    let _connected = group.on(outside, async |_| connect.connect().await).await.unwrap();
+    group.pause(outside).await;
+    group.pause(silent).await;
+    let since = group.elapsed();
+    group.on(1 - silent, async |client| client.get("key").await).await.unwrap();
+    let waited = group.elapsed() - since;
+    assert!(waited < SECOND * 8, "{waited:?}");
+}
+
+#[tokio::test]
 async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
     let group = start(3, &MemoryAnchor::default()).await.unwrap();
     let outside = group.add_client().await.unwrap();

@@ -215,7 +215,7 @@ impl Run {
         self.wait(0, 15);
         self.break_store(&hosts[..1], StoreFault::Refuses);
         self.fleet.cut(&hosts[..1], &hosts[1..]);
-        self.wait(20, 35);
+        self.wait(28, 38);
         self.fleet.remove(hosts[1], End::Kill);
         let new = self.add(1);
         self.fleet.cut(&hosts[..1], &new);

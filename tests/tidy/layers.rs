@@ -100,7 +100,9 @@ fn modules_import_only_from_lower_layers() {
         };
         for (line, code) in source.code() {
             for named in names_after(code, "crate::") {
+                // Unit tests may use the public helpers for tests, as applications do.
                 if named != source.module
+                    && !(source.is_test && named == "testing")
                     && !["poison", "erased", "world"].iter().chain(*allowed).any(|it| *it == named)
                 {
                     let module = &source.module;

@@ -126,6 +126,7 @@ named! {
         VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved,
+        JointStepIsSkipped,
         // A transaction as a closure.
         RangeMissesDeletes,
         // Shards, jobs and semaphores.

@@ -7,6 +7,7 @@ use super::{LogId, Payload, Peer, Types, Vote};
 use crate::logging::{Library::Openraft, ScopedFuture, quietly};
 use futures::stream::BoxStream;
 use futures::{FutureExt, TryFutureExt};
+use openraft::entry::RaftPayload;
 use openraft::errors::{
     ClientWriteError, Fatal, Infallible, InitializeError, LinearizableReadError, RaftError,
 };
@@ -50,6 +51,14 @@ pub(super) fn client_write_many(
     payloads: Vec<Payload>,
 ) -> PlainCall<'_, BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>> {
     quietly(Openraft, raft.client_write_many(payloads, WriteOption::default()))
+}
+
+pub(crate) fn append_membership_if(
+    raft: &Raft,
+    members: super::Membership,
+    condition: Precondition<Types>,
+) -> WriteCall<'_> {
+    quietly(Openraft, raft.append_membership(members, RaftPayload::blank(), [condition]))
 }
 
 pub(crate) fn change_membership_if(

@@ -235,6 +235,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::BlankNeedsNoPermit
         | Bug::SavedDoesNotWait
         | Bug::SavedInEarlierGroup
+        | Bug::JointStepIsSkipped
         | Bug::JobStartIsNotSaved => "anchor",
         _ => "",
     }

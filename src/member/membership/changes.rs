@@ -27,6 +27,7 @@ use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
 use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
+use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
 use crate::raft::Types;
 use crate::raft::calls::{self, Trigger};
@@ -39,7 +40,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -421,14 +422,34 @@ async fn propose_retaining(
     retains_voters: bool,
     members: &StoredMembership,
 ) -> Result<(), Error> {
-    let decided_by =
-        Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
-    let changed = calls::change_membership_if(&local.raft, change, retains_voters, decided_by);
-    match changed.await {
-        Ok(_) => Ok(()),
-        Err(RaftError::APIError(error)) => Err(refused(local, &error)),
-        Err(RaftError::Fatal(_)) => Err(local.stopped().unknown_outcome()),
+    let after =
+        |last_membership_log_id| Precondition::LastMembershipLogId { last_membership_log_id };
+    let explain = |error| match error {
+        RaftError::APIError(error) => refused(local, &error),
+        RaftError::Fatal(_) => local.stopped().unknown_outcome(),
+    };
+    let mut last = *members.log_id();
+    if let Some(joint) = required_joint(members.membership(), &change) {
+        let appended = calls::append_membership_if(&local.raft, joint, after(last));
+        last = Some(appended.await.map_err(explain)?.log_id);
     }
+    let changed = calls::change_membership_if(&local.raft, change, retains_voters, after(last));
+    changed.await.map(drop).map_err(explain)
+}
+
+/// The joint membership with which a change of the voters begins.
+///
+/// openraft skips that step if the old and new majorities intersect. One voter of two can then
+/// miss a committed write. But a refounding and an anchor rely on half of the voters to have all.
+fn required_joint(members: &Membership, change: &ChangeMembers<u64, Peer>) -> Option<Membership> {
+    let ChangeMembers::ReplaceAllVoters(new) = change else { return None };
+    let [old] = &members.get_joint_config()[..] else { return None };
+    if old == new || bug(Bug::JointStepIsSkipped) {
+        return None;
+    }
+    let nodes: BTreeMap<_, _> = members.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+    // If the new voters are invalid, openraft refuses the change itself.
+    Membership::new(vec![old.clone(), new.clone()], nodes).ok()
 }
 
 /// Turns openraft's error for a membership change into the client's error. The outcome is unknown, because the first of
@@ -481,7 +502,6 @@ mod tests {
     use crate::mvcc::LogPosition;
     use crate::raft::format::log_id;
     use openraft::metrics::SerdeInstant;
-    use std::collections::BTreeMap;
     use tokio::time::timeout;
 
     impl LocalMember {

@@ -251,15 +251,10 @@ bugs:
 
 # After a finding, the remaining fuzzers still run, and make fails at the end. See fuzz/README.md.
 SECONDS ?= 60
-## Run each fuzzer for SECONDS seconds (needs a nightly compiler and cargo-fuzz)
+FUZZERS ?= 2
+## Run each fuzz target, or TARGETS, for SECONDS seconds, FUZZERS at once (needs a C++ compiler)
 fuzz:
-	cd fuzz && cargo +nightly fuzz build
-	cd fuzz && failed=; for target in $$(cargo +nightly fuzz list); do \
-		mkdir -p corpus/$$target; \
-		seeds=../tests/corpus/$$target; test -d $$seeds || seeds=../etcd/tests/corpus/$$target; \
-		cargo +nightly fuzz run $$target corpus/$$target $$seeds -- \
-			-max_total_time=$(SECONDS) -timeout=30 -print_final_stats=1 || failed="$$failed $$target"; \
-	done; test -z "$$failed" || { echo "findings in:$$failed"; exit 1; }
+	fuzz/run $(SECONDS) $(FUZZERS) $(TARGETS)
 
 # The program in tests/released/member is built against each version, with the lock file of that version. Its manifest expects the
 # library three folders up, so it is copied to this path in the tree of each version.

@@ -95,7 +95,7 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{
-    AnchorAddress, Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica,
+    Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica, SecretText,
 };
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;

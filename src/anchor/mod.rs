@@ -5,6 +5,9 @@
 //! what is guaranteed. The crate `quorate-anchors` implements [`Anchor`] for Kubernetes and
 //! PostgreSQL.
 
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../tooling/fuzz/anchor.rs"]
+pub(crate) mod fuzz;
 pub(crate) mod link;
 pub(crate) mod objects;
 pub(crate) mod rules;

@@ -167,6 +167,12 @@ pub(crate) enum PolicyChange {
     SetTokenIdle {
         seconds: u32,
     },
+    /// Switches authentication on, unless the policy has changed since `revision`. A group that has
+    /// never had a policy gets `initial`. The user `root` is added if necessary. Needs level 4.
+    Protect {
+        revision: u64,
+        initial: Policy,
+    },
 }
 
 /// A change of the tokens. Only members propose it.
@@ -198,6 +204,7 @@ impl fmt::Display for PolicyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Enable => f.write_str("switch authentication on"),
+            Self::Protect { .. } => f.write_str("switch authentication on in a new group"),
             Self::Disable => f.write_str("switch authentication off"),
             Self::Apply(Policy { users, roles, issuers, .. }) => {
                 let (users, roles, issuers) = (users.len(), roles.len(), issuers.len());
@@ -249,7 +256,7 @@ layout!(enum PolicyChange {
     6 => RemoveUser(user), 7 => SetPassword { user, password }, 8 => ChangePassword { caller, password },
     9 => GrantRole { user, role }, 10 => RevokeRole { user, role }, 11 => AddRole(role), 12 => RemoveRole(role),
     13 => Grant { role, permission }, 14 => Revoke { role, permission }, 15 => SetIssuer(issuer),
-    16 => SetTokenIdle { seconds },
+    16 => SetTokenIdle { seconds }, 17 => Protect { revision, initial },
 });
 layout!(enum TokenChange { 1 => Add { digest, caller }, 2 => Used(digests) });
 

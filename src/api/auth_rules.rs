@@ -86,7 +86,9 @@ pub(super) fn check_change(change: &PolicyChange) -> Result<(), Reason> {
     };
     match change {
         PolicyChange::Enable | PolicyChange::Disable => Ok(()),
-        PolicyChange::Apply(policy) => check_policy(policy),
+        PolicyChange::Apply(policy) | PolicyChange::Protect { initial: policy, .. } => {
+            check_policy(policy)
+        }
         PolicyChange::AddUser { user, password } => {
             check_user(user).and(password.iter().try_for_each(check_hash))
         }
@@ -111,15 +113,15 @@ pub(super) fn check_change(change: &PolicyChange) -> Result<(), Reason> {
     }
 }
 
-/// Fails if an issuer in the change has no usable key.
+/// Fails if an issuer in the change has no usable key, or a faulty one.
 pub(crate) fn check_keys(change: &PolicyChange) -> Result<(), Reason> {
     let issuers = match change {
         PolicyChange::Apply(policy) => &policy.issuers[..],
         PolicyChange::SetIssuer(issuer) => std::slice::from_ref(issuer),
         _ => &[],
     };
-    issuers.iter().try_for_each(|Issuer { name, keys, .. }| match key_set::parse(keys) {
-        Ok(_) => Ok(()),
+    issuers.iter().try_for_each(|Issuer { name, keys, .. }| match key_set::check(keys) {
+        Ok(()) => Ok(()),
         Err(cause) => Err(bad(format!("the keys of issuer {name:?} {cause}"))),
     })
 }

@@ -1,5 +1,6 @@
 //! Validates commands and transactions. No rule reads the stored data, so all members come to the same result.
 
+use super::auth::PolicyChange;
 use super::command::Command;
 use super::key::check_key;
 use super::level::Level;
@@ -35,7 +36,7 @@ pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
 /// Checks the keys, ranges, sizes and number of operations of a transaction, and that it changes no key twice.
 pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
     let mut all = 0;
-    let bytes = check_level(txn, limits::TXN_OPERATIONS_MAX, limits::TXN_DEPTH_MAX, &mut all)?;
+    let bytes = check_level(txn, limits::TXN_DEPTH_MAX, &mut all)?;
     within(all, limits::TXN_OPERATIONS_ALL_MAX, |actual, limit| Reason::TooManyOperations {
         actual,
         limit,
@@ -58,12 +59,12 @@ fn may_overlap(ops: &[Op]) -> bool {
 /// Checks a transaction and those nested in it, and returns their size in bytes. Adds the number of their comparisons
 /// and operations to `all`.
 ///
-/// `budget` is the maximum length of each list of `txn` (`when`, `then`, `otherwise`). `depth` is how many more levels
-/// of nesting are allowed.
-fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Result<usize, Reason> {
+/// `depth` is how many more levels of nesting are allowed.
+fn check_level(txn: &TxnOp, depth: usize, all: &mut usize) -> Result<usize, Reason> {
     *all += txn.when.len() + txn.then.len() + txn.otherwise.len();
-    let used = txn.when.len().max(txn.then.len()).max(txn.otherwise.len());
-    within(used, budget, |actual, limit| Reason::TooManyOperations { actual, limit })?;
+    within(longest_list(txn), limits::TXN_OPERATIONS_MAX, |actual, limit| {
+        Reason::TooManyOperations { actual, limit }
+    })?;
     let mut bytes = 0;
     for compare in &txn.when {
         check_range(&compare.range)?;
@@ -91,10 +92,30 @@ fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Res
                 let limit = limits::TXN_DEPTH_MAX as u64;
                 return Err(Reason::TooManyOperations { actual: limit + 1, limit });
             }
-            OpKind::Txn(nested) => check_level(nested, budget - used, depth - 1, all)?,
+            OpKind::Txn(nested) => check_level(nested, depth - 1, all)?,
         };
     }
     Ok(bytes)
+}
+
+fn longest_list(txn: &TxnOp) -> usize {
+    txn.when.len().max(txn.then.len()).max(txn.otherwise.len())
+}
+
+pub(super) fn needs_level_4(command: &Command) -> bool {
+    /// Below level 4, a nested transaction shares the limit of its lists with its parents.
+    fn shared_length(txn: &TxnOp, depth: usize) -> usize {
+        let nested = txn.operations().map(|op| match &op.0 {
+            OpKind::Txn(nested) if depth > 0 => shared_length(nested, depth - 1),
+            _ => 0,
+        });
+        longest_list(txn) + nested.max().unwrap_or(0)
+    }
+    match command {
+        Command::Txn(txn) => shared_length(txn, limits::TXN_DEPTH_MAX) > limits::TXN_OPERATIONS_MAX,
+        Command::Policy(change) => matches!(**change, PolicyChange::Protect { .. }),
+        _ => false,
+    }
 }
 
 fn check_put(put: &PutOp) -> Result<usize, Reason> {
@@ -288,6 +309,20 @@ mod tests {
         ) {
             let expected = can_change_twice(&[], &ops).then_some(Reason::DuplicateKey);
             prop_assert_eq!(check_ops(ops).err(), expected);
+        }
+    }
+
+    #[test]
+    fn a_nested_list_of_full_length_is_valid_and_needs_level_4() {
+        for (length, is_valid, is_new) in
+            [(127, true, false), (128, true, true), (129, false, true)]
+        {
+            let then = [Op::txn([], vec![Op::get("a"); length], [])].into_iter().collect();
+            let command = Command::Txn(TxnOp { then, ..TxnOp::default() });
+            assert_eq!(
+                (check_command(&command).is_ok(), needs_level_4(&command)),
+                (is_valid, is_new)
+            );
         }
     }
 

@@ -11,7 +11,7 @@
 
 use super::auth::Caller;
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
-use super::command_rules::check_command;
+use super::command_rules::{check_command, needs_level_4};
 use super::key::check_key;
 use super::level::Level;
 use crate::codec::buffers::with_scratch;
@@ -62,6 +62,8 @@ pub(crate) struct Summary {
     pub(crate) is_wide: bool,
     /// Whether the command compares the number of keys in a range, and so needs [`Level::COUNTS`].
     pub(crate) compares_counts: bool,
+    /// Whether a member below [`Level::FOURTH`] would not apply the command.
+    pub(crate) needs_level_4: bool,
     /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must not be batched with
     /// the commands of other callers: its answer can be large, the group's level may not allow it, or it is a compaction
     /// or a leader-only command.
@@ -95,6 +97,7 @@ impl Summary {
         names_leases: false,
         is_wide: false,
         compares_counts: false,
+        needs_level_4: false,
         answer_kib: Some(0),
     };
 
@@ -115,7 +118,9 @@ impl Summary {
             | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
         };
         let compares_counts = matches!(command, Command::Txn(txn) if txn.compares_counts());
-        let answer = answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX && !compares_counts);
+        let needs_level_4 = needs_level_4(command);
+        let answer =
+            answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX && !compares_counts && !needs_level_4);
         let mut names_leases = false;
         command.each_named_lease(&mut |_| names_leases = true);
         Self {
@@ -125,6 +130,7 @@ impl Summary {
             names_leases,
             is_wide,
             compares_counts,
+            needs_level_4,
             answer_kib: answer.map(|bytes| bytes.div_ceil(1024) as u8),
         }
     }

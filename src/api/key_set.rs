@@ -1,10 +1,10 @@
 //! Reads the public keys of a token issuer from a JSON Web Key Set (RFC 7517).
 
 use serde_json::Value;
+use std::ops::RangeInclusive;
 
 /// A public key that verifies signatures. The numbers are still in base64url.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "auth"), expect(dead_code, reason = "only a login reads the key"))]
 pub(crate) struct IssuerKey {
     /// The `kid` by which a token names the key.
     pub(crate) id: Option<String>,
@@ -14,7 +14,6 @@ pub(crate) struct IssuerKey {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "auth"), expect(dead_code, reason = "only a login reads the key"))]
 pub(crate) enum KeyNumbers {
     Rsa { n: String, e: String },
     P256 { x: String, y: String },
@@ -40,10 +39,48 @@ pub(crate) fn parse(text: &str) -> Result<Vec<IssuerKey>, String> {
     }
 }
 
+/// Like [`parse`], but also fails if a key of a supported kind could verify no token.
+pub(crate) fn check(text: &str) -> Result<(), String> {
+    parse(text)?.iter().try_for_each(|key| match key.fault() {
+        Some(fault) => {
+            let id = key.id.as_deref().unwrap_or_default();
+            Err(format!("have a key {id:?} that {fault}: correct or remove it"))
+        }
+        None => Ok(()),
+    })
+}
+
+impl IssuerKey {
+    fn fault(&self) -> Option<&'static str> {
+        let has = |number: &str, bytes: RangeInclusive<usize>| {
+            let digits = number.trim_end_matches('=');
+            digits.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+                && bytes.contains(&(digits.len() * 3 / 4))
+        };
+        let (is_whole, algorithms): (_, &[&str]) = match &self.numbers {
+            KeyNumbers::Rsa { n, .. } if has(n, 1..=255) => {
+                return Some("has fewer than 2048 bits");
+            }
+            KeyNumbers::Rsa { n, e } => (has(n, 256..=1025) && has(e, 1..=5), &["RS", "PS"]),
+            KeyNumbers::P256 { x, y } => (has(x, 32..=32) && has(y, 32..=32), &["ES256", "ECDH"]),
+            KeyNumbers::P384 { x, y } => (has(x, 48..=48) && has(y, 48..=48), &["ES384", "ECDH"]),
+            KeyNumbers::Ed25519 { x } => (has(x, 32..=32), &["Ed"]),
+        };
+        let fits = |named: &String| algorithms.iter().any(|start| named.starts_with(start));
+        match is_whole {
+            true if self.algorithm.as_ref().is_none_or(fits) => None,
+            true => Some("names an algorithm for another kind of key"),
+            false => Some("has a number that is not base64url of the right length"),
+        }
+    }
+}
+
 fn read_key(key: &Value) -> Option<IssuerKey> {
     let field = |name: &str| key[name].as_str().map(str::to_owned);
     let numbers = match (key["kty"].as_str()?, key["crv"].as_str()) {
-        _ if key["use"].as_str().is_some_and(|usage| usage != "sig") => return None,
+        _ if key["use"].as_str().is_some_and(|usage| !["sig", "jwt-svid"].contains(&usage)) => {
+            return None;
+        }
         ("RSA", _) => KeyNumbers::Rsa { n: field("n")?, e: field("e")? },
         ("EC", Some("P-256")) => KeyNumbers::P256 { x: field("x")?, y: field("y")? },
         ("EC", Some("P-384")) => KeyNumbers::P384 { x: field("x")?, y: field("y")? },

@@ -128,6 +128,8 @@ pub(crate) struct ReplicaDetails {
     /// addresses that have recently refused its connections, and have been deleted since.
     pub(crate) deleted: Option<Vec<String>>,
     pub(crate) anchor: Option<AnchorReport>,
+    /// Whether authentication is on in the replica's group, or was on in the one before it.
+    pub(crate) is_protected: bool,
 }
 
 /// What a replica with an anchor says about it.
@@ -278,7 +280,7 @@ layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
     options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
 } without details);
-layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor });
+layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor, is_protected });
 layout!(struct AnchorReport { permit_left, nonces });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
@@ -301,11 +303,18 @@ mod tests {
             silent: vec![(2, Duration::from_millis(3))],
             deleted: Some(Vec::new()),
             anchor: None,
+            is_protected: true,
         });
         let long = u64::to_be_bytes;
-        let details =
-            [&b"\0\0\0\x01h"[..], &long(1), &[0, 0, 0, 1], &long(2), &long(3), &[1, 0, 0, 0, 0, 0]]
-                .concat();
+        let details = [
+            &b"\0\0\0\x01h"[..],
+            &long(1),
+            &[0, 0, 0, 1],
+            &long(2),
+            &long(3),
+            &[1, 0, 0, 0, 0, 0, 1],
+        ]
+        .concat();
 
         let [old_request, request] = [&old, &new].map(|it| Locate::of(it.clone()));
         assert_eq!(request.to_bytes(), [&old_request.to_bytes()[..], &details].concat());

@@ -13,7 +13,7 @@ layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
 layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
-    11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved,
+    11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved, 14 => AuthIsOff, 15 => LooseIdentity,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
@@ -55,7 +55,7 @@ pub(super) fn is_event_of_level_3(recent: &RecentEvent) -> bool {
 }
 
 fn is_alarm_of_level_3(alarm: &Alarm) -> bool {
-    !matches!(alarm, Alarm::AnchorFails | Alarm::NotSaved)
+    !matches!(alarm, Alarm::AnchorFails | Alarm::NotSaved | Alarm::AuthIsOff | Alarm::LooseIdentity)
 }
 
 /// Removes the alarms and problems that level 3 has added. Version 0.1.1 could not decode the status otherwise.
@@ -247,7 +247,10 @@ mod tests {
                 Status { alarms, health: Some(health), ..Status::of_first_version() }.into(),
             )
         };
-        let new = with(vec![Alarm::AnchorFails, Alarm::NotSaved], Problem::NoPermit);
+        let new = with(
+            vec![Alarm::AnchorFails, Alarm::NotSaved, Alarm::AuthIsOff, Alarm::LooseIdentity],
+            Problem::NoPermit,
+        );
         assert_eq!(
             new.at_level(Level::new(3)).to_bytes(),
             with(vec![], Problem::NoLeader).to_bytes()

@@ -16,7 +16,7 @@ use crate::erased::{Unordered, boxed};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
-use crate::wire::{RenewalConnections, RpcClient, Security, check_runtime};
+use crate::wire::{ClientLogin, RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::StreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -276,7 +276,7 @@ impl ClientBuilder {
         }
         let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
         let keeps_endpoints = lookup.is_none();
-        let security = (security, credentials);
+        let security = (security, credentials.map(ClientLogin::new).map(Arc::new));
         let connector = Connector { runtime, group, security, renewals: renewals.clone(), lookup };
         let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
         let mut asked: Unordered<'_, _> =

@@ -2,6 +2,7 @@
 
 use super::auth::write_denial;
 use super::reason::Reason;
+use crate::types::limits::TXN_DEPTH_MAX;
 use std::fmt;
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ impl fmt::Display for Reason {
             }
             Self::RequestTooLarge { actual, limit } => {
                 write!(f, "the request has {actual} bytes, more than the {limit} allowed")
+            }
+            Self::TooManyOperations { limit, .. } if *limit == TXN_DEPTH_MAX as u64 => {
+                write!(f, "the transaction is nested too deep: use at most {limit} levels")
             }
             Self::TooManyOperations { actual, limit } => {
                 write!(f, "the transaction has {actual} operations, more than the {limit} allowed")

@@ -36,6 +36,8 @@ use tokio::time::timeout_at;
 /// when the size falls `QUOTA_MARGIN` percentage points below that threshold, so that it does not flap.
 const QUOTA_MARKS: [u8; 2] = [80, 90];
 const QUOTA_MARGIN: u8 = 2;
+/// A new group switches authentication on within this time. `AuthIsOff` is raised only later.
+const PROTECTING_TIME: Duration = Duration::from_secs(5);
 
 /// The state of the monitor task: what it has reported so far.
 pub(crate) struct Monitor {
@@ -229,6 +231,12 @@ impl Monitor {
         let has_auth = context.state.version().is_ok_and(|it| it.policy().is_enabled());
         let flags = [
             (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
+            (
+                Alarm::AuthIsOff,
+                context.present_closure().is_some()
+                    && context.leader.changed_at().elapsed() > PROTECTING_TIME,
+            ),
+            (Alarm::LooseIdentity, context.auth.strictness.has_tolerated()),
             (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
             (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
             (Alarm::AnchorFails, context.anchor().is_some_and(AnchorLink::keeps_failing)),

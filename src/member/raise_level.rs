@@ -75,10 +75,19 @@ pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Res
     wait_for_level(local, deadline, Instant::now, refusal).await
 }
 
+/// Like [`wait_for_large_values`], for the commands that level 4 adds.
+#[boxed]
+pub(crate) async fn wait_for_level_4(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
+    let refusal =
+        |level| too_low("initial policies and long nested transactions", Level::FOURTH, level);
+    wait_for_level(local, deadline, Instant::now, refusal).await
+}
+
 fn too_low(what: &str, needed: Level, level: Level) -> Option<Reason> {
+    let version = if needed < Level::FOURTH { "0.1.2" } else { "0.1.3" };
     (level < needed).then(|| Reason::VersionsDiffer {
         detail: format!(
-            "{what} need format level {needed}, {LEVEL_TOO_LOW} {level}: run quorate 0.1.2 or \
+            "{what} need format level {needed}, {LEVEL_TOO_LOW} {level}: run quorate {version} or \
              later on all members, start those that are down, and let none hold the level"
         ),
     })

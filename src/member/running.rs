@@ -15,7 +15,7 @@ use super::autopilot::manager::manage_members;
 use super::backup::client_backups::ClientBackups;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
-use super::credentials::AuthContext;
+use super::credentials::{AuthContext, AuthOptions};
 use super::elections::early_elections;
 use super::exits::connections::ClientExits;
 use super::exits::member_sessions;
@@ -33,6 +33,7 @@ use super::observation::slow_requests::SlowRequests;
 use super::observation::vitals::Vitals;
 use super::observation::{Observation, introductions};
 use super::raise_level;
+use super::requests::auth::protecting::keep_protected;
 use super::requests::auth::token_ticks::manage_tokens;
 use super::roster::Roster;
 use super::space::flushes;
@@ -106,6 +107,7 @@ pub(crate) struct MemberParts {
     /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
     pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) security: Security,
+    pub(crate) auth: AuthOptions,
     /// Whether the node has opened a port.
     pub(crate) listens: bool,
     pub(crate) level: LevelOption,
@@ -218,7 +220,7 @@ impl RaftMember {
             space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
             comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
             client_backups: ClientBackups::default(),
-            auth: AuthContext::new(parts.listens && local.security.allows_plain()),
+            auth: AuthContext::new(parts.auth, parts.listens && local.security.allows_plain()),
             observation: Observation {
                 vitals: Vitals::new(),
                 loads: Arc::new(Loads::new(parts.client_slots)),
@@ -259,6 +261,9 @@ impl RaftMember {
         tasks.spawn(compact_history(local(), history));
         tasks.spawn(forget_clients(local()));
         tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
+        if context.roster.is_some() || context.auth.options.is_required {
+            tasks.spawn(keep_protected(Arc::clone(&context)));
+        }
         tasks.spawn(watch_space(space()));
         tasks.spawn(hand_over_when_full(space()));
         tasks.spawn(compact_for_space(space(), history));

@@ -141,6 +141,22 @@ impl StoredUser {
         Caller::User { id: self.id, proof: Proof::Password(self.password_set), is_local: false }
     }
 
+    /// Why a certificate with these alternative names may not be meant for this user.
+    fn doubt_about_certificate(&self, has_bound_name: bool, names: &[String]) -> Option<String> {
+        let user = &self.user.name;
+        if names.iter().filter(|name| name.starts_with("spiffe://")).count() > 1 {
+            return Some(format!(
+                "a certificate of {user:?} has several SPIFFE ids: issue one with a single id"
+            ));
+        }
+        // Otherwise a certificate would stay valid after its name was taken from the user.
+        let needs_name = !self.user.certificate_names.is_empty() || self.names_set > 0;
+        (needs_name && !has_bound_name).then(|| format!(
+            "only the common name of a certificate names the user {user:?}: if it is meant to work, \
+             add one of its names {names:?} to the user's certificate names"
+        ))
+    }
+
     fn by_name(&self) -> Caller {
         Caller::User { id: self.id, proof: Proof::Name(self.names_set), is_local: false }
     }
@@ -227,10 +243,12 @@ impl PolicyState {
 
     /// The caller that has shown a verified certificate: the user with one of its alternative names, which are in their
     /// canonical form, or else the user that its common name names. Any other certificate is anonymous.
+    /// If the policy does not clearly allow that user, `tolerates` gets the cause, and decides.
     pub(crate) fn caller_of_certificate(
         &self,
         common_name: Option<&str>,
         names: &[String],
+        tolerates: &dyn Fn(&str) -> bool,
     ) -> Result<Caller, Reason> {
         let refuse = |detail| Err(LoginRefusal::BadCertificate { detail }.into());
         let mut bound = names.iter().filter_map(|name| self.by_certificate_name.get(name));
@@ -242,7 +260,10 @@ impl PolicyState {
             ));
         }
         match first.map(|at| &self.row.users[*at]).or_else(|| self.user(common_name?)) {
-            Some(user) => Ok(user.by_name()),
+            Some(user) => match user.doubt_about_certificate(first.is_some(), names) {
+                Some(cause) if !tolerates(&cause) => refuse(cause),
+                _ => Ok(user.by_name()),
+            },
             None if self.row.anonymous_role.is_some() || !self.row.is_enabled => {
                 Ok(Caller::Anonymous { is_local: false })
             }

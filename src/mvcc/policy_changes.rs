@@ -21,6 +21,14 @@ pub(super) fn changed(
             row.check_root()?;
             row.is_enabled = true;
         }
+        PolicyChange::Protect { revision, .. } if *revision != before.revision => return Ok(None),
+        PolicyChange::Protect { revision, initial } => {
+            if *revision == 0 {
+                row.apply(initial)?;
+            }
+            row.add_root()?;
+            row.is_enabled = true;
+        }
         PolicyChange::Disable => row.is_enabled = false,
         PolicyChange::Apply(policy) => row.apply(policy)?,
         PolicyChange::AddUser { user, password } => {
@@ -93,6 +101,21 @@ impl PolicyRow {
             true => Ok(()),
             false => Err(PolicyRefusal::TooLarge),
         }
+    }
+
+    fn add_root(&mut self) -> Result<(), PolicyRefusal> {
+        match self.find_user(ROOT) {
+            Ok(at) => {
+                let roles = &mut self.users[at].user.roles;
+                *roles = sorted([&roles[..], &[ROOT.to_owned()]].concat());
+            }
+            Err(at) => {
+                let root = self.stored(&User::root(), None)?;
+                // An earlier group may have shut out a certificate with the common name `root`.
+                self.users.insert(at, StoredUser { names_set: self.revision, ..root });
+            }
+        }
+        Ok(())
     }
 
     fn check_root(&self) -> Result<(), PolicyRefusal> {

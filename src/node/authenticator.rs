@@ -76,9 +76,20 @@ impl Login {
 
 impl Authenticator {
     /// Whether authentication is on, according to the log entries that this member has applied. Never waits.
+    ///
+    /// Also `true` while the member [refuses all callers](crate::NodeBuilder::require_auth).
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.context.state.version().is_ok_and(|version| version.policy().is_enabled())
+        self.context.present_closure().is_some()
+            || self.context.state.version().is_ok_and(|version| version.policy().is_enabled())
+    }
+
+    /// Whether this member accepts an identity that an old rule of the calling server allows.
+    /// Returns `false` with [`strict_identities`](crate::NodeBuilder::strict_identities). Otherwise
+    /// the member logs `cause`, and raises [`LooseIdentity`](crate::Alarm::LooseIdentity).
+    #[must_use]
+    pub fn tolerates(&self, cause: &str) -> bool {
+        self.context.auth.strictness.tolerates(cause)
     }
 
     /// Checks a password or a token. A token of the group is cheap to check, and counts as used.
@@ -94,7 +105,8 @@ impl Authenticator {
     /// handshake. Needs the feature `tls`.
     #[cfg(feature = "tls")]
     pub async fn log_in_with_certificate(&self, verified: &[u8]) -> Result<Login> {
-        let proof = CallerProof::Certificate(crate::wire::CertificateNames::read(verified));
+        let names = crate::wire::CertificateNames::read(verified);
+        let proof = CallerProof::Certificate(names, Arc::clone(&self.context.auth.strictness));
         let gateway = Gateway::as_caller(Arc::clone(&self.context), proof);
         let caller = self.inside(async |deadline| gateway.identify(deadline).await).await?;
         Ok(Login(Verified::of(caller)))

@@ -8,6 +8,7 @@ use crate::api::level::Level;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::bootstrap::Founders;
+use crate::member::credentials::AuthOptions;
 use crate::member::roster::Roster;
 use crate::raft::config::{History, Quota, Retention, Timing};
 use crate::raft::group_level::LevelOption;
@@ -85,6 +86,7 @@ pub struct NodeBuilder {
     pub(super) listen: Option<String>,
     pub(super) advertise: Option<String>,
     pub(super) security: Security,
+    pub(super) auth: AuthOptions,
     pub(super) name: String,
     pub(super) timing: Timing,
     pub(super) quota: Quota,
@@ -123,6 +125,7 @@ impl NodeBuilder {
             listen: None,
             advertise: None,
             security: Security::default(),
+            auth: AuthOptions::default(),
             name: String::new(),
             timing: Timing::default(),
             quota: Quota::default(),
@@ -194,8 +197,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Encrypts all connections, and authenticates members and clients by certificates. Set this option on all members.
-    /// Needs the feature `tls`.
+    /// Encrypts all connections, and authenticates members and clients by a secret or by
+    /// certificates. Set this option on all members. Needs the feature `tls`.
     ///
     /// ```
     /// use quorate::{Node, Tls};

@@ -16,6 +16,7 @@
 //!
 //! Several nodes can run in one process, each with its own data folder.
 
+mod auth_options;
 mod authenticator;
 mod autopilot;
 mod backup;
@@ -35,7 +36,7 @@ pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
 pub(crate) use options::mode::StartMode;
-pub use options::{AnchorAddress, NodeOptions};
+pub use options::{NodeOptions, SecretText};
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;

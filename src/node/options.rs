@@ -22,6 +22,7 @@ mod fields;
 mod file;
 mod leftovers;
 pub(super) mod mode;
+mod security;
 mod start;
 mod values;
 mod variables;
@@ -30,10 +31,11 @@ mod variables;
 use super::{Autopilot, Node, NodeBuilder};
 use crate::anchor::OpenAnchor;
 use crate::error::{Error, Reason};
+use crate::types::Policy;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use values::AnchorAddress;
+pub use values::SecretText;
 
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
 /// them, and says how values are written.
@@ -143,9 +145,21 @@ pub struct NodeOptions {
     /// The store of the replicas' anchor: [`Autopilot::anchor`], or with `peers`
     /// [`Autopilot::with_anchor`]. Needs `group_name`, `listen` and [`anchors`](Self::anchors).
     /// `Debug` hides the address. Its serialized form has it, **with its password**.
-    pub anchor: Option<AnchorAddress>,
+    pub anchor: Option<SecretText>,
     /// How long a group with an anchor serves without its store: [`Autopilot::permit`].
     pub permit: Option<Duration>,
+    /// The secret that encrypts the group, as for `Tls::secret`. It excludes certificates.
+    /// `Debug` hides it. **The serialized options have it.**
+    pub secret: Option<SecretText>,
+    /// A file with that secret, as for `Tls::secret_file`.
+    pub secret_file: Option<PathBuf>,
+    /// A JSON file with the policy of each new group: [`NodeBuilder::initial_policy`].
+    pub policy_file: Option<PathBuf>,
+    /// Serves no client while authentication is off: [`NodeBuilder::require_auth`].
+    pub require_auth: bool,
+    /// Refuses identities that the policy does not name: [`NodeBuilder::strict_identities`].
+    pub strict_identities: bool,
+    policy: Option<Policy>,
     naming: Naming,
     opener: AnchorOpener,
 }

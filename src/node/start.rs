@@ -59,6 +59,7 @@ impl NodeBuilder {
     /// Checks the options that all kinds of starts use, and cleans up the address on which the node listens.
     pub(super) fn check(&mut self) -> Result<()> {
         self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
+        self.check_auth()?;
         self.security.check()?;
         self.timing.check()?;
         self.history.check()?;
@@ -278,6 +279,7 @@ impl NodeBuilder {
             seeds,
             roster,
             security: self.security.clone(),
+            auth: self.auth.clone(),
             listens: self.listen.is_some(),
             level: self.level,
             detects_exits: self.detects_exits,

@@ -85,6 +85,7 @@ const LEADER_CHANGES: Metric = Metric {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Election {
+    name: String,
     session: Session,
     queue: PriorityQueue,
     eligibility: Eligibility,
@@ -99,6 +100,7 @@ impl Session {
     /// Returns the election named `name`. If this session is lost, its candidates are removed and its leadership ends.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         Election {
+            name: name.as_ref().to_owned(),
             session: self.clone(),
             queue: PriorityQueue::new(name.as_ref()),
             eligibility: Eligibility::default(),

@@ -2,12 +2,21 @@
 
 use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 use futures::{FutureExt, select_biased};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The minimum delay before a lost session's lease is revoked. The normal delay is a tenth of the lease's time to live.
 const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
+/// A denial this soon after the start of a recipe shows wrong settings, and ends the recipe at
+/// once.
+const START_TIME: Duration = Duration::from_secs(3);
+/// How long later denials may last, as while an administrator replaces a role or a certificate.
+const DENIAL_TIME: Duration = Duration::from_secs(60);
+/// Failures that are further apart than this are unrelated. It exceeds the pause between attempts.
+const UNRELATED_AFTER: Duration = Duration::from_secs(20);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs `work`, but fails with `SessionLost` as soon as the application closes `session`. That holds even if this
 /// session was lost earlier and `work` now uses a new one.
@@ -21,22 +30,82 @@ pub(super) async fn unless_closed<T>(
     }
 }
 
-/// Prepares another attempt after `error`: waits, and replaces `session` if it is lost. Returns a permanent error.
-pub(super) async fn recover(
-    session: &mut Session,
-    error: Error,
-    pauses: &mut Backoff,
-) -> Result<()> {
-    if !may_pass(&error) {
-        return Err(error);
+/// Decides whether a running recipe tries again after an error.
+pub(super) struct Recovery {
+    /// The name of the recipe, for the log.
+    recipe: String,
+    pauses: Backoff,
+    started: Instant,
+    last_failure: Instant,
+    denied_since: Option<Instant>,
+    warned: Option<Instant>,
+}
+
+impl Recovery {
+    pub(super) fn new(recipe: &str) -> Self {
+        Self {
+            recipe: recipe.to_owned(),
+            pauses: Backoff::outage(),
+            started: Instant::now(),
+            last_failure: Instant::now(),
+            denied_since: None,
+            warned: None,
+        }
     }
-    session.client().sleep(pauses.next()).await;
-    if !session.is_alive() {
-        *session = replacement(session).boxed().await?;
-        // Reset the backoff, or the pause would grow with each lost session.
-        pauses.reset();
+
+    /// Waits before the next attempt, and replaces `session` if it is lost. Returns a permanent
+    /// error.
+    pub(super) async fn after(&mut self, error: Error, session: &mut Session) -> Result<()> {
+        session.client().sleep(self.pause_after(error)?).await;
+        if !session.is_alive() {
+            *session = self.replacement(session).boxed().await?;
+            // Reset the backoff, or the pause would grow with each lost session.
+            self.pauses.reset();
+        }
+        Ok(())
     }
-    Ok(())
+
+    pub(super) fn note_success(&mut self) {
+        self.pauses.reset();
+        self.denied_since = None;
+    }
+
+    pub(super) fn pause_after(&mut self, error: Error) -> Result<Duration> {
+        let now = Instant::now();
+        if now - std::mem::replace(&mut self.last_failure, now) > UNRELATED_AFTER {
+            self.note_success();
+        }
+        let can_pass = match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::Unauthenticated => {
+                let since = *self.denied_since.get_or_insert(now);
+                since - self.started > START_TIME && now - since < DENIAL_TIME
+            }
+            _ => may_pass(&error),
+        };
+        if !can_pass {
+            return Err(error);
+        }
+        // The client logs an outage and a lost session itself.
+        let is_refusal = !error.is_retryable() && *error.reason() != Reason::SessionLost;
+        if is_refusal && self.warned.is_none_or(|at| now - at >= WARN_EVERY) {
+            self.warned = Some(now);
+            tracing::warn!(recipe = self.recipe, %error, "a recipe is refused, and keeps trying");
+        }
+        Ok(self.pauses.next())
+    }
+
+    async fn replacement(&mut self, lost: &Session) -> Result<Session> {
+        revoke_lost(lost);
+        self.pauses.reset();
+        // `Session::reopen` would link the two sessions. Closing the old one would then revoke the
+        // new lease before the application's work is dropped.
+        loop {
+            match lost.client().session(lost.ttl()).await {
+                Err(error) => lost.client().sleep(self.pause_after(error)?).await,
+                opened => return opened,
+            }
+        }
+    }
 }
 
 /// Whether a later attempt can succeed. A full group gets space when keys are deleted or the history is compacted.
@@ -48,17 +117,4 @@ pub(crate) fn may_pass(error: &Error) -> bool {
 /// A delay lets other work under the lost session stop first.
 pub(crate) fn revoke_lost(lost: &Session) {
     lost.revoke_after((lost.ttl() / 10).max(REVOKE_DELAY_MIN));
-}
-
-async fn replacement(lost: &Session) -> Result<Session> {
-    revoke_lost(lost);
-    // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
-    // lease before the application's work is dropped.
-    let mut pauses = Backoff::outage();
-    loop {
-        match lost.client().session(lost.ttl()).await {
-            Err(error) if may_pass(&error) => lost.client().sleep(pauses.next()).await,
-            opened => return opened,
-        }
-    }
 }

@@ -8,7 +8,9 @@ use crate::api::{Command, EncodedProposal};
 use crate::mvcc::PolicyRecord;
 use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, OpKind, Permission, TxnOp};
+use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,12 +19,16 @@ const TARGET: &str = "quorate::audit";
 /// The most records of one kind at level `INFO` in a [`PERIOD`].
 const RECORDS_MAX: u32 = 100;
 const PERIOD: Duration = Duration::from_secs(60);
+const KNOWN_TOKENS_MAX: usize = 16_384;
 
 /// Counts the records of logins and of denials apart, so that a flood of one kind does not hide the other.
 #[derive(Debug, Default)]
 pub(crate) struct AuditLog {
     logins: Mutex<RecordCount>,
     denials: Mutex<RecordCount>,
+    /// The hashes of the JSON Web Tokens whose logins are recorded.
+    tokens: Mutex<BTreeSet<u64>>,
+    hasher: RandomState,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +55,15 @@ impl RecordCount {
 }
 
 impl AuditLog {
+    pub(crate) fn is_new_token(&self, token: &str) -> bool {
+        let hash = self.hasher.hash_one(token);
+        let mut known = self.tokens.lock().ignore_poison();
+        if known.len() >= KNOWN_TOKENS_MAX {
+            known.clear();
+        }
+        known.insert(hash)
+    }
+
     pub(crate) fn login(&self, node: u64, user: &str, with: &str) {
         let skipped = self.logins.lock().ignore_poison().count();
         match skipped {

@@ -142,6 +142,12 @@ pub enum Alarm {
     AnchorFails,
     /// The leader cannot write the anchor's backup: the store fails, or the data is too large.
     NotSaved,
+    /// This member serves no client, because it requires authentication, which is off.
+    AuthIsOff,
+    /// Since its start, this member has accepted a caller that
+    /// [`strict_identities`](crate::_docs::auth#strict-identities) would refuse. The log has
+    /// the cause.
+    LooseIdentity,
 }
 
 impl Alarm {
@@ -166,6 +172,8 @@ impl Alarm {
             Self::AuthWithoutTls => "auth_without_tls",
             Self::AnchorFails => "anchor_fails",
             Self::NotSaved => "not_saved",
+            Self::AuthIsOff => "auth_is_off",
+            Self::LooseIdentity => "loose_identity",
         }
     }
 }
@@ -231,6 +239,10 @@ impl fmt::Display for Alarm {
                 "authentication is on without TLS, so any caller can pose as a member: give the members certificates",
             ),
             Self::AnchorFails => f.write_str("the anchor's record cannot be used: the log says why"),
+            Self::AuthIsOff => f.write_str("authentication is required and off, so clients are refused"),
+            Self::LooseIdentity => {
+                f.write_str("a caller was accepted that strict_identities would refuse: the log says why")
+            }
             Self::NotSaved => f.write_str("the anchor's backup cannot be written: the log says why"),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters, learners or refound_after")

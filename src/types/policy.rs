@@ -38,7 +38,8 @@ pub struct Policy {
 
 /// A user, and the ways in which a caller proves to be that user.
 ///
-/// A certificate whose common name is the name of the user always does.
+/// A certificate whose common name is the name of the user does, unless
+/// [`strict_identities`](crate::_docs::auth#strict-identities) refuses it.
 ///
 /// ```
 /// let user = quorate::auth::User::new("billing").role("billing").certificate_name("spiffe://example.org/billing");

@@ -6,9 +6,10 @@ use super::security::Security;
 use crate::api::{Call, Request, Response};
 use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
-use crate::types::Credentials;
+use crate::wire::login::ClientLogin;
 use futures::future::ready;
 use futures::stream::StreamExt;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::timeout;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 /// succeeded at one address, all addresses have failed, or the timeout `limit` has expired. Never panics.
 pub(crate) fn propose_blocking(
     addresses: Vec<String>,
-    (caller, security): (Endpoint, (Security, Option<Credentials>)),
+    (caller, security): (Endpoint, (Security, Option<Arc<ClientLogin>>)),
     requests: Vec<Request>,
     limit: Duration,
 ) {

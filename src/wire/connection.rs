@@ -18,6 +18,7 @@
 //! - The buffers shrink again after a large frame.
 
 use super::frame::{Frame, FrameLimits, FrameType, InvalidFrame};
+use super::memory::{ClientMemory, SMALL_BYTES};
 use bytes::{Buf, BytesMut};
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -108,6 +109,8 @@ pub(super) struct Connection<S> {
     received: ReceiveCounter,
     reading: Watchdog,
     writing: Watchdog,
+    /// On a server, counts the buffers of a client's connection.
+    pub(super) memory: Option<ClientMemory>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -122,6 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             received: ReceiveCounter::default(),
             reading: Watchdog::new(),
             writing: Watchdog::new(),
+            memory: None,
         }
     }
 
@@ -147,7 +151,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if let Some(frame) = Frame::decode(&mut self.incoming, self.limits)
                 .map_err(ConnectionError::InvalidFrame)?
             {
+                self.count_buffers();
                 return Poll::Ready(Ok(frame));
+            }
+            self.count_buffers();
+            if self.incoming.len() > SMALL_BYTES
+                && self.memory.as_ref().is_some_and(ClientMemory::is_exhausted)
+            {
+                return Poll::Ready(Err(ConnectionError::Io(io::ErrorKind::OutOfMemory.into())));
             }
             match self.poll_read(cx)? {
                 Poll::Ready(0) if self.incoming.is_empty() => {
@@ -193,6 +204,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         self.reading.reset();
         frame.encode(&mut self.outgoing);
+        self.count_buffers();
+    }
+
+    fn count_buffers(&mut self) {
+        let Some(memory) = &mut self.memory else { return };
+        memory.resize(self.incoming.len() + self.outgoing.len());
+        // The consumed part of a buffer is not counted, so it must not stay large.
+        if self.outgoing.is_empty() && self.outgoing.try_reclaim(KEEP_BYTES) {
+            self.outgoing = BytesMut::new();
+        }
     }
 
     fn free_grown_buffers(&mut self) {
@@ -276,6 +297,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             written => self.outgoing.advance(written),
         }
         self.writing.reset();
+        self.count_buffers();
         if self.outgoing.is_empty() && self.outgoing.capacity() > KEEP_BYTES {
             self.outgoing = BytesMut::new();
         }
@@ -387,6 +409,22 @@ mod tests {
         far.write_all(&encoded(&frame(10))).await.unwrap();
         assert_eq!(connection.next().await.unwrap(), frame(10));
         assert!(!connection.incoming.try_reclaim(1024) && !connection.outgoing.try_reclaim(1024));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unread_answers_and_partial_requests_share_the_memory_of_all_clients() {
+        let memory = ClientMemory::new(100_000);
+        let [(mut unread, _near), (mut other, mut far)] = [pair(1024), pair(1 << 20)];
+        unread.memory = Some(memory.part());
+        other.memory = Some(memory.part());
+        unread.push(&frame(90_000));
+        assert!(
+            memory.hold(frame(5000).payload).is_none() && memory.hold(frame(50).payload).is_some()
+        );
+        far.write_all(&encoded(&frame(90_000))[..50_000]).await.unwrap();
+        assert!(matches!(other.next().await, Err(ConnectionError::Io(_))));
+        drop((unread, other));
+        assert!(memory.take(75_000).is_some());
     }
 
     #[tokio::test]

@@ -179,7 +179,7 @@ async fn read_reply(socket: &mut Socket) -> io::Result<[u8; PREAMBLE_REPLY_BYTES
     while length < PREAMBLE_REPLY_BYTES {
         match socket.read(&mut reply[length..]).await? {
             0 if reply.starts_with(&TLS_ALERT) => {
-                let why = "connections are encrypted there: give this side certificates with tls()";
+                let why = "connections are encrypted there: give this side certificates with tls(), or the group's secret";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

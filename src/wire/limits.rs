@@ -5,7 +5,7 @@
 //! Both sides must agree on the sizes, so these are constants. Each side chooses its own timeouts and counts. A server
 //! keeps them in [`ServerLimits`], so that tests can lower them.
 //!
-//! Memory is limited only per connection, and not in total. A connection uses at most twice
+//! [`ServerLimits::client_bytes`] limits the memory of all clients. A connection uses at most twice
 //! [`ServerLimits::bytes_in_flight`], plus the size of one partly received frame.
 
 use std::time::Duration;
@@ -83,6 +83,8 @@ pub(crate) struct ServerLimits {
     /// A finished response that does not fit into the budget has to wait. Waiting responses count against a second
     /// budget of the same size.
     pub(crate) bytes_in_flight: usize,
+    /// The memory for the large requests and responses of all clients together.
+    pub(crate) client_bytes: usize,
 }
 
 impl Default for ServerLimits {
@@ -101,6 +103,7 @@ impl Default for ServerLimits {
             calls: 1024,
             follows: 256,
             bytes_in_flight: 64 * 1024 * 1024,
+            client_bytes: 256 * 1024 * 1024,
         }
     }
 }

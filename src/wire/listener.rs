@@ -27,6 +27,7 @@ use super::connection::{Connection, ConnectionError, ConnectionTimeouts};
 use super::frame::FrameLimits;
 use super::handler::{Handler, ShutdownPhase, ShutdownSignal, SilentEnd, Welcome};
 use super::limits::{RPC_REQUEST_BYTES_MAX, ServerLimits};
+use super::memory::ClientMemory;
 use super::peer::{receive_hello, serve_peer};
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_BYTES, PeerKind, Preamble, PreambleReply, PreambleStatus,
@@ -105,6 +106,7 @@ pub(crate) fn serve_with(
         spares: Spares::default(),
         refusing: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         clients: clients.clone(),
+        client_memory: ClientMemory::new(limits.client_bytes),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
         snapshot: slots(limits.snapshot_connections),
@@ -181,6 +183,7 @@ impl Server {
 
 /// The state that all connection tasks of one server share.
 struct ServerContext {
+    client_memory: ClientMemory,
     handler: Arc<dyn Handler>,
     security: Security,
     handshakes: Arc<Semaphore>,
@@ -286,7 +289,7 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
         Ok(Err(error)) => return log_end(&error),
     };
     drop(slots);
-    let Admitted { connection, kind, level, caller, shown, _slot } = admitted;
+    let Admitted { mut connection, kind, level, caller, shown, _slot } = admitted;
     let shutdown = context.shutdown.clone();
     let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
     match kind {
@@ -294,6 +297,7 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
             let end = SilentEnd::default();
             let service = context.handler.service(caller, shown, end.clone());
             let handler = (service, end, context.handler.traffic());
+            connection.memory = (caller == 0).then(|| context.client_memory.part());
             serve_rpc(connection, level, handler, &context.limits, shutdown).await;
         }
         ConnectionKind::Peer(kind) => {

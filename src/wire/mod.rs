@@ -31,6 +31,7 @@
 //! | [`batcher`] | joins small requests of many callers into one call |
 //! | [`peer`] | calls between members: Raft messages and snapshots |
 //! | [`limits`] | all size limits, count limits and timeouts, with their reasons |
+//! | [`memory`] | the memory that all clients of a server share |
 //! | [`blocking`] | sends a client's last writes, even after its tokio runtime has shut down |
 //! | [`runtime`] | checks that a client's tokio runtime has timers and I/O |
 //!
@@ -60,6 +61,7 @@ pub(crate) mod limits;
 mod listener;
 mod login;
 #[cfg(any(test, feature = "node"))]
+mod memory;
 mod peer;
 mod preamble;
 mod rpc;
@@ -84,7 +86,7 @@ pub(crate) use frame::{framed, unframed};
 pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
 #[cfg(any(test, feature = "node"))]
 pub(crate) use listener::{ClientSlots, Listener, Server, bind, serve, serve_with};
-pub(crate) use login::read_credentials;
+pub(crate) use login::{ClientLogin, read_credentials};
 #[cfg(any(test, feature = "node"))]
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{

@@ -41,7 +41,7 @@ use crate::api::{Call, PushSink, Response};
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
-use crate::types::Credentials;
+use crate::wire::login::ClientLogin;
 use futures::future::BoxFuture;
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl RpcClient {
     pub(crate) fn with_renewals(
         address: String,
         caller: Endpoint,
-        security: (Security, Option<Credentials>),
+        security: (Security, Option<Arc<ClientLogin>>),
         runtime: Handle,
         renewals: Option<RenewalConnections>,
     ) -> Self {

@@ -73,7 +73,7 @@ impl Security {
         }
     }
 
-    /// Creates the TLS setting for a member. [`Self::check`] then fails unless the certificate is a member's.
+    /// Creates the TLS setting for a member. [`Self::check`] then fails for a client's certificate.
     #[cfg(all(feature = "node", feature = "tls"))]
     pub(crate) fn of_member(tls: Tls) -> Self {
         Self::Tls(tls.of_member())

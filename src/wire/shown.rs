@@ -8,7 +8,10 @@ pub(crate) enum Shown {
     Plain,
     /// TLS without a certificate.
     Nothing,
+    /// The certificate of a member, or the group's secret.
     MemberCertificate,
+    /// A certificate that has a name of members only through a wildcard.
+    WildcardCertificate,
     ClientCertificate(CertificateNames),
 }
 
@@ -24,6 +27,6 @@ pub(crate) struct CertificateNames {
 impl Shown {
     /// Whether the caller may act as a member. Without TLS, every caller may.
     pub(crate) fn may_be_member(&self) -> bool {
-        matches!(self, Self::Plain | Self::MemberCertificate)
+        matches!(self, Self::Plain | Self::MemberCertificate | Self::WildcardCertificate)
     }
 }

@@ -1,4 +1,4 @@
-//! TLS 1.3 between clients and members, with certificates from files that may change while they are in use.
+//! TLS 1.3 between clients and members, with a [`secret`] or with certificates.
 //!
 //! ```text
 //!                           shows                               accepts from the other side
@@ -44,9 +44,10 @@ mod keys;
 mod pem;
 mod provider;
 mod refusals;
+mod secret;
 mod verifier;
 
-use self::config::{RustlsConfigs, TlsFiles, TlsSettings};
+use self::config::{RustlsConfigs, TlsFiles, TlsSettings, Trust};
 use self::files::bad_option;
 use self::refusals::RefusalLog;
 use self::verifier::FurtherNames;
@@ -54,6 +55,8 @@ use super::shown::{CertificateNames, Shown};
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
+use crate::types::Secret;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -70,9 +73,10 @@ const RELOAD_WAIT: Duration = Duration::from_millis(200);
 /// How often a warning about the same invalid files is repeated.
 const REMIND_EVERY: Duration = Duration::from_secs(60);
 
-/// The certificates and keys for encrypted connections, in PEM files.
+/// Encrypts connections, with a shared [secret](Self::secret) or with certificates in PEM files.
 ///
-/// All members and clients of a group have certificates from one certificate authority. Members and clients recognize a
+/// Without a secret, all members and clients have certificates from one certificate authority.
+/// Members and clients recognize a
 /// member by a special name in its certificate, the [name of members](Self::member_names), so no other certificate may
 /// have this name. A member's certificate may have further names. If it has an extended key usage, that must allow both
 /// server and client authentication.
@@ -151,8 +155,36 @@ impl Tls {
     /// ```
     #[must_use]
     pub fn new(authority: impl Into<PathBuf>) -> Self {
+        Self::trusting(Trust::Authority(authority.into()))
+    }
+
+    /// Encrypts with a secret that all members and clients share, and needs no certificates.
+    /// **Each holder of the secret counts as a member, and may do everything.**
+    ///
+    /// A secret has at least 32 random characters, as from `quorate secret`. While a group
+    /// [changes its secret](crate::_docs::tls#change-the-secret), list both, with a comma or a line
+    /// end between them. An invalid secret fails the start of the node or the client.
+    ///
+    /// ```
+    /// # let secret = String::new();
+    /// let builder = quorate::Node::builder("data").tls(quorate::Tls::secret(secret));
+    /// # let _ = builder;
+    /// ```
+    #[must_use]
+    pub fn secret(secret: impl Into<String>) -> Self {
+        Self::trusting(Trust::Secret(Secret(secret.into())))
+    }
+
+    /// Like [`secret`](Self::secret), from a file. New connections use its present content.
+    #[must_use]
+    pub fn secret_file(path: impl Into<PathBuf>) -> Self {
+        Self::trusting(Trust::SecretFile(path.into()))
+    }
+
+    fn trusting(trust: Trust) -> Self {
         let settings = TlsSettings {
-            authority: authority.into(),
+            trust,
+            refuses_wildcards: false,
             identity: None,
             member_names: vec![MEMBER_NAME.to_owned()],
             further_names: FurtherNames::default(),
@@ -197,6 +229,13 @@ impl Tls {
     pub fn member_names<N: Into<String>>(self, names: impl IntoIterator<Item = N>) -> Self {
         let member_names = names.into_iter().map(Into::into).collect();
         self.with(|settings| settings.member_names = member_names)
+    }
+
+    /// Takes no certificate for a member's because of a wildcard, such as `*.shop.svc`.
+    /// On a member, `NodeBuilder::strict_identities` includes this.
+    #[must_use]
+    pub fn exact_member_names(self) -> Self {
+        self.with(|settings| settings.refuses_wildcards = true)
     }
 
     /// Sets names that identify members in addition to the [fixed ones](Self::member_names), and replaces those of the
@@ -280,7 +319,8 @@ impl Tls {
 
     /// Loads the files, and fails if they are invalid. This blocks the thread, so call it only during start-up.
     pub(super) fn check(&self) -> Result<()> {
-        if self.settings.requires_member && self.settings.identity.is_none() {
+        let has_authority = matches!(self.settings.trust, Trust::Authority(_));
+        if has_authority && self.settings.requires_member && self.settings.identity.is_none() {
             let detail = "a member needs a certificate: set one with identity()";
             return Err(bad_option(detail.to_owned()));
         }
@@ -293,7 +333,9 @@ impl Tls {
     /// Dropping the future closes the connection.
     pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket> {
         let RustlsConfigs { client, members, .. } = self.configs().await?;
-        match TlsConnector::from(client).connect(members.first_name(), stream).await {
+        // For an IP address, rustls sends no server name.
+        let name = members.map_or_else(|| Ipv4Addr::UNSPECIFIED.into(), |it| it.first_name());
+        match TlsConnector::from(client).connect(name, stream).await {
             Ok(stream) => Ok(Socket::Tls(Box::new(TlsStream::from(stream)))),
             // A member without TLS cannot parse the TLS handshake and closes the connection, so hint at that cause.
             Err(error)
@@ -332,10 +374,12 @@ impl Tls {
             refusals::log(error, ends, skipped);
         })?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown = match shown {
-            Some(certificate) if members.has(certificate) => Shown::MemberCertificate,
-            Some(certificate) => Shown::ClientCertificate(CertificateNames::read(certificate)),
-            None => Shown::Nothing,
+        let shown = match (shown, members) {
+            (None, _) => Shown::Nothing,
+            (Some(_), None) => Shown::MemberCertificate,
+            (Some(it), Some(members)) if members.has_name(it, true) => Shown::MemberCertificate,
+            (Some(it), Some(members)) if members.has(it) => Shown::WildcardCertificate,
+            (Some(it), Some(_)) => Shown::ClientCertificate(CertificateNames::read(it)),
         };
         Ok((Socket::Tls(Box::new(TlsStream::from(stream))), shown))
     }
@@ -409,7 +453,12 @@ impl Tls {
         let mut state = self.state();
         (state.read, state.warned) = (Some(Instant::now()), None);
         if state.loaded.replace(Loaded { files, configs }).is_some() {
-            tracing::info!(authority = %self.settings.authority.display(), "certificates were replaced");
+            match &self.settings.trust {
+                authority @ Trust::Authority(_) => {
+                    tracing::info!(%authority, "certificates were replaced")
+                }
+                secret => tracing::info!("{secret} was replaced"),
+            }
         }
         Ok(())
     }
@@ -423,7 +472,11 @@ impl Tls {
             Some((certificate, key)) => Some((read(certificate)?, read(key)?)),
             None => None,
         };
-        Ok(TlsFiles { authority: read(&self.settings.authority)?, identity })
+        let trusted = match &self.settings.trust {
+            Trust::Authority(path) | Trust::SecretFile(path) => read(path)?,
+            Trust::Secret(Secret(secret)) => secret.clone().into_bytes(),
+        };
+        Ok(TlsFiles { trusted, identity })
     }
 }
 

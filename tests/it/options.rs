@@ -36,8 +36,8 @@ pub(crate) fn bad_option<T: Debug>(result: Result<T>, texts: &[&str]) -> String 
     said
 }
 
-/// Four files that have every option between them, in the spelling in which options are written.
-fn every_option() -> [Value; 4] {
+/// Files that have every option between them, in the spelling in which options are written.
+fn every_option() -> [Value; 6] {
     [
         json!({
             "data_dir": "data", "log_dir": "log", "listen": "0.0.0.0:7401", "advertise": "a:7401",
@@ -56,6 +56,8 @@ fn every_option() -> [Value; 4] {
             "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
             "durable_folder": true, "leave_within": "5s", "refound_after": "2m", "revisions_from_clock": true,
         }),
+        json!({ "secret": "0123", "policy_file": "policy.json" }),
+        json!({ "secret_file": "secret", "require_auth": true, "strict_identities": true }),
     ]
 }
 
@@ -446,4 +448,24 @@ async fn an_even_number_of_founders_is_warned_about_at_the_first_start() {
         warned.retain(|text| text.contains("run an odd number of voters"));
         assert_eq!(warned.len(), expected, "{warned:?}");
     }
+}
+
+#[test]
+fn a_secret_excludes_certificates_and_plain_text_and_is_never_quoted() {
+    for other in ["PLAINTEXT", "CACERT", "SECRET_FILE", "ANONYMOUS_CLIENTS"] {
+        let said = bad_option(read(&[("SECRET", "hunter2"), (other, "true")]), &["exclude", other]);
+        assert!(!said.contains("hunter2"), "{said}");
+    }
+    assert!(!format!("{:?}", one("SECRET", "hunter2")).contains("hunter2"));
+}
+
+#[test]
+fn a_policy_file_is_json_in_any_spelling() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let options =
+        read(&[("DATA_DIR", "data"), ("POLICY_FILE", file.path().to_str().unwrap())]).unwrap();
+    std::fs::write(&file, "\u{feff}{\"users\": [{\"name\": \"ann\"}]}\r\n").unwrap();
+    assert!(format!("{:?}", options.builder().unwrap()).contains("\"ann\""));
+    std::fs::write(&file, "[[users]]").unwrap();
+    bad_option(options.builder(), &["QUORATE_POLICY_FILE", "export --json"]);
 }

@@ -1,8 +1,12 @@
 //! Tests of permissions under faults, and of changes of the policy under running calls and leases.
 
+use crate::kit::{SECOND, begin, finish};
 use quorate::auth::{AccessRole, Credentials, Permission, Policy, User};
+use quorate::recipes::Schedule;
 use quorate::testing::Group;
 use quorate::{Client, ClientBuilder, Consistency, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 const PASSWORD: &str = "correct horse battery";
@@ -213,4 +217,65 @@ async fn a_session_logs_in_on_each_new_connection_and_keeps_its_lock() {
         group.run_for(Duration::from_secs(2)).await;
     }
     group.on(remote, async |_| lock?.release().await).await.unwrap();
+}
+
+#[tokio::test]
+async fn work_stops_during_a_short_denial_and_goes_on_after_it_but_a_long_one_ends_it() {
+    for recipe in ["job", "shards", "election"] {
+        let (group, remote) = prepared(1).await;
+        let ann = log_in_as_ann(&group, remote).await;
+        let right: Permission = format!("{recipe} work").parse().unwrap();
+        let allow = async |is_allowed| {
+            let change = async |it: Client| match is_allowed {
+                true => it.auth().grant("ann", right.clone()).await,
+                false => it.auth().revoke("ann", right.clone()).await,
+            };
+            group.on(0, change).await.unwrap();
+        };
+        allow(true).await;
+        let steps = Arc::new(AtomicU32::new(0));
+        let own = Arc::clone(&steps);
+        let task = begin(&group, remote, async move {
+            let session = ann.session(5 * SECOND).await?;
+            match recipe {
+                "job" => {
+                    session
+                        .job("work", Schedule::every(SECOND)?)
+                        .run("a", async move |_| count(&own).await)
+                        .await
+                }
+                "shards" => {
+                    session.shards("work", 1).own("a", async move |_| count(&own).await).await
+                }
+                _ => {
+                    session
+                        .election("work")
+                        .run_as_leader("a", async move |_| count(&own).await)
+                        .await
+                }
+            }
+        })
+        .await;
+        let works_after = async |seconds: u32| {
+            group.run_for(seconds * SECOND).await;
+            steps.store(0, Ordering::Relaxed);
+            group.run_for(3 * SECOND).await;
+            steps.load(Ordering::Relaxed) > 0
+        };
+        assert!(works_after(5).await, "{recipe}");
+        allow(false).await;
+        assert!(!works_after(1).await, "{recipe}");
+        allow(true).await;
+        assert!(works_after(10).await, "{recipe}");
+        allow(false).await;
+        group.run_for(60 * SECOND).await;
+        assert_eq!(finish(&group, task).await.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    }
+}
+
+async fn count(steps: &AtomicU32) -> quorate::Result<()> {
+    loop {
+        steps.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(SECOND).await;
+    }
 }

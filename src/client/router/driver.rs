@@ -8,7 +8,8 @@ use crate::client::sender::TIMEOUT_DEFAULT;
 use crate::erased::Tasks;
 use crate::error::{Reason, Result};
 use crate::poison::IgnorePoison;
-use crate::types::{Consistency, Credentials, TxnOp};
+use crate::types::{Consistency, TxnOp};
+use crate::wire::ClientLogin;
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security};
 use futures::future::{BoxFuture, OptionFuture, pending};
 use std::sync::{Arc, Mutex, Weak};
@@ -24,7 +25,7 @@ pub(crate) type Lookup = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send 
 pub(crate) struct Connector {
     pub(crate) runtime: Handle,
     pub(crate) group: u128,
-    pub(crate) security: (Security, Option<Credentials>),
+    pub(crate) security: (Security, Option<Arc<ClientLogin>>),
     pub(crate) renewals: Option<RenewalConnections>,
     pub(crate) lookup: Option<Lookup>,
 }

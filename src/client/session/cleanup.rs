@@ -119,6 +119,11 @@ impl Cleanup {
         })
     }
 
+    fn may_find_key(&self, now: Instant) -> bool {
+        matches!(self.action, Action::Delete { created: Some(_), .. })
+            || self.search_until.is_some_and(|until| now < until)
+    }
+
     /// Whether nothing is left to do after this outcome.
     pub(super) fn is_done(&self, outcome: &Result<Applied>, now: Instant) -> bool {
         match outcome {
@@ -126,6 +131,9 @@ impl Cleanup {
             // the key, which was not answered, may still be applied and create it again.
             Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
             Ok(_) => true,
+            // The right may return. A key that stayed would then block the others as long as
+            // its session lives.
+            Err(error) if error.reason().is_denial() && self.may_find_key(now) => false,
             // An error from applying the cleanup means that the lease is already revoked or expired, so nothing is left
             // to do.
             //

@@ -154,6 +154,10 @@ pub(crate) async fn answer_locate(
     let mut located = context.locate(&locate.caller).await?;
     if let Some(roster) = &context.roster {
         note_longest_session(context, roster);
+        // If the policy was never changed, no administrator has switched authentication off.
+        if context.state.version().is_ok_and(|it| it.policy().revision() == 0) {
+            roster.learn_protection(&locate.caller);
+        }
         located.callee = replica_presence(context);
         roster.look_for_two_groups(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {

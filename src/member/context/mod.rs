@@ -1,6 +1,8 @@
 //! The context of a running member: its [`LocalMember`], and the state of each subject.
-//! [`status`] computes the status and the health from it.
+//! [`status`] computes the status and the health from it. [`closure`] says whether it serves
+//! clients.
 
+mod closure;
 mod status;
 
 use super::admission::Admission;

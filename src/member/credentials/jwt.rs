@@ -3,6 +3,7 @@
 //! The kind of the issuer's key limits the algorithms, so a token cannot choose `none` or a shared secret. Keys in the
 //! header of a token are ignored. Only a login reads the wall clock; the state machine never does.
 
+use super::strictness::Strictness;
 use crate::api::auth::Caller;
 use crate::api::key_set::{self, IssuerKey, KeyNumbers};
 use crate::mvcc::PolicyState;
@@ -18,7 +19,11 @@ const CLOCK_SKEW: f64 = 30.0;
 
 /// Returns the caller for which a token stands. The error says what is wrong. It goes to the audit log, so of an
 /// unverified token it quotes at most 100 characters of the issuer's name.
-pub(crate) fn verify(policy: &PolicyState, Secret(token): &Secret) -> Result<Caller, String> {
+pub(crate) fn verify(
+    policy: &PolicyState,
+    Secret(token): &Secret,
+    strictness: &Strictness,
+) -> Result<Caller, String> {
     let malformed = || "it is not a signed JSON Web Token".to_owned();
     let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
     let (header, claims) = signed.split_once('.').ok_or_else(malformed)?;
@@ -26,7 +31,11 @@ pub(crate) fn verify(policy: &PolicyState, Secret(token): &Secret) -> Result<Cal
     let (header, claims) = json(header).zip(json(claims)).ok_or_else(malformed)?;
     let signature = decode(signature).ok_or_else(malformed)?;
 
-    let name = claims["iss"].as_str().ok_or("it has no claim iss")?;
+    // A JWT-SVID needs no `iss`: its subject names the trust domain.
+    let named = claims["iss"].as_str();
+    let domain = claims["sub"].as_str().and_then(trust_domain);
+    let known = named.into_iter().chain(domain).find(|name| policy.issuer(name).is_some());
+    let name = known.or(named).or(domain).ok_or("it has no claim iss")?;
     let issuer = policy.issuer(name).ok_or_else(|| {
         let name: String = name.chars().take(100).collect();
         format!("its issuer {name:?} is not in the policy")
@@ -45,20 +54,31 @@ pub(crate) fn verify(policy: &PolicyState, Secret(token): &Secret) -> Result<Cal
     if !key_set::parse(&issuer.keys).unwrap_or_default().iter().filter(is_candidate).any(has_signed)
     {
         return Err(format!(
-            "no key of issuer {name:?} has signed it with a supported algorithm: if the issuer has new keys, put \
-             them into the policy"
+            "no key of issuer {name:?} has signed it with a supported algorithm: if the issuer has new keys, run \
+             `quorate auth keys`"
         ));
     }
     check_claims(issuer, &claims, now())?;
     let claim = &issuer.user_claim;
     let subject = claims[claim].as_str().ok_or_else(|| format!("it has no claim {claim}"))?;
-    if claim == "email" && claims.get("email_verified").is_some_and(|it| it != true) {
+    let known = Subject { issuer: issuer.name.clone(), name: subject.to_owned() };
+    let caller = policy
+        .caller_of_subject(&known)
+        .ok_or_else(|| format!("no user has the subject {subject:?} of issuer {name:?}: add it"))?;
+    let is_verified = || match claims.get("email_verified") {
+        Some(verified) => verified == true,
+        None => strictness.tolerates(&format!("a token of {name:?} has no claim email_verified")),
+    };
+    if claim == "email" && !is_verified() {
         return Err("its issuer has not verified the email address".to_owned());
     }
-    let known = Subject { issuer: issuer.name.clone(), name: subject.to_owned() };
-    policy
-        .caller_of_subject(&known)
-        .ok_or_else(|| format!("no user has the subject {subject:?} of issuer {name:?}: add it"))
+    Ok(caller)
+}
+
+/// `spiffe://example.org` for `spiffe://example.org/billing`.
+fn trust_domain(id: &str) -> Option<&str> {
+    let (_, path) = id.strip_prefix("spiffe://")?.split_once('/')?;
+    id.strip_suffix(path)?.strip_suffix('/')
 }
 
 fn check_claims(issuer: &Issuer, claims: &Value, now: f64) -> Result<(), String> {

@@ -14,7 +14,7 @@ use crate::mvcc::StoredUser;
 use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
 use crate::types::Secret;
-use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::{Algorithm, Argon2, Block, Params, Version};
 use ring::hmac;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +28,9 @@ const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 const HASHES_MAX: usize = 2;
+/// glibc returns a freed allocation above 32 MiB to the system at once. It keeps smaller ones for
+/// each thread, which adds up to hundreds of MiB. The unused part is only address space.
+const ALLOCATION_BYTES: usize = 33 << 20;
 /// The most logins that wait at one member.
 const WAITING_MAX: usize = 4096;
 /// The least time from a wrong password to the next attempt for the same user.
@@ -170,8 +173,13 @@ fn derive(password: &Secret, salt: &[u8]) -> Result<[u8; HASH_BYTES], argon2::Er
     let (kib, passes) = if crate::sim::world().is_some() { (8, 1) } else { (kib, passes) };
     let params = Params::new(kib, passes, 1, Some(HASH_BYTES))?;
     let mut hash = [0; HASH_BYTES];
+    let mut memory = Vec::new();
+    memory
+        .try_reserve_exact(ALLOCATION_BYTES / Block::SIZE)
+        .map_err(|_| argon2::Error::OutOfMemory)?;
+    memory.resize(params.block_count(), Block::new());
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(password.0.as_bytes(), salt, &mut hash)
+        .hash_password_into_with_memory(password.0.as_bytes(), salt, &mut hash, memory)
         .map(|()| hash)
 }
 

@@ -43,6 +43,7 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let identity = Identity { group: 1, node: 2, incarnation: 1 };
     let retention = Retention { snapshot_every: 1000, kept: 1000, ..Retention::default() };
     let parts = MemberParts {
+        auth: Default::default(),
         listens: true,
         traffic: Default::default(),
         addresses: Default::default(),

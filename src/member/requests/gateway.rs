@@ -38,7 +38,7 @@ use crate::member::credentials::proof::{CallerProof, range_check};
 use crate::member::elections::hand_over;
 use crate::member::exits::connections::ClientConnection;
 use crate::member::membership::changes;
-use crate::member::raise_level::{wait_for_counts, wait_for_large_values};
+use crate::member::raise_level::{wait_for_counts, wait_for_large_values, wait_for_level_4};
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::state::watches::WatchStreams;
@@ -116,6 +116,9 @@ impl Gateway {
                 gateway.handle(Call { timeout, ..call }).await
             });
         }
+        if self.is_shut_out(&call.request) {
+            return Box::pin(self.clone().handle_unless_closed(call));
+        }
         // Reads that need not wait are answered here, without a timer or a large future.
         if let Some(answer) = self.try_immediately(&call.request) {
             return ready(answer).boxed();
@@ -177,7 +180,7 @@ impl Gateway {
         end: SilentEnd,
     ) -> Self {
         let connection = Some(Arc::new(context.client_exits.connected(end)));
-        let proof = CallerProof::of_connection(shown, from);
+        let proof = CallerProof::of_connection(shown, from, &context.auth.strictness);
         Self { connection, is_of_member: from != 0, ..Self::as_caller(context, proof) }
     }
 
@@ -343,6 +346,9 @@ impl Gateway {
         }
         if proposals.iter().any(|it| it.summary.compares_counts) {
             wait_for_counts(&self.context, self.before_answer(times.deadline)).await?;
+        }
+        if proposals.iter().any(|it| it.summary.needs_level_4) {
+            wait_for_level_4(&self.context, self.before_answer(times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
         writes.may_be_returned = self.returns_writes;

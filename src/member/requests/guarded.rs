@@ -5,9 +5,10 @@ use super::auth::checks::{Rule, rule};
 use super::gateway::{Gateway, ResponseFuture};
 use super::record::RequestTimes;
 use crate::api::auth::AuthRequest;
-use crate::api::{Request, Response, SessionRenewal};
+use crate::api::{Call, Request, Response, SessionRenewal};
 use crate::error::{Error, Reason};
-use crate::types::LeaseId;
+use crate::types::{LeaseId, limits};
+use tokio::time::Instant;
 
 impl Gateway {
     /// Answers a request within the rights of the caller.
@@ -44,6 +45,29 @@ impl Gateway {
             && !self.is_trusted()
             && !matches!(request, Request::Propose { .. })
             && !matches!(rule(request), Rule::Open | Rule::MembersOnly)
+    }
+
+    /// Whether this member is [closed](super::auth::protecting) to the request.
+    pub(super) fn is_shut_out(&self, request: &Request) -> bool {
+        let is_exempt = || match request {
+            Request::Auth(it) => matches!(**it, AuthRequest::Login(_) | AuthRequest::Status),
+            // In this process each write names its own caller, and `admit_writes` decides.
+            Request::Propose { .. } => self.connection.is_none(),
+            _ => matches!(rule(request), Rule::Open | Rule::MembersOnly),
+        };
+        self.context.present_closure().is_some() && !self.is_trusted() && !is_exempt()
+    }
+
+    /// Catches up first, because this member may lack the entry that has switched
+    /// authentication on.
+    pub(super) async fn handle_unless_closed(self, call: Call) -> Result<Response, Error> {
+        let deadline = Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX);
+        let is_current = self.context.catch_up_with_policy(deadline).await?;
+        if let Some(reason) = self.context.present_closure() {
+            return Err(if is_current { reason } else { Reason::NoLeader }.into());
+        }
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.handle(Call { timeout, ..call }).await
     }
 
     /// Renews the leases that the caller may use, and puts a refusal in the place of each other one.

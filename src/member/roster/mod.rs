@@ -13,6 +13,7 @@ use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
 use place::Place;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -38,6 +39,8 @@ pub(crate) struct Roster {
     pub(crate) options: ReplicaOptions,
     host: String,
     pub(crate) anchor: Option<Arc<AnchorLink>>,
+    /// See [`ReplicaDetails::is_protected`].
+    is_protected: AtomicBool,
     own: Mutex<OwnState>,
     others: Mutex<Reports>,
     /// Notified when a report has changed, so that the leader plans again.
@@ -140,6 +143,7 @@ impl Roster {
             options,
             host,
             anchor,
+            is_protected: AtomicBool::new(false),
             own: Mutex::new(own),
             others: Mutex::default(),
             reported: Notify::new(),
@@ -160,6 +164,23 @@ impl Roster {
         reports.clients.retain(|_, (_, at)| now - *at < client);
         reports.invited.retain(|_, (_, at)| now - *at < invited);
         reports
+    }
+
+    pub(crate) fn is_protected(&self) -> bool {
+        self.is_protected.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_protected(&self, is_protected: bool) {
+        self.is_protected.store(is_protected, Ordering::Relaxed);
+    }
+
+    /// Notes that the service is protected, if another of its replicas says so.
+    pub(crate) fn learn_protection(&self, other: &Presence) {
+        if other.name == self.name
+            && other.replica.as_ref().is_some_and(|it| it.details.is_protected)
+        {
+            self.set_protected(true);
+        }
     }
 
     pub(crate) fn heartbeats(&self, count: u32) -> Duration {
@@ -200,6 +221,7 @@ impl Roster {
                 longest_session: own.longest_session,
                 silent: Vec::new(),
                 deleted: own.deleted.clone(),
+                is_protected: self.is_protected(),
                 anchor: self.anchor.as_ref().map(|anchor| AnchorReport {
                     permit_left: anchor.permit_left(own.group.map_or(0, |it| it.id)),
                     nonces: anchor.rules().nonces().to_vec(),
@@ -211,6 +233,7 @@ impl Roster {
     /// Keeps those parts of the leader's report that this replica needs when that leader is gone.
     pub(crate) fn note_leader(&self, details: &ReplicaDetails) {
         self.own().longest_session = details.longest_session;
+        self.set_protected(details.is_protected);
         self.reports().set_silences(&details.silent);
     }
 

@@ -228,6 +228,10 @@ impl Pilot {
             {
                 return Err(error);
             }
+            // A member knows better: an administrator may have switched authentication off since.
+            if self.node.is_none() {
+                round.nodes().for_each(|node| self.roster.learn_protection(node));
+            }
             match self.roster.anchor.clone() {
                 None => self.act(&round).await?,
                 Some(anchor) => {

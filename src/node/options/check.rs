@@ -29,8 +29,16 @@ const OF_REPLICAS: [&str; 9] = [
     "permit",
 ];
 /// The options that ask for TLS.
-const OF_TLS: [&str; 6] =
-    ["cacert", "cert", "key", "member_names", "anonymous_clients", "tls_optional"];
+const OF_TLS: [&str; 8] = [
+    "secret",
+    "secret_file",
+    "cacert",
+    "cert",
+    "key",
+    "member_names",
+    "anonymous_clients",
+    "tls_optional",
+];
 
 impl NodeOptions {
     /// Checks that each value is in its range, that no two options conflict, and that TLS is available if requested.
@@ -41,6 +49,12 @@ impl NodeOptions {
             if let (Some(one), Some(other)) = (set.next(), set.next()) {
                 return Err(self.conflict(one, other));
             }
+        }
+        let mut of_tls = OF_TLS.into_iter().filter(|it| *it != "tls_optional" && self.is_set(it));
+        if let (Some(one @ ("secret" | "secret_file")), Some(other)) =
+            (of_tls.next(), of_tls.next())
+        {
+            return Err(self.conflict(one, other));
         }
         if self.is_set("peers") && self.detect_exits == Some(true) {
             return Err(self.conflict("peers", "detect_exits"));
@@ -186,7 +200,7 @@ impl NodeOptions {
     /// Formats an option for an error message, as in `QUORATE_SOLO is "true"`.
     pub(super) fn describe(&self, field: &str) -> String {
         let value = fields::get(self, field).map(|value| value.quoted()).unwrap_or_default();
-        let value = if field == "anchor" { "set" } else { &value };
+        let value = if fields::HIDDEN.contains(&field) { "set" } else { &value };
         format!("{} is {value}", self.naming.of(field))
     }
 }

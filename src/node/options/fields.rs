@@ -4,6 +4,9 @@ use super::values::{self, OptionValue};
 use super::{Naming, NodeOptions, bad_option};
 use crate::error::Result;
 
+/// The options whose values no message may quote.
+pub(super) const HIDDEN: [&str; 2] = ["anchor", "secret"];
+
 /// Defines `NAMES`, `set` and `get` from a table. Each row has the form `field: reader, writer;`, where `reader` and
 /// `writer` are the functions in `values` that parse and format the field's value.
 macro_rules! fields {
@@ -29,7 +32,7 @@ macro_rules! fields {
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
-            let NodeOptions { $($field,)* naming: _, opener: _ } = options;
+            let NodeOptions { $($field,)* naming: _, opener: _, policy: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*
                 _ => None,
@@ -55,19 +58,24 @@ fields! {
     durable_folder: switch, write_flag;
     leave_within: duration, write_duration;
     refound_after: duration, write_duration;
-    anchor: anchor, write_anchor;
+    anchor: hidden, write_hidden;
     permit: duration, write_duration;
     revisions_from_clock: switch, write_flag;
     group_name: text, write_text;
     display_name: text, write_text;
     client_addresses: urls, write_list;
     plaintext: switch, write_flag;
+    secret: hidden, write_hidden;
+    secret_file: path, write_path;
     cacert: path, write_path;
     cert: path, write_path;
     key: path, write_path;
     member_names: names, write_list;
     anonymous_clients: switch, write_flag;
     tls_optional: switch, write_flag;
+    policy_file: path, write_path;
+    require_auth: switch, write_flag;
+    strict_identities: switch, write_flag;
     heartbeat: duration, write_duration;
     patience: duration, write_duration;
     slow_request: duration, write_duration;

@@ -29,7 +29,13 @@ impl NodeOptions {
         {
             self.report(field, folder.as_deref().and_then(in_path), is_in_use)?;
         }
-        for (field, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
+        for (field, file) in [
+            ("cacert", &self.cacert),
+            ("cert", &self.cert),
+            ("key", &self.key),
+            ("secret_file", &self.secret_file),
+            ("policy_file", &self.policy_file),
+        ] {
             self.report(field, file.as_deref().filter(|it| !it.exists()).and_then(in_path), false)?;
         }
         // Only warn if the text may be intended: the name of an existing group, or a display name like `rack #2`.

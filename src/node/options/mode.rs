@@ -96,7 +96,9 @@ impl StartMode {
 
 fn with_security(builder: ClientBuilder, options: &NodeOptions) -> Result<ClientBuilder> {
     #[cfg(feature = "tls")]
-    if let Some(asking) = options.tls_option() {
+    if let Some(tls) = options.secret_tls() {
+        return Ok(builder.tls(tls));
+    } else if let Some(asking) = options.tls_option() {
         let why = format!("{} needs this PEM file", options.naming.of(asking));
         let authority = options.cacert.as_ref().ok_or_else(|| options.missing("cacert", &why))?;
         let mut tls = crate::wire::Tls::new(authority);
@@ -108,6 +110,9 @@ fn with_security(builder: ClientBuilder, options: &NodeOptions) -> Result<Client
         }
         if !options.member_names.is_empty() {
             tls = tls.member_names(&options.member_names);
+        }
+        if options.strict_identities {
+            tls = tls.exact_member_names();
         }
         return Ok(builder.tls(tls));
     }

@@ -41,6 +41,9 @@ impl NodeOptions {
             .with(self.display_name.as_ref(), NodeBuilder::display_name)
             .client_addresses(&self.client_addresses)
             .with_if(self.plaintext, NodeBuilder::plaintext)
+            .with(self.read_policy()?, NodeBuilder::initial_policy)
+            .with_if(self.require_auth, NodeBuilder::require_auth)
+            .with_if(self.strict_identities, NodeBuilder::strict_identities)
             .with(self.heartbeat, NodeBuilder::heartbeat)
             .with(self.patience, NodeBuilder::patience)
             .with(self.slow_request, NodeBuilder::slow_request)
@@ -171,29 +174,11 @@ impl NodeOptions {
         if !matches!(error.reason(), Reason::PlaintextRefused { .. }) {
             return error;
         }
-        let [cacert, cert, key, plaintext] =
-            ["cacert", "cert", "key", "plaintext"].map(|field| self.naming.of(field));
+        let [secret, cacert, cert, key, plaintext] =
+            ["secret", "cacert", "cert", "key", "plaintext"].map(|field| self.naming.of(field));
         error.because(io::Error::other(format!(
-            "set {cacert}, {cert} and {key}, or set {plaintext} to true"
+            "set {secret}, or set {cacert}, {cert} and {key}, or set {plaintext} to true"
         )))
-    }
-
-    #[cfg(feature = "tls")]
-    fn tls(&self) -> Result<Option<crate::wire::Tls>> {
-        let Some(asking) = self.tls_option() else { return Ok(None) };
-        let why = format!("{} asks for TLS, which needs this PEM file", self.naming.of(asking));
-        let file = |field, path: &Option<std::path::PathBuf>| {
-            path.clone().ok_or_else(|| self.missing(field, &why))
-        };
-        let mut tls = crate::wire::Tls::new(file("cacert", &self.cacert)?)
-            .identity(file("cert", &self.cert)?, file("key", &self.key)?);
-        if !self.member_names.is_empty() {
-            tls = tls.member_names(&self.member_names);
-        }
-        if self.tls_optional {
-            tls = tls.optional();
-        }
-        Ok(Some(if self.anonymous_clients { tls.anonymous_clients() } else { tls }))
     }
 }
 

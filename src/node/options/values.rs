@@ -260,29 +260,29 @@ fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<OptionValue> {
     Some(OptionValue::Text(format!("{}{}", amount / factor, names[0])))
 }
 
-/// The address of an anchor's store. Its `Debug` form hides it, because it can contain a password.
+/// The value of an option that is a secret, or can contain a password. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct AnchorAddress(pub(super) String);
+pub struct SecretText(pub(super) String);
 
-impl From<&str> for AnchorAddress {
-    fn from(address: &str) -> Self {
-        Self(address.to_owned())
+impl From<&str> for SecretText {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
     }
 }
 
-impl std::fmt::Debug for AnchorAddress {
+impl std::fmt::Debug for SecretText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("AnchorAddress(..)")
+        f.write_str("SecretText(..)")
     }
 }
 
-pub(super) fn anchor(value: &OptionValue) -> Result<AnchorAddress, String> {
+pub(super) fn hidden(value: &OptionValue) -> Result<SecretText, String> {
     let advice = "is not one text, or has a quote at one end only: correct it";
-    text(value).map(AnchorAddress).map_err(|_| advice.to_owned())
+    text(value).map(SecretText).map_err(|_| advice.to_owned())
 }
 
-pub(super) fn write_anchor(address: Option<AnchorAddress>) -> Option<OptionValue> {
-    write_text(address.map(|it| it.0))
+pub(super) fn write_hidden(text: Option<SecretText>) -> Option<OptionValue> {
+    write_text(text.map(|it| it.0))
 }
 
 pub(super) fn write_text(text: Option<String>) -> Option<OptionValue> {

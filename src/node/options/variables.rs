@@ -88,7 +88,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
     for (field, value) in known {
         let not_text = |value: OsString| {
             let name = options.naming.of(field);
-            let value = if field == "anchor" { "hidden".into() } else { value };
+            let value = if fields::HIDDEN.contains(&field) { "hidden".into() } else { value };
             bad_option(format!("{name} is {value:?}, which is not text: write it in UTF-8"))
         };
         let value = OptionValue::Text(value.into_string().map_err(not_text)?);

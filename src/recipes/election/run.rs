@@ -11,10 +11,9 @@
 
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
-use crate::backoff::Backoff;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::recipes::AnyError;
-use crate::recipes::lost_session::{recover, unless_closed};
+use crate::recipes::lost_session::{Recovery, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
 use std::convert::identity;
@@ -32,10 +31,11 @@ macro_rules! run_terms {
         let mut election = $election.clone();
         unless_closed(&$election.session, async move {
             let mut shutdown = pin!(async { _ = $shutdown.await }.fuse());
+            let mut recovery = Recovery::new(&$election.name);
             while !shutdown.is_terminated() {
                 let held = select_biased! {
                     () = shutdown => break,
-                    held = election.campaign_until_elected(&name).fuse() => held?,
+                    held = election.campaign_until_elected(&name, &mut recovery).fuse() => held?,
                 };
                 let working = async { $work(held.0.clone()).await.map_err($to_error) };
                 let mut running = pin!(held.0.run_and_resign(working).fuse());
@@ -184,12 +184,16 @@ impl Election {
     }
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
-    async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
-        let mut pauses = Backoff::outage();
+    async fn campaign_until_elected(
+        &mut self,
+        name: &str,
+        recovery: &mut Recovery,
+    ) -> Result<ResignOnDrop> {
+        recovery.note_success();
         loop {
             match self.campaign(name).await {
                 Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),
-                Err(error) => recover(&mut self.session, error, &mut pauses).await?,
+                Err(error) => recovery.after(error, &mut self.session).await?,
             }
         }
     }

@@ -5,13 +5,12 @@
 
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
 use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun};
-use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Reason, Result, Work};
 use crate::fault::{Bug, bug};
 use crate::recipes::AnyError;
 use crate::recipes::guard::guard_methods;
-use crate::recipes::lost_session::{recover, unless_closed};
+use crate::recipes::lost_session::{Recovery, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
@@ -70,6 +69,7 @@ struct Runner<'a> {
     /// Whether this call has stored its schedule, or found it stored. It then follows the schedule of later processes.
     has_set_schedule: bool,
     warned: Option<Instant>,
+    recovery: Recovery,
     /// By how much this process tries each slot too late.
     delay: Duration,
     /// The revision of a start whose work never began, because the start was not saved; or 0.
@@ -167,6 +167,7 @@ impl Job {
             session,
             has_set_schedule: false,
             warned: None,
+            recovery: Recovery::new(&self.name),
             delay: Duration::ZERO,
             unsaved_start: AtomicU64::new(0),
         };
@@ -198,7 +199,7 @@ impl Runner<'_> {
         &mut self,
         mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
     ) -> Result<Option<StartedRun>> {
-        let mut pauses = Backoff::outage();
+        self.recovery.note_success();
         while !shutdown.is_terminated() {
             let due = select_biased! {
                 () = shutdown => break,
@@ -218,7 +219,7 @@ impl Runner<'_> {
                 Ok(Some(run)) => return Ok(Some(run)),
                 Err(error) if !shutdown.is_terminated() => select_biased! {
                     () = shutdown => {}
-                    recovered = recover(&mut self.session, error, &mut pauses).fuse() => recovered?,
+                    recovered = self.recovery.after(error, &mut self.session).fuse() => recovered?,
                 },
                 _ => {}
             }
@@ -383,12 +384,14 @@ impl Runner<'_> {
         let record =
             StoredRun { took_ms: Some(took.as_millis() as u64), error, ..run.record.clone() };
         let put = Op::put(&run.record_key, Codec::Json.encode(&record)?);
-        // Without this record the run counts as interrupted, and may start again. So wait for space if the group is full.
+        // Without this record the run counts as interrupted, and may start again. So wait for
+        // space or rights.
         while let Err(error) =
             until_answered(&self.session, || run.key.remove_with(vec![put.clone()])).await
         {
             self.warn(&format!("the end of a run may not be recorded: {error}"));
-            if *error.reason() != Reason::NoSpace || shutdown.is_terminated() {
+            let is_over = !self.session.is_alive() || *error.reason() == Reason::SessionLost;
+            if is_over || shutdown.is_terminated() || self.recovery.pause_after(error).is_err() {
                 break;
             }
             select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;

@@ -6,10 +6,9 @@ use super::claims::{ShardClaims, WorkChannels};
 use super::keys::{ProcessValue, ShardKeys};
 use super::planner::Planner;
 use super::shard::{ClaimedShard, Shard};
-use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
-use crate::recipes::lost_session::{recover, unless_closed};
+use crate::recipes::lost_session::{Recovery, unless_closed};
 use crate::recipes::range_copy::from_json;
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::{SessionKey, existing};
@@ -162,7 +161,8 @@ impl Shards {
         draining: &Draining,
         work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> Result<()> {
-        let (mut session, mut pauses) = (self.session.clone(), Backoff::outage());
+        let mut session = self.session.clone();
+        let mut recovery = Recovery::new(&self.name);
         loop {
             let result = {
                 let ((claimed, mut to_start), (has_ended, ended)) =
@@ -190,7 +190,7 @@ impl Shards {
             let Err(error) = result else { return draining.begun().await };
             select_biased! {
                 result = draining.begun().fuse() => return result,
-                recovered = recover(&mut session, error, &mut pauses).fuse() => recovered?,
+                recovered = recovery.after(error, &mut session).fuse() => recovered?,
             }
         }
     }

@@ -78,6 +78,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "backup", run: |input| in_folder(mvcc::fuzz::backup, input), heap: STATE },
     Target { name: "apply", run: |input| in_folder(mvcc::fuzz::apply, input), heap: COMMANDS },
     Target { name: "lmdb_file", run: |input| in_folder(mvcc::fuzz::lmdb_file, input), heap: FILE },
+    Target { name: "token", run: member::credentials::fuzz::token, heap: ANSWERS },
+    Target { name: "key_set", run: member::credentials::fuzz::key_set, heap: ANSWERS },
+    Target { name: "anchor", run: crate::anchor::fuzz::objects, heap: RECORDS },
 ];
 
 /// Looks up a target by its name.

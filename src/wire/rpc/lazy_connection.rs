@@ -22,7 +22,7 @@
 //! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
 use super::renewals::{Channel, OpenConnection, RenewalConnections};
-use crate::api::auth::AuthRequest;
+use crate::api::auth::{AuthRequest, LoginRequest};
 use crate::api::level::Level;
 use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
@@ -30,14 +30,13 @@ use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
-use crate::types::Credentials;
 use crate::wire::connection::{Connection, ConnectionTimeouts, ReceiveCounter};
 use crate::wire::dial::Dialer;
 use crate::wire::frame::FrameLimits;
 use crate::wire::limits::{
     BACK_OFF_MAX, BACK_OFF_MIN, CLIENT_IDLE, CONNECT_TIMEOUT, RPC_RESPONSE_BYTES_MAX, STALL,
 };
-use crate::wire::login::read_credentials;
+use crate::wire::login::ClientLogin;
 use crate::wire::preamble::{ConnectionKind, Endpoint};
 use crate::wire::socket::Socket;
 use crate::wire::transport::{
@@ -61,7 +60,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 1024;
 pub(super) struct RemoteServer {
     pub(super) dialer: Dialer,
     pub(super) caller: Endpoint,
-    pub(super) credentials: Option<Credentials>,
+    pub(super) credentials: Option<Arc<ClientLogin>>,
     /// The id of the server's group, once it is known. Later connections fail if the server is in another group.
     pub(super) group: OnceLock<u128>,
     /// Takes the payload of each goodbye frame.
@@ -283,7 +282,9 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     // A member of an older version has no users, and serves every client.
     let credentials = server.credentials.as_ref().filter(|_| callee.levels.highest >= Level::AUTH);
     if let Some(credentials) = credentials {
-        let login = timeout(CONNECT_TIMEOUT, log_in(&server, &client, credentials));
+        let send = |login| send_login(&server, &client, login);
+        let login =
+            timeout(CONNECT_TIMEOUT, Box::pin(credentials.log_in(&server.dialer.address, &send)));
         let login = select_biased! {
             login = login.fuse() => login.unwrap_or_else(|_| Err(server.dialer.timed_out())),
             _ = dispatch.as_mut().fuse() => Err(server.dialer.unreachable("the connection broke")),
@@ -340,13 +341,11 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
 }
 
 #[boxed]
-async fn log_in(
+async fn send_login(
     server: &RemoteServer,
     channel: &Channel,
-    credentials: &Credentials,
+    login: LoginRequest,
 ) -> Result<(), Error> {
-    // The file was readable when the client was created, and may just be being replaced. So let the client retry.
-    let login = read_credentials(credentials).await.map_err(|it| server.dialer.unreachable(&it))?;
     let request = Request::Auth(Arc::new(AuthRequest::Login(login)));
     api::check_outgoing(&request)?;
     let mut payload = vec![0; TIMEOUT_BYTES];

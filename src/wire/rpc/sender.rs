@@ -7,10 +7,10 @@ use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
-use crate::types::Credentials;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
 use crate::wire::limits::RPC_REQUEST_BYTES_MAX;
+use crate::wire::login::ClientLogin;
 use crate::wire::preamble::Endpoint;
 use crate::wire::security::Security;
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout};
@@ -53,7 +53,7 @@ impl CallSender {
     pub(super) fn new(
         address: String,
         caller: Endpoint,
-        (security, credentials): (Security, Option<Credentials>),
+        (security, credentials): (Security, Option<Arc<ClientLogin>>),
         runtime: Handle,
         renewals: Option<RenewalConnections>,
     ) -> Self {

@@ -10,6 +10,7 @@
 //!   [`Budget`] of memory, for the requests that are being handled and the responses that are being written. A response
 //!   that does not fit waits, and meanwhile counts against a second budget of the same size, the backlog. If the
 //!   backlog is full too, the server replaces a large response by an error, although it has handled the request.
+//! - The same happens while all clients together have used up the server's [`ClientMemory`].
 
 use crate::api::level::Level;
 use crate::api::{Call, PushSink, Request, Response};
@@ -21,6 +22,7 @@ use crate::logging::{Library, quiet};
 use crate::wire::connection::{Connection, ConnectionError};
 use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
+use crate::wire::memory::{ClientMemory, SMALL_BYTES};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -41,8 +43,6 @@ use tower::ServiceExt;
 /// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
 /// tokio takes the number of permits to acquire as a `u32`.
 const BUDGET_UNIT: usize = 1024;
-/// A response up to this size is sent even when memory is short, because an error would be about as large.
-const SMALL_BYTES: usize = 4 * 1024;
 /// How many responses may be queued for the task that writes to the connection. If the queue is full, handlers wait.
 const RESPONSES_WAITING_MAX: usize = 64;
 
@@ -82,6 +82,7 @@ struct ConnectionContext {
     budget: Budget,
     /// Limits the memory of finished responses that are waiting for space in `budget`.
     backlog: Budget,
+    shared: ClientMemory,
     calls: Semaphore,
     follows: Semaphore,
     traffic: Traffic,
@@ -103,6 +104,11 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
     let (pushes, pushed) = unbounded();
     let goodbye = shutdown.clone().goodbye(level);
+    // Clients must not use up the memory for the requests that members forward.
+    let shared = connection
+        .memory
+        .as_ref()
+        .map_or_else(|| ClientMemory::new(usize::MAX), ClientMemory::part);
     let transport = ServerTransport::new(connection, goodbye, overloaded, pushed);
     let config = tarpc::server::Config { pending_response_buffer: RESPONSES_WAITING_MAX };
     let requests = BaseChannel::new(config, transport)
@@ -113,6 +119,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         level,
         budget: Budget::new(bounds.bytes_in_flight),
         backlog: Budget::new(bounds.bytes_in_flight),
+        shared,
         calls: Semaphore::new(bounds.calls),
         follows: Semaphore::new(bounds.follows),
         traffic,
@@ -172,13 +179,16 @@ fn log_end(error: &tarpc::ChannelError<ConnectionError>) {
 struct Admitted<'a> {
     call: Call,
     _memory: OwnedSemaphorePermit,
+    _shared: ClientMemory,
     _slot: SemaphorePermit<'a>,
 }
 
 impl ConnectionContext {
     async fn reply(&self, id: u64, incoming: IncomingCall) -> OutgoingReply {
         let received = incoming.body.len();
-        let (is_write, mut payload) = self.payload(id, incoming).await;
+        let (is_write, payload) = self.payload(id, incoming).await;
+        let overloaded = || encode(&Err(unknown_if(is_write, Reason::TooManyRequests)));
+        let mut payload = self.shared.hold(payload).unwrap_or_else(overloaded);
         self.traffic.count(received, payload.len());
         // The request has released its part of the budget by now, so waiting for the budget below cannot deadlock.
         if let Some(memory) = self.budget.try_take(payload.len()) {
@@ -187,7 +197,7 @@ impl ConnectionContext {
         let backlog = self.backlog.try_take(payload.len());
         // If the backlog is full, replace a large response by an error. Replacing a small one would save no memory.
         if backlog.is_none() && payload.len() > SMALL_BYTES {
-            payload = encode(&Err(unknown_if(is_write, Reason::TooManyRequests)));
+            payload = overloaded();
         }
         let memory = self.budget.take(payload.len()).await;
         OutgoingReply { payload, _memory: memory }
@@ -211,6 +221,7 @@ impl ConnectionContext {
     fn admit(&self, id: u64, incoming: IncomingCall) -> Result<Admitted<'_>, Reason> {
         let IncomingCall { method, timeout, body } = incoming;
         let memory = self.budget.try_take(body.len()).ok_or(Reason::TooManyRequests)?;
+        let shared = self.shared.take(body.len()).ok_or(Reason::TooManyRequests)?;
         let mut request = Request::read_body(method, body).map_err(|_| Reason::Malformed {
             what: format!("{UNKNOWN_REQUEST}: method {method}"),
         })?;
@@ -220,13 +231,20 @@ impl ConnectionContext {
         let follow = matches!(request, Request::Watch(_));
         let slots = if follow { &self.follows } else { &self.calls };
         let slot = slots.try_acquire().map_err(|_| Reason::TooManyRequests)?;
-        Ok(Admitted { call: Call { request, timeout }, _memory: memory, _slot: slot })
+        Ok(Admitted {
+            call: Call { request, timeout },
+            _memory: memory,
+            _shared: shared,
+            _slot: slot,
+        })
     }
 
     fn push_sink(&self, id: u64) -> PushSink {
         let (budget, pushes, traffic) =
             (self.budget.clone(), self.pushes.clone(), self.traffic.clone());
+        let shared = self.shared.part();
         PushSink::new(move |payload| {
+            let Some(payload) = shared.hold(payload) else { return false };
             let Some(memory) = budget.try_take(payload.len()) else { return false };
             traffic.count(0, payload.len());
             pushes.unbounded_send((id, OutgoingReply { payload, _memory: Some(memory) })).is_ok()

@@ -11,8 +11,10 @@ use super::files::{
 };
 use super::provider::provider;
 use super::refusals::unsupported_signature;
+use super::secret;
 use super::verifier::{FurtherNames, MemberVerifier};
 use crate::error::Result;
+use crate::types::Secret;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,14 +29,33 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, 
 /// The ALPN name of the protocol. A TLS server for another protocol refuses a client that offers only this name.
 const PROTOCOL: &[u8] = b"quorate";
 
+/// What a process needs to recognize the members.
+#[derive(Clone, Debug)]
+pub(super) enum Trust {
+    Authority(PathBuf),
+    Secret(Secret),
+    SecretFile(PathBuf),
+}
+
+impl fmt::Display for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Authority(path) => path.display().fmt(f),
+            Self::Secret(_) => f.write_str("the group's secret"),
+            Self::SecretFile(path) => write!(f, "the secret in {}", path.display()),
+        }
+    }
+}
+
 /// The file paths and options that the application has set through `Tls`.
 #[derive(Clone, Debug)]
 pub(super) struct TlsSettings {
-    pub(super) authority: PathBuf,
+    pub(super) trust: Trust,
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) member_names: Vec<String>,
     pub(super) further_names: FurtherNames,
     pub(super) allows_anonymous: bool,
+    pub(super) refuses_wildcards: bool,
     /// Whether plain text is used with peers that have no TLS.
     pub(super) is_optional: bool,
     /// Whether the certificate in `identity` must be a member's certificate.
@@ -46,7 +67,8 @@ pub(super) struct TlsSettings {
 /// The raw bytes of the PEM files. `identity` holds the certificate file and the key file, in that order.
 #[derive(PartialEq, Eq)]
 pub(super) struct TlsFiles {
-    pub(super) authority: Vec<u8>,
+    /// The certificates of the authority, or the secrets.
+    pub(super) trusted: Vec<u8>,
     pub(super) identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -63,18 +85,29 @@ pub(super) struct RustlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     /// `None` if this process has no certificate, and so cannot accept connections.
     pub(super) server: Option<Arc<ServerConfig>>,
-    pub(super) members: Arc<MemberVerifier>,
+    /// `None` with a secret: each process that completes the handshake is then a member.
+    pub(super) members: Option<Arc<MemberVerifier>>,
 }
 
 impl TlsSettings {
     /// Builds the rustls configurations from the contents of the files. Also returns warnings for the log.
     pub(super) fn configs(&self, files: &TlsFiles) -> Result<(RustlsConfigs, Vec<String>)> {
+        let Trust::Authority(path) = &self.trust else {
+            if self.identity.is_some() || self.allows_anonymous {
+                let detail = "a secret excludes identity() and anonymous_clients(): remove them";
+                return Err(bad_option(detail.to_owned()));
+            }
+            let (client, server) = secret::configs(&files.trusted, &self.trust.to_string())?;
+            let client = harden_client(client);
+            let server = Some(harden_server(server));
+            return Ok((RustlsConfigs { client, server, members: None }, Vec::new()));
+        };
         let mut notes = Vec::new();
-        let authorities = certificates(&self.authority, &files.authority, &mut notes)?;
-        notes.extend(out_of_time(&self.authority, &authorities));
+        let authorities = certificates(path, &files.trusted, &mut notes)?;
+        notes.extend(out_of_time(path, &authorities));
         let mut roots = RootCertStore::empty();
         for (index, authority) in authorities.iter().enumerate() {
-            let (file, number) = (self.authority.display(), index + 1);
+            let (file, number) = (path.display(), index + 1);
             roots.add(authority.clone()).map_err(|error| {
                 let detail = format!("{file}: certificate {number} is not that of an authority");
                 bad_option(format!("{detail}: {error}"))
@@ -86,6 +119,7 @@ impl TlsSettings {
             Arc::clone(&provider),
             &self.member_names,
             self.further_names.clone(),
+            self.refuses_wildcards,
         )?;
         let members = Arc::new(members);
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -97,10 +131,10 @@ impl TlsSettings {
             self.identity.as_ref().zip(files.identity.as_ref())
         else {
             if let Some(fault) = fault_of_authorities(&authorities) {
-                return Err(bad_option(format!("{}: {fault}", self.authority.display())));
+                return Err(bad_option(format!("{}: {fault}", path.display())));
             }
-            let client = Arc::new(harden(client.with_no_client_auth()));
-            return Ok((RustlsConfigs { client, server: None, members }, notes));
+            let client = harden_client(client.with_no_client_auth());
+            return Ok((RustlsConfigs { client, server: None, members: Some(members) }, notes));
         };
         let chain = certificates(file, chain, &mut notes)?;
         let keys = private_keys(key_file, keys, &chain)?;
@@ -112,16 +146,13 @@ impl TlsSettings {
         self.check_own(file, &shown.cert, &authorities, &members, &*clients)?;
         let shown = Arc::new(SingleCertAndKey::from(shown));
         let client = client.with_client_cert_resolver(Arc::clone(&shown) as Arc<_>);
-        let mut server = ServerConfig::builder_with_provider(provider)
+        let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| bad_option(error.to_string()))?
             .with_client_cert_verifier(clients)
             .with_cert_resolver(shown);
-        server.alpn_protocols = vec![PROTOCOL.to_vec()];
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
-        let (client, server) = (Arc::new(harden(client)), Some(Arc::new(server)));
-        Ok((RustlsConfigs { client, server, members }, notes))
+        let server = Some(harden_server(server));
+        Ok((RustlsConfigs { client: harden_client(client), server, members: Some(members) }, notes))
     }
 
     /// Fails if members or clients would refuse our own certificate for any reason other than its validity period.
@@ -134,7 +165,7 @@ impl TlsSettings {
         clients: &dyn ClientCertVerifier,
     ) -> Result<()> {
         let Some((own, between)) = chain.split_first() else { return Ok(()) };
-        let (file, ca) = (file.display(), self.authority.display());
+        let (file, ca) = (file.display(), &self.trust);
         let verified = clients.verify_client_cert(own, between, UnixTime::now());
         if let Err(error) = verified
             && !is_out_of_time(&error)
@@ -180,10 +211,17 @@ impl TlsSettings {
     }
 }
 
-fn harden(mut client: ClientConfig) -> ClientConfig {
+fn harden_server(mut server: ServerConfig) -> Arc<ServerConfig> {
+    server.alpn_protocols = vec![PROTOCOL.to_vec()];
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Arc::new(server)
+}
+
+fn harden_client(mut client: ClientConfig) -> Arc<ClientConfig> {
     client.alpn_protocols = vec![PROTOCOL.to_vec()];
     client.resumption = Resumption::disabled();
-    client
+    Arc::new(client)
 }
 
 /// Describes the first certificate in a file that has expired or is not valid yet, and says how many more there are.

@@ -36,6 +36,14 @@ pub(super) fn load(
         PrivateKeyDer::Pkcs8(key) => any(key.secret_pkcs8_der(), certificates),
         _ => Err("its private key has an unknown encoding".to_owned()),
     }?;
+    Ok(signing_key(pair))
+}
+
+pub(super) fn from_seed(seed: &[u8; 32]) -> Option<Arc<dyn SigningKey>> {
+    Ed25519KeyPair::from_seed_unchecked(seed).ok().map(Pair::Ed25519).map(signing_key)
+}
+
+fn signing_key(pair: Pair) -> Arc<dyn SigningKey> {
     let (algorithm, public) = match &pair {
         Pair::P256(pair) => (&alg_id::ECDSA_P256, pair.public_key().as_ref()),
         Pair::P384(pair) => (&alg_id::ECDSA_P384, pair.public_key().as_ref()),
@@ -45,7 +53,7 @@ pub(super) fn load(
     let algorithm = encode(SEQUENCE, &[algorithm.as_ref()]);
     // A bit string begins with the number of unused bits in its last byte.
     let public = encode(SEQUENCE, &[&algorithm, &encode(BIT_STRING, &[&[0], public])]);
-    Ok(Arc::new(Key { public: public.into(), pair: Arc::new(pair) }))
+    Arc::new(Key { public: public.into(), pair: Arc::new(pair) })
 }
 
 /// Loads a key of any supported algorithm from PKCS #8 format, whose header names the algorithm.

@@ -8,7 +8,7 @@ use crate::logging::LoggedCondition;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 const ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04];
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
@@ -69,6 +69,14 @@ pub(super) fn describe(error: &Error) -> String {
         return cause;
     }
     let meaning = match error {
+        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)
+        | Error::AlertReceived(Alert::AccessDenied) => {
+            return "the other side has another secret: give both the same QUORATE_SECRET".into();
+        }
+        Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
+        | Error::AlertReceived(Alert::HandshakeFailure) => {
+            "does one side have a secret, and the other certificates?"
+        }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "no authority that this side trusts has signed it"
         }

@@ -7,6 +7,7 @@
 use super::files::bad_option;
 use crate::error::Result;
 use crate::poison::IgnorePoison;
+use crate::wire::shown::CertificateNames;
 use std::sync::{Arc, RwLock};
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -50,6 +51,7 @@ pub(super) struct MemberVerifier {
     /// The names that mark a certificate as that of a member. Never empty.
     names: Vec<ServerName<'static>>,
     further: FurtherNames,
+    refuses_wildcards: bool,
 }
 
 impl MemberVerifier {
@@ -59,6 +61,7 @@ impl MemberVerifier {
         provider: Arc<CryptoProvider>,
         names: &[String],
         further: FurtherNames,
+        refuses_wildcards: bool,
     ) -> Result<Self> {
         let names = parse_names(names)?;
         if names.is_empty() {
@@ -67,7 +70,12 @@ impl MemberVerifier {
             ));
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-        Ok(Self { chain: chain.map_err(|error| bad_option(error.to_string()))?, names, further })
+        Ok(Self {
+            chain: chain.map_err(|error| bad_option(error.to_string()))?,
+            names,
+            further,
+            refuses_wildcards,
+        })
     }
 
     /// The server name (SNI) that a client sends in the handshake. Any of `names` would work, because a member shows
@@ -78,10 +86,21 @@ impl MemberVerifier {
 
     /// Whether `certificate` is valid for one of the member names. The caller must already have verified its chain.
     pub(super) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
-        ParsedCertificate::try_from(certificate).is_ok_and(|certificate| {
-            let is_valid = |name: &ServerName<'_>| verify_server_name(&certificate, name).is_ok();
-            self.names.iter().chain(&self.further.get()).any(is_valid)
-        })
+        self.has_name(certificate, self.refuses_wildcards)
+    }
+
+    /// Like `has`. With `is_exact`, a wildcard in the certificate does not count.
+    pub(super) fn has_name(&self, certificate: &CertificateDer<'_>, is_exact: bool) -> bool {
+        let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
+        let is_listed = |name: &ServerName<'_>| {
+            let ServerName::DnsName(name) = name else { return true };
+            let name = name.as_ref().trim_end_matches('.').to_ascii_lowercase();
+            CertificateNames::read(certificate).alternative.contains(&name)
+        };
+        let is_valid = |name: &ServerName<'_>| {
+            verify_server_name(&parsed, name).is_ok() && (!is_exact || is_listed(name))
+        };
+        self.names.iter().chain(&self.further.get()).any(is_valid)
     }
 
     /// Verifies the certificate of a server as rustls does, but accepts any of the names.
@@ -99,6 +118,9 @@ impl MemberVerifier {
             if verified.is_ok() {
                 break;
             }
+        }
+        if verified.is_ok() && self.refuses_wildcards && !self.has(shown) {
+            return Err(CertificateError::NotValidForName.into());
         }
         verified
     }

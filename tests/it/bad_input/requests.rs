@@ -155,7 +155,7 @@ async fn an_oversized_transaction_is_refused_and_none_of_its_operations_is_appli
     assert_eq!(*error.reason(), Reason::RequestTooLarge { actual: 2_097_164, limit: 1_572_864 });
 
     let deep = (0..9).fold(put(0), |op, _| Op::txn([], [op], []));
-    let error = refused(client.txn().then(deep).await, kind, "the transaction has 9 operations");
+    let error = refused(client.txn().then(deep).await, kind, "nested too deep");
     assert!(matches!(error.reason(), Reason::TooManyOperations { .. }));
 
     let twice = client.txn().then(put(1)).then(put(1));

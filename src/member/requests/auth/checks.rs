@@ -77,6 +77,9 @@ impl Gateway {
     }
 
     pub(super) fn rights<'a>(&self, policy: &'a PolicyState) -> Result<Rights<'a>, Reason> {
+        if let Some(reason) = self.context.closure(policy).filter(|_| !self.is_trusted()) {
+            return Err(reason);
+        }
         policy.rights(if policy.is_enabled() { self.caller(policy)? } else { Caller::Member })
     }
 
@@ -97,7 +100,7 @@ impl Gateway {
         if let Ok(passed) = check(self.context.version()?.policy()) {
             return Ok(passed);
         }
-        self.context.catch_up_if_possible(deadline).await?;
+        self.context.catch_up_with_policy(deadline).await?;
         Ok(check(self.context.version()?.policy())?)
     }
 

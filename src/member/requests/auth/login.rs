@@ -42,6 +42,8 @@ pub(crate) async fn verify(
     match &verified {
         // The login that has produced the token is in the audit log already.
         Ok(Verified { token: Some(digest), .. }) => context.auth.used_tokens.note(*digest),
+        // A client of etcd's API sends its token with each call.
+        Ok(_) if matches!(request, LoginRequest::Token(it) if !audit.is_new_token(&it.0)) => {}
         Ok(Verified { caller, .. }) => {
             if let Some(stored) = context.version()?.policy().user_of(*caller) {
                 audit.login(node, &stored.user.name, with);
@@ -79,8 +81,11 @@ async fn attempt(
         }
         // A JSON Web Token has three parts. The group's own tokens have one.
         LoginRequest::Token(token) if token.0.contains('.') => {
-            let caller =
-                crate::member::credentials::jwt::verify(context.version()?.policy(), token);
+            let caller = crate::member::credentials::jwt::verify(
+                context.version()?.policy(),
+                token,
+                &context.auth.strictness,
+            );
             Ok(Verified::of(
                 caller.map_err(|detail| Reason::from(LoginRefusal::BadToken { detail }))?,
             ))

@@ -12,6 +12,7 @@
 //! | [`writes`] | names the caller in each proposal, and refuses forbidden writes before the log |
 //! | [`users`] | answers the requests about users and roles |
 //! | [`login`] | verifies [credentials](crate::member::credentials) |
+//! | [`protecting`] | switches authentication on in a new group of a protected service |
 //! | [`token_ticks`] | the task that ends idle tokens |
 //!
 //! Invariants
@@ -22,6 +23,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod login;
+pub(crate) mod protecting;
 pub(crate) mod token_ticks;
 mod users;
 mod writes;

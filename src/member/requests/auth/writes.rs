@@ -3,8 +3,9 @@
 //! Apply decides about every write. The check here only keeps a caller without rights from filling the log. It never
 //! refuses the retry of a single write, whose first attempt may have been applied before the right was revoked.
 
-use crate::api::auth::Caller;
-use crate::api::{Applied, CommandKind, EncodedProposal};
+use super::protecting::protect;
+use crate::api::auth::{Caller, PolicyChange};
+use crate::api::{Applied, Command, CommandKind, EncodedProposal};
 use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::fault::{Bug, bug};
@@ -14,6 +15,7 @@ use crate::member::requests::record::RequestTimes;
 use crate::mvcc::PolicyState;
 use crate::telemetry::audit;
 use std::collections::BTreeMap;
+use tokio::time::Instant;
 
 impl Gateway {
     /// Names the callers, and returns whether the proposals can go to the log at once. If not, they must go through
@@ -47,6 +49,11 @@ impl Gateway {
         let deadline = self.before_answer(times.deadline);
         if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
             wait_for_auth(&self.context, deadline).await?;
+            for command in proposals.iter().filter_map(|it| it.command().ok()) {
+                if let Command::Policy(change) = command {
+                    self.prepare_change(&change, deadline).await?;
+                }
+            }
         }
         let mut is_current = false;
         let mut refusals = loop {
@@ -57,10 +64,10 @@ impl Gateway {
                 Err(reason) if is_current || reason == LoginRefusal::Ended.into() => {
                     return Err(reason.into());
                 }
-                _ if self.context.catch_up_if_possible(deadline).await? => is_current = true,
+                _ if self.context.catch_up_with_policy(deadline).await? => is_current = true,
                 // This member may lack the entry that gives the right. Leave the decision to apply.
-                Ok(_) => break BTreeMap::new(),
-                Err(_) => return Err(Reason::NoLeader.into()),
+                Ok(_) if self.context.present_closure().is_none() => break BTreeMap::new(),
+                _ => return Err(Reason::NoLeader.into()),
             }
         };
         let count = proposals.len();
@@ -81,6 +88,19 @@ impl Gateway {
         Ok((0..count).filter_map(outcome).collect())
     }
 
+    async fn prepare_change(&self, change: &PolicyChange, deadline: Instant) -> Result<(), Error> {
+        match change {
+            PolicyChange::Protect { .. } => Ok(()),
+            PolicyChange::Disable if self.context.auth.options.is_required => {
+                let detail = "the members require authentication: start them without require_auth and policy_file";
+                Err(Reason::BadOption { detail: detail.to_owned() }.into())
+            }
+            _ if self.context.auth.options.initial_policy.is_none() => Ok(()),
+            // After any other change the group would not get its initial policy.
+            _ => protect(&self.context, deadline).await,
+        }
+    }
+
     /// Names the callers. Returns the refusals of single proposals by their positions, or the refusal of the whole call.
     /// An empty map needs no allocation.
     fn check_writes(
@@ -91,14 +111,27 @@ impl Gateway {
     ) -> Result<BTreeMap<usize, Reason>, Reason> {
         let mut refusals = BTreeMap::new();
         if !policy.is_enabled() {
-            // If authentication is on when these entries are applied, they have no effect, and the client repeats them.
-            proposals.iter_mut().for_each(|proposal| proposal.caller = None);
+            let closure = self.context.closure(policy);
+            for (at, proposal) in proposals.iter_mut().enumerate() {
+                match closure.as_ref().filter(|_| !self.is_from_member(proposal)) {
+                    Some(reason) => drop(refusals.insert(at, reason.clone())),
+                    // If authentication is on when the entry is applied, the client has to
+                    // repeat it.
+                    None => proposal.caller = None,
+                }
+            }
         } else if !self.is_forwarded_by_member(policy, forwarded) {
             self.name_callers(policy, proposals)?;
             let all = proposals.iter().enumerate();
             refusals.extend(all.filter_map(|(at, it)| Some((at, refusal(policy, it)?))));
         }
         Ok(refusals)
+    }
+
+    fn is_from_member(&self, proposal: &EncodedProposal) -> bool {
+        // All clients of a node share its client id.
+        (self.connection.is_none() && proposal.summary.kind == CommandKind::Register)
+            || (self.is_trusted() && proposal.caller.is_none_or(|it| it == Caller::Member))
     }
 
     /// Whether another member has received the writes from their clients. They then keep the callers that it has named,

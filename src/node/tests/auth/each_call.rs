@@ -232,6 +232,7 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
             it.trusted().put("a/leased", "").lease(lease).await.unwrap();
             it.group.node(member).ready().await.unwrap();
             let endpoint = Endpoint { levels: Levels::only(level), ..Endpoint::client() };
+            let login = login.map(crate::wire::ClientLogin::new).map(Arc::new);
             let (address, security) =
                 (it.group.addresses[member].clone(), (Security::Tls(tls), login));
             let stub =

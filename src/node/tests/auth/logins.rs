@@ -264,3 +264,23 @@ async fn a_thousand_logins_at_once_cause_no_election() {
     assert!(it.group.running().all(|node| node.status().term == term));
     it.group.shutdown().await;
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hashes_leave_no_memory_behind() {
+    if !crate::node::tests::reports::is_alone("auth::logins::hashes_leave_no_memory_behind") {
+        return;
+    }
+    let own_kib = || -> u64 {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let mut it = Protected::start(1, policy()).await;
+    let before = own_kib();
+    let auth = it.auth();
+    for _ in 0..15 {
+        tokio::try_join!(auth.set_password("ann", "a"), auth.set_password("bob", "b")).unwrap();
+    }
+    assert!(own_kib() < before + 15 * 1024, "from {before} to {} KiB", own_kib());
+    it.group.shutdown().await;
+}

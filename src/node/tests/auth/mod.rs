@@ -1,9 +1,13 @@
 //! Tests of users and roles in a running group with TLS.
 
 mod each_call;
+mod group_secret;
 mod logins;
+mod protecting;
+mod rotation;
 mod running;
 mod secrets;
+mod strictness;
 
 use super::*;
 use crate::client::ClientBuilder;
@@ -50,6 +54,14 @@ impl Protected {
         let it = Self::prepared(members, policy).await;
         it.auth().enable().await.unwrap();
         it
+    }
+
+    /// Restarts all members with a further option.
+    async fn restart_with(&mut self, option: fn(NodeBuilder) -> NodeBuilder) {
+        self.group.shutdown().await;
+        let before = std::mem::replace(&mut self.group.options, Box::new(|_, it| it));
+        self.group.options = Box::new(move |index, it| option(before(index, it)));
+        self.group.start_all().await;
     }
 
     fn trusted(&self) -> Client {

@@ -1,5 +1,6 @@
 //! Tests that the audit log has what happened, and that no log and no file has a secret.
 
+use super::logins::{ISSUER, claims, issuer_key};
 use super::*;
 use crate::logging::tests::Records;
 use crate::node::tests::reports::is_alone;
@@ -22,7 +23,13 @@ async fn the_audit_log_has_logins_denials_and_changes_and_nothing_has_a_secret()
     }
     let log = Records::up_to(tracing::Level::TRACE);
     tracing::subscriber::set_global_default(log.clone()).unwrap();
-    let mut it = Protected::start(1, policy()).await;
+    let (keys, sign) = issuer_key();
+    let policy = policy().issuer(Issuer::new(ISSUER, "quorate", keys));
+    let mut it = Protected::start(1, policy.user(User::new("pod").subject(ISSUER, "pod"))).await;
+    let signed = Credentials::token(sign(&claims("pod")));
+    for _ in 0..3 {
+        it.group.node(0).authenticator().log_in(&signed).await.unwrap();
+    }
     let (ann, wrong) = (it.ann(0).await, "a wrong password");
     let token = ann.auth().token().await.unwrap();
     let by_token = it.log_in(0, Credentials::token(&token)).await.unwrap();
@@ -34,6 +41,7 @@ async fn the_audit_log_has_logins_denials_and_changes_and_nothing_has_a_secret()
     }
 
     let count = |words: &[&str]| log.containing(words).len();
+    assert_eq!(count(&["quorate::audit", "logged in", "JSON Web Token"]), 1);
     assert_eq!(count(&["INFO quorate::audit", "logged in", "user=\"ann\"", "password"]), 1);
     assert_eq!(count(&["INFO quorate::audit", "denied", "login", "user=\"ann\""]), 1);
     assert_eq!(count(&["INFO quorate::audit", "user=\"root\"", "grant `monitor` to role"]), 1);

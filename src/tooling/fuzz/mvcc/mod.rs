@@ -61,6 +61,13 @@ fn close(store: Store) {
     assert!(store.close(Duration::from_secs(10)), "something keeps the state open");
 }
 
+/// The state of a group that has applied `policy`.
+pub(crate) fn stored(policy: crate::types::Policy) -> super::PolicyState {
+    let change = crate::api::auth::PolicyChange::Apply(policy);
+    let row = super::policy_changes::changed(&Default::default(), &change);
+    super::PolicyState::new(row.ok().flatten().unwrap_or_default())
+}
+
 /// Named inputs for the initial corpus of these targets.
 #[cfg(test)]
 pub(crate) mod seeds {

@@ -1,0 +1,16 @@
+//! The fuzz target for the two objects of an anchor.
+
+use super::objects::{AnchorBackup, AnchorRecord};
+
+/// Decodes the input as each object. Also adds correct checksums, which a fuzzer would not find.
+pub(crate) fn objects(input: &[u8]) {
+    let _ = AnchorRecord::decode(input, "a").map_err(|error| error.to_string());
+    if let Ok(record) = serde_json::from_slice::<AnchorRecord>(input) {
+        let _ = (record.permit(), record.has_only_dead_sessions());
+        assert_eq!(AnchorRecord::decode(&record.encode(), &record.name), Ok(record));
+    }
+    let sealed = [input, &crc32c::crc32c(input).to_be_bytes()].concat();
+    if let Ok(backup) = AnchorBackup::decode(&sealed, "a") {
+        assert_eq!(AnchorBackup::decode(&backup.encode(), "a"), Ok(backup));
+    }
+}

@@ -20,6 +20,9 @@ pub(crate) struct Connection {
     #[arg(long, global = true, env = "QUORATE_ENDPOINTS", value_name = "ADDRESSES")]
     #[arg(hide_env_values = true)] // a mistyped address can contain a password
     endpoints: Vec<String>,
+    /// Encrypt with the group's secret in this file. QUORATE_SECRET can have the secret itself
+    #[arg(long, global = true, env = "QUORATE_SECRET_FILE", value_name = "FILE", value_parser = file())]
+    secret_file: Option<PathBuf>,
     /// Encrypt, and trust the authorities in this PEM file
     #[arg(long, global = true, env = "QUORATE_CACERT", value_name = "FILE", value_parser = file())]
     cacert: Option<PathBuf>,
@@ -33,6 +36,9 @@ pub(crate) struct Connection {
     /// The names in the certificates of members [default: member.quorate.internal]
     #[arg(long, global = true, env = "QUORATE_MEMBER_NAMES", value_name = "NAMES")]
     member_names: Vec<String>,
+    /// Take no wildcard certificate for a member's. With `serve`, refuse all loose identities
+    #[arg(long, global = true, env = "QUORATE_STRICT_IDENTITIES", value_parser = typed::switch)]
+    strict_identities: bool,
     /// Allow unencrypted connections to addresses that are not loopback
     #[arg(long, global = true, env = "QUORATE_PLAINTEXT", value_parser = typed::switch)]
     plaintext: bool,
@@ -86,11 +92,23 @@ impl Connection {
         if let Some(credentials) = self.login.credentials()? {
             builder = builder.credentials(credentials);
         }
+        if let Some(secret) = self.secret() {
+            if self.plaintext || self.tls()?.is_some() {
+                return Err(Failure::usage(
+                    "a secret (QUORATE_SECRET, --secret-file) excludes --cacert and --plaintext: \
+                     leave one of them out",
+                ));
+            }
+            return Ok(builder.tls(secret));
+        }
         match (self.tls()?, self.plaintext) {
             (Some(_), true) => Err(Failure::usage(
                 "--cacert (QUORATE_CACERT) and --plaintext (QUORATE_PLAINTEXT) exclude each other: \
                  leave one of them out",
             )),
+            (Some(tls), false) if self.strict_identities => {
+                Ok(builder.tls(tls.exact_member_names()))
+            }
             (Some(tls), false) => Ok(builder.tls(tls)),
             (None, true) => Ok(builder.plaintext()),
             (None, false) => Ok(builder),
@@ -102,7 +120,7 @@ impl Connection {
     }
 
     pub(crate) fn has_tls(&self) -> bool {
-        given(&self.cacert).is_some()
+        given(&self.cacert).is_some() || self.secret().is_some()
     }
 
     pub(crate) fn has_certificate(&self) -> bool {
@@ -117,6 +135,14 @@ impl Connection {
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let endpoints = self.endpoints()?;
         Ok(self.builder()?.endpoints(endpoints).connect().await?)
+    }
+
+    /// The secret itself has no flag, because all users of a host can read the arguments of a
+    /// process.
+    pub(crate) fn secret(&self) -> Option<Tls> {
+        let text = std::env::var_os("QUORATE_SECRET").unwrap_or_default();
+        let text = Some(text.to_string_lossy()).filter(|it| !typed::trim(it).is_empty());
+        given(&self.secret_file).map(Tls::secret_file).or(text.map(Tls::secret))
     }
 
     fn tls(&self) -> Result<Option<Tls>, Failure> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::fmt::Write;
 
 /// Whether a terminal would obey the character, or would hide it or reorder the text around it.
-fn is_unsafe(char: char) -> bool {
+pub(crate) fn is_unsafe(char: char) -> bool {
     char.is_control()
         || matches!(char, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
         || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
@@ -25,6 +25,14 @@ pub(crate) fn text(text: &str) -> String {
         }
     }
     safe
+}
+
+/// Quotes an argument of a suggested command, so that a shell passes it on unchanged.
+pub(crate) fn argument(word: &str) -> String {
+    match word.chars().all(|it| it.is_alphanumeric() || "%+,-./:@_".contains(it)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
 }
 
 /// Shows a key or a value. Backslashes are doubled, so that different bytes never look the same.
@@ -65,6 +73,15 @@ mod tests {
     fn control_characters_and_invalid_bytes_are_escaped() {
         assert_eq!(bytes(b"a\x1b[2J\n\\\xff"), r"a\x1b[2J\n\\\xff");
         assert_eq!(bytes("grün \u{9b}\u{202e}".as_bytes()), r"grün \u{9b}\u{202e}");
+    }
+
+    #[test]
+    fn a_shell_passes_a_quoted_argument_on_unchanged() {
+        for word in ["a/b", "a;$(date)", "'`date`\"", "~/*"] {
+            let script = format!("printf %s {}", argument(word));
+            let shell = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(shell.stdout, word.as_bytes());
+        }
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl From<io::Error> for Failure {
 const HINTS: [(&str, &str); 4] = [
     ("CertificateRequired", "give this client a certificate with --cert and --key"),
     ("plaintext()", "the flag for plaintext() is --plaintext"),
-    ("tls()", "the flags for tls() are --cacert, --cert and --key"),
+    ("tls()", "the flags for tls() are --cacert, --cert and --key, or --secret-file"),
     ("`Tls::new`", "the flags for these files are --cacert, --cert and --key"),
 ];
 
@@ -151,7 +151,8 @@ fn to_grant(needed: &Permission) -> String {
         let (kind @ ("lock" | "election"), rest) = key.split_once('/')? else { return None };
         format!("{kind} {}", rest.split_once('/')?.0).parse::<Permission>().ok()
     });
-    recipe.as_ref().unwrap_or(needed).to_string()
+    let words = recipe.as_ref().unwrap_or(needed).to_string();
+    words.split(' ').map(crate::escape::argument).collect::<Vec<_>>().join(" ")
 }
 
 fn exit_of(error: &quorate::Error) -> Exit {

@@ -35,6 +35,7 @@ mod queues;
 mod replicas;
 mod resilience;
 mod scan;
+mod secret;
 mod serve;
 mod shards;
 mod status;
@@ -133,6 +134,8 @@ enum Command {
     Lock(exclusive::Args),
     /// Run a command while leading an election
     Elect(exclusive::Args),
+    /// Print a new secret for QUORATE_SECRET, which encrypts a group and shuts strangers out
+    Secret,
     /// Add, show, change and remove users
     #[command(subcommand)]
     User(auth::users::Action),
@@ -165,7 +168,7 @@ enum Command {
 impl Command {
     async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
         let has_no_client = match &self {
-            Self::Serve(_) | Self::Completions(_) => true,
+            Self::Serve(_) | Self::Secret | Self::Completions(_) => true,
             Self::Inspect(_) | Self::Restore(_) | Self::Recover(_) => true,
             Self::Import(args) => args.dry_run,
             Self::Etcdctl(spelling) => !spelling.has_client(),
@@ -211,6 +214,7 @@ impl Command {
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,
             Self::Elect(args) => exclusive::elect(args, connection, out).await,
+            Self::Secret => secret::run(out),
             Self::User(action) => auth::users::run(action, connection, out).await,
             Self::Role(action) => auth::roles::run(action, connection, out).await,
             Self::Auth(action) => auth::run(action, connection, out).await,

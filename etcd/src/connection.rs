@@ -2,6 +2,7 @@
 
 use crate::admissions::Admissions;
 use crate::errors::{stopped, to_status, too_many_requests};
+use crate::memory::{AnswerMemory, UNCOUNTED_BYTES};
 use crate::messages::ResponseHeader;
 use crate::metrics::counters::Counters;
 use crate::metrics::recorder::MemberMetrics;
@@ -24,8 +25,6 @@ const LARGE_READS_MAX: usize = 4;
 const RANGES_MAX: usize = 32;
 /// A connection begins no further read of a range while at least this many bytes of earlier answers are still unread.
 pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20;
-/// Smaller answers do not count as unsent.
-const UNCOUNTED_BYTES: usize = 16 << 10;
 /// Work on an answer of this size would delay the other tasks of the executor.
 pub(crate) const LARGE_BYTES: usize = 256 << 10;
 /// How long a read waits for its turn before it fails with "too many requests".
@@ -49,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) leader: watch::Sender<Leader>,
     pub(crate) is_stopping: watch::Sender<bool>,
     large_reads: Semaphore,
+    pub(crate) memory: AnswerMemory,
+    pub(crate) has_client_cert_auth: bool,
     pub(crate) counters: Counters,
     pub(crate) member_metrics: MemberMetrics,
     /// The definitions of the messages, decoded for the first JSON request.
@@ -79,6 +80,8 @@ impl Shared {
         version: String,
         peer_scheme: &'static str,
         member_metrics: MemberMetrics,
+        memory: AnswerMemory,
+        has_client_cert_auth: bool,
     ) -> Self {
         Self {
             authenticator,
@@ -94,6 +97,8 @@ impl Shared {
             large_reads: Semaphore::new(LARGE_READS_MAX),
             counters: Counters::default(),
             member_metrics,
+            memory,
+            has_client_cert_auth,
             descriptors: OnceLock::new(),
         }
     }

@@ -7,7 +7,7 @@ use crate::connection::{Connection, LARGE_BYTES};
 use crate::errors::unexpected_result;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyStream, StreamBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Frame, Incoming};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -37,35 +37,35 @@ pub(crate) async fn answer(
                 return Ok(Response::new(answers));
             }
             let answer = answers.next().await.ok_or_else(unexpected_result)??;
-            unary_response(&callers.anonymous, answer).await
+            unary_response(&callers.anonymous, answer)
         }
     });
     let mut grpc = tonic::server::Grpc::new(Encoded)
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = grpc.streaming(service, request).await;
-    let Some(Framed(answer)) = response.extensions_mut().remove() else { return response };
-    let answer = stream::iter([Ok(Frame::data(answer))]);
+    let Some(Framed(answer)) = response.extensions_mut().remove() else {
+        let memory = callers.anonymous.shared.memory.part(0);
+        let hold = move |frame: Frame<Bytes>| frame.map_data(|bytes| memory.hold(bytes));
+        return response.map(|body| Body::new(body.map_frame(hold)));
+    };
+    let answer = stream::iter(answer.map(|part| Ok(Frame::data(part))));
     response.map(|trailers| Body::new(StreamBody::new(answer.chain(BodyStream::new(trailers)))))
 }
 
 /// A large answer with gRPC's prefix. It bypasses tonic, which would copy it on the executor.
 #[derive(Clone)]
-struct Framed(Bytes);
+struct Framed([Bytes; 2]);
 
-async fn unary_response(
-    connection: &Connection,
-    answer: Bytes,
-) -> Result<Response<Messages>, Status> {
+fn unary_response(connection: &Connection, answer: Bytes) -> Result<Response<Messages>, Status> {
     if answer.len() < LARGE_BYTES {
         return Ok(Response::new(stream::iter([Ok(answer)]).boxed()));
     }
-    let framed = connection.prepare(answer.len(), move || {
-        let length = u32::try_from(answer.len()).map_err(|_| unexpected_result())?;
-        Ok(Framed([&[0][..], &length.to_be_bytes(), &answer].concat().into()))
-    });
+    let length = u32::try_from(answer.len()).map_err(|_| unexpected_result())?;
+    let prefix = [&[0][..], &length.to_be_bytes()].concat();
+    let framed = Framed([prefix.into(), connection.shared.memory.hold(answer)]);
     let mut response = Response::new(stream::empty().boxed());
-    response.extensions_mut().insert(framed.await?);
+    response.extensions_mut().insert(framed);
     Ok(response)
 }
 

@@ -26,6 +26,8 @@ use tonic::{Code, Status};
 /// The longest request. base64 takes four bytes for three.
 const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX * 2;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The conversion to JSON holds the answer, its decoded form, and the growing text.
+const CONVERSION_FACTOR: usize = 5;
 
 /// The part of a path after the version of the API, if the path belongs to the gateway.
 pub(crate) fn path_of_call(path: &str) -> Option<&str> {
@@ -71,8 +73,23 @@ async fn try_answer(
         false => {
             let answer =
                 answers.next().await.unwrap_or_else(|| Err(Status::internal("no answer")))?;
-            let json = callers.anonymous.prepare(answer.len(), move || to_json(&output, answer));
-            Body::new(Full::new(Bytes::from(json.await?)))
+            let shared = &callers.anonymous.shared.memory;
+            let mut memory = shared.part(0);
+            let has_room = memory.grow(answer.len().saturating_mul(CONVERSION_FACTOR));
+            match has_room {
+                Err(refusal) if method.name() == "Range" => return Err(refusal),
+                // Any other answer is refused only if it has a whole large range.
+                Err(refusal) if answer.len() > quorate::limits::ANSWER_BYTES_MAX => {
+                    let text =
+                        "quorate: the request was applied, but its answer cannot be returned";
+                    return Err(Status::aborted(format!("{text}: {}", refusal.message())));
+                }
+                _ => {}
+            }
+            let json = callers
+                .anonymous
+                .prepare(answer.len(), move || (to_json(&output, answer), memory).0);
+            Body::new(Full::new(shared.hold(json.await?.into())))
         }
     };
     Ok(response(StatusCode::OK, body))

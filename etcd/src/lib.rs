@@ -35,6 +35,7 @@ mod grpc;
 mod handshakes;
 mod host;
 mod json;
+mod memory;
 #[doc(hidden)]
 pub mod messages;
 mod metrics;

@@ -5,6 +5,7 @@ use crate::callers::Callers;
 use crate::connection::{Connection, Shared};
 use crate::handshakes::HandshakeLog;
 use crate::host::Host;
+use crate::memory::{ANSWER_MEMORY, AnswerMemory};
 use crate::metrics::recorder::MemberMetrics;
 use crate::{grpc, json, probes};
 use bytes::Bytes;
@@ -85,6 +86,8 @@ pub struct Server<'a> {
     version: String,
     peer_scheme: &'static str,
     member_metrics: MemberMetrics,
+    memory: AnswerMemory,
+    has_client_cert_auth: bool,
 }
 
 #[derive(Debug)]
@@ -148,6 +151,8 @@ impl<'a> Server<'a> {
             version,
             peer_scheme: "http",
             member_metrics: MemberMetrics::default(),
+            memory: AnswerMemory::new(ANSWER_MEMORY),
+            has_client_cert_auth: true,
         }
     }
 
@@ -203,6 +208,22 @@ impl<'a> Server<'a> {
         self
     }
 
+    /// Limits the memory for the large answers of all connections: 544 MiB by default.
+    /// A read that would need more gets `ResourceExhausted`.
+    pub fn answer_memory(mut self, bytes: usize) -> Self {
+        self.memory = AnswerMemory::new(bytes);
+        self
+    }
+
+    /// Whether the certificates of clients are meant to name users, as with etcd's flag. They
+    /// are by
+    /// default. If not, they name none on a member with `strict_identities`. Any other member still
+    /// takes them for users, and raises an alarm.
+    pub fn client_cert_auth(mut self, names_users: bool) -> Self {
+        self.has_client_cert_auth = names_users;
+        self
+    }
+
     /// Serves until the node fails. The connections are tasks of the current tokio runtime.
     ///
     /// # Errors
@@ -240,7 +261,16 @@ impl<'a> Server<'a> {
                 return Err(ServeError::PlaintextRefused(address));
             }
         }
-        let Self { host, listeners, version, peer_scheme, member_metrics, .. } = self;
+        let Self {
+            host,
+            listeners,
+            version,
+            peer_scheme,
+            member_metrics,
+            memory,
+            has_client_cert_auth,
+            ..
+        } = self;
         let member = watch::Sender::new(None);
         let stopping = watch::Sender::new(());
         let accepts =
@@ -251,8 +281,16 @@ impl<'a> Server<'a> {
             member.borrow().iter().for_each(|it| _ = it.is_stopping.send_replace(true));
             output
         };
-        let share =
-            |parts| Shared::new(parts, version.clone(), peer_scheme, member_metrics.clone());
+        let share = |parts| {
+            Shared::new(
+                parts,
+                version.clone(),
+                peer_scheme,
+                member_metrics.clone(),
+                memory.part(0),
+                has_client_cert_auth,
+            )
+        };
         tokio::select! {
             biased; // The member has to be known before the first connection.
             error = host.follow(&member, share) => Err(ServeError::NodeFailed(error)),

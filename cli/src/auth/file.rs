@@ -3,13 +3,15 @@
 use super::changes;
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
-use crate::input;
 use crate::output::Output;
 use crate::paths::file;
+use crate::{escape, input};
 use quorate::auth::Policy;
 use quorate::{Node, limits};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use toml::de::{DeTable, DeValue};
 
 /// The text of a policy is longer than its stored form.
 const FILE_BYTES_MAX: usize = 16 * limits::POLICY_BYTES_MAX;
@@ -28,12 +30,35 @@ pub(super) fn export(policy: &Policy, out: Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.json(&json!(policy));
     }
-    let text = toml::to_string_pretty(policy);
-    let text = text.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let text = to_toml(policy).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     // After `issuers = []`, TOML would refuse an `[[issuers]]` that the operator adds.
     let is_empty_list =
         |line: &&str| ["users = []\n", "roles = []\n", "issuers = []\n"].contains(line);
     out.raw(text.split_inclusive('\n').filter(|line| !is_empty_list(line)).collect::<String>())
+}
+
+/// The crate `toml` escapes only the control characters of ASCII. A string with another unsafe
+/// character gets its JSON form, which is valid TOML too.
+fn to_toml(policy: &Policy) -> Result<String, Box<dyn std::error::Error>> {
+    let mut text = toml::to_string_pretty(policy)?;
+    let mut open: Vec<_> = DeTable::parse(&text)?.into_inner().into_iter().map(|it| it.1).collect();
+    let mut replacements = BTreeMap::new();
+    while let Some(value) = open.pop() {
+        let span = value.span();
+        match value.into_inner() {
+            DeValue::Table(table) => open.extend(table.into_iter().map(|it| it.1)),
+            DeValue::Array(items) => open.extend(items),
+            DeValue::String(it) if it.contains(|char| char > '~' && escape::is_unsafe(char)) => {
+                replacements.insert((span.start, span.end), escape::json(&json!(it)));
+            }
+            _ => {}
+        }
+    }
+    drop(open);
+    for ((start, end), escaped) in replacements.into_iter().rev() {
+        text.replace_range(start..end, &escaped);
+    }
+    Ok(text)
 }
 
 pub(super) async fn apply(
@@ -74,7 +99,7 @@ async fn rehearse(policy: Policy, is_enabled: bool) -> Result<Policy, Failure> {
     Ok(stored?)
 }
 
-fn read(file: &Path) -> Result<Policy, Failure> {
+pub(crate) fn read(file: &Path) -> Result<Policy, Failure> {
     let text = input::text(file, "policy", FILE_BYTES_MAX)?;
     parse(&text).map_err(|cause| input::unreadable(file, "policy", cause))
 }
@@ -113,6 +138,15 @@ mod tests {
             assert!(parse(text).unwrap_err().contains("empty"), "{text:?}");
         }
         assert_eq!(parse("users = []"), Ok(Policy::new()));
+    }
+
+    #[test]
+    fn an_export_escapes_unsafe_characters_and_reads_as_the_same_policy() {
+        let user = quorate::auth::User::new("a\u{9b}31m\u{202e}b").role("\\\"\u{202e}").role("c");
+        let policy = Policy::new().user(user);
+        let text = to_toml(&policy).unwrap();
+        assert!(text.is_ascii(), "{text:?}");
+        assert_eq!(parse(&text), Ok(policy));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! a file.
 
 mod changes;
-mod file;
+pub(crate) mod file;
+mod keys;
 pub(crate) mod roles;
 pub(crate) mod users;
 
@@ -30,6 +31,9 @@ pub(crate) enum Action {
     Export,
     /// Replace all users, roles and issuers by those of a file, in one step
     Apply(file::Apply),
+    /// Replace the keys of one issuer, if they have changed. Run it every minute to keep them
+    /// current
+    Keys(keys::Args),
 }
 
 pub(crate) async fn run(
@@ -50,6 +54,7 @@ pub(crate) async fn run(
             let token = connect().await?.token().await?;
             out.either(&token, &json!({ "token": token }))
         }
+        Action::Keys(args) => keys::run(args, connection, out).await,
         Action::Export => file::export(&connect().await?.policy().await?, out),
         Action::Apply(args) => file::apply(args, connection, out).await,
     }

@@ -33,6 +33,8 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("client_addresses", "URLS", "Further addresses for the profile of this member"),
         ("anonymous_clients", SWITCH, "With TLS: accept clients without a certificate"),
         ("tls_optional", SWITCH, "With TLS: also use plain text, while a group moves to TLS"),
+        ("policy_file", "FILE", "The users and roles of each new group, as `auth export` writes them"),
+        ("require_auth", SWITCH, "Serve no client while authentication is off"),
     ]),
     ("Group (exactly one)", &[
         ("solo", SWITCH, "Be a group of one"),
@@ -69,7 +71,8 @@ const FLAGS: [(&str, &[Flag]); 4] = [
 ];
 
 /// The options whose flags every command has.
-const GLOBAL: [&str; 5] = ["cacert", "cert", "key", "member_names", "plaintext"];
+const GLOBAL: [&str; 7] =
+    ["secret_file", "strict_identities", "cacert", "cert", "key", "member_names", "plaintext"];
 
 fn fields() -> impl Iterator<Item = &'static str> {
     FLAGS.iter().flat_map(|(_, flags)| *flags).map(|flag| flag.0).chain(GLOBAL)
@@ -160,7 +163,8 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
             "this program cannot use an anchor: remove QUORATE_ANCHOR or `anchor`, and use --peers",
         ));
     }
-    Ok((options, sources))
+    let policy = options.policy_file.as_deref().map(crate::auth::file::read).transpose()?;
+    Ok((policy.into_iter().fold(options, NodeOptions::initial_policy), sources))
 }
 
 /// The fields that a file in TOML or JSON sets.
@@ -205,7 +209,7 @@ impl Sources {
                 )
             }
             Reason::PlaintextRefused { address } => Failure::usage(format!(
-                "{address} is not loopback: give --cacert, --cert and --key, or allow unencrypted traffic with --plaintext"
+                "{address} is not loopback: set QUORATE_SECRET, give --cacert, --cert and --key, or allow unencrypted traffic with --plaintext"
             )),
             Reason::IncarnationRefused { .. } => Failure::from(error)
                 .hint("start it with --join in place of --form, and then run `quorate replace`"),
@@ -223,7 +227,10 @@ mod tests {
     fn each_option_of_the_library_has_a_flag() {
         let error = serde_json::from_str::<NodeOptions>(r#"{"?":1}"#).unwrap_err().to_string();
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
-        // The program links no adapter for an anchor.
-        assert_eq!(fields().chain(["anchor", "permit"]).collect::<BTreeSet<_>>(), expected);
+        // The program links no adapter for an anchor, and arguments are not secret.
+        assert_eq!(
+            fields().chain(["anchor", "permit", "secret"]).collect::<BTreeSet<_>>(),
+            expected
+        );
     }
 }

@@ -71,6 +71,7 @@ impl Gate {
         };
         Ok(match connection.login().credentials()? {
             Some(_) => Self::Always(secret()?),
+            None if connection.secret().is_some() => Self::Always(secret()?),
             None if connection.has_certificate() => Self::WithAuthentication(secret()?),
             None => Self::Open,
         })

@@ -150,3 +150,37 @@ fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
     let encrypted = ["get", "a", "--timeout", "300ms", "--cacert", &tls_file("ca.pem")];
     run(&mut quorate(&encrypted)).exits(4, "is the default endpoint");
 }
+
+#[test]
+fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
+    let folder = tempdir().unwrap();
+    let address = free_address();
+    let new_secret = || run(&mut quorate(&["secret"])).ok().stdout;
+    let secret = new_secret();
+    let keys =
+        |x: &str| format!(r#"{{"keys":[{{"kty":"OKP","crv":"Ed25519","x":"{}"}}]}}"#, x.repeat(43));
+    let policy = format!("[[issuers]]\nname = 'login'\naudience = 'q'\nkeys = '{}'", keys("A"));
+    for (name, text) in [("secret", &secret), ("policy", &policy), ("keys", &keys("E"))] {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    let flags = format!(
+        "--solo --data-dir data --listen {address} --secret-file secret --policy-file policy"
+    );
+    let member = start(&mut serve(&folder, &flags));
+    let ask = |secret: &str, line: &str| {
+        let mut command = quorate(&["--timeout", "30s", "--endpoints", &address]);
+        run(command.args(line.split(' ')).env("QUORATE_SECRET", secret).current_dir(&folder))
+    };
+    wait_for("the policy", || ask(&secret, "auth export").stdout.contains("AAA").then_some(()));
+    for has_changed in [true, false] {
+        assert_eq!(
+            ask(&secret, "auth keys login keys --json").ok().json()["has_changed"],
+            has_changed
+        );
+    }
+    ask(&secret, "auth keys login policy").exits(2, "not JSON");
+    ask(&secret, "auth keys other keys").exits(3, "no issuer");
+    ask(&new_secret(), "get a").exits(6, "another secret");
+    ask("short", "get a").exits(2, "too short");
+    stop(member);
+}

@@ -40,7 +40,7 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("cert-file", Text, "the certificate for https:// client URLs. It is read again when it changes"),
     ("key-file", Text, "its private key"),
     ("trusted-ca-file", Text, "clients need a certificate of this authority"),
-    ("client-cert-auth", Switch, "clients need a certificate, and trusted-ca-file is required"),
+    ("client-cert-auth", Switch, "clients need a certificate of trusted-ca-file, which names their user"),
     ("tls-min-version", Text, "TLS1.2 or TLS1.3, for clients. Members use TLS 1.3 among themselves [TLS1.2]"),
     ("tls-max-version", Text, "TLS1.2 or TLS1.3, for clients [TLS1.3]"),
     ("cipher-suites", Text, "the ciphers for clients with TLS 1.2 [all with ECDHE, and AES-GCM or ChaCha20]"),
@@ -52,6 +52,11 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("auth-token-ttl", Text, "a token ends when it has not been used for this many seconds. It holds for the whole group [300, or as set before]"),
     ("log-level", Text, "debug, info, warn or error [info]"),
     ("plaintext", Switch, "allows http:// on addresses that are not loopback. Every host that reaches them may then do everything"),
+    ("peer-secret-file", Text, "encrypts an http:// peer URL with the secret in this file, which all members share"),
+    ("peer-secret-optional", Switch, "also uses plain text with members, while the group moves to a secret"),
+    ("require-auth", Switch, "serves no client while authentication is off"),
+    ("strict-identities", Switch, "refuses identities that the policy does not clearly allow"),
+    ("answer-memory-bytes", Text, "the memory for the large answers of all clients [544 MiB]"),
     ("reported-version", Text, "the version of etcd that clients are told"),
 ];
 

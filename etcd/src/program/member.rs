@@ -56,6 +56,9 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         let numbers: Vec<_> = text.split('.').map(|part| part.parse::<u16>().ok()).collect();
         matches!(numbers[..], [Some(_), Some(_), Some(_)]).then(|| text.to_owned())
     })?;
+    let memory =
+        flags.parsed("answer-memory-bytes", "a number of bytes", |text| text.parse().ok())?;
+    let names_users = flags.switch("client-cert-auth")?;
     let NodeSettings { builder, members, joins, has_data, peer_url, peer_hosts } =
         NodeSettings::new(flags, &client_urls)?;
     // Earlier versions ignored `--listen-client-http-urls`, and an upgrade must not stop a member that has data.
@@ -101,7 +104,8 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         () = &mut signal => return Ok(()),
     };
     await_promotion(&node).await;
-    let mut server = Server::new(&node).member_metrics(recorder);
+    let mut server = Server::new(&node).member_metrics(recorder).client_cert_auth(names_users);
+    server = memory.into_iter().fold(server, Server::answer_memory);
     for (listener, tls) in clients {
         server = match tls {
             Some(config) => server.tls(listener, config),

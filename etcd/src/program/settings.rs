@@ -105,7 +105,25 @@ impl NodeSettings {
             .is_tls
             .then(|| PeerHosts::new(flags, &urls, &peer_url, &data_dir))
             .transpose()?;
-        if let Some(hosts) = &peer_hosts {
+        if flags.switch("require-auth")? {
+            builder = builder.require_auth();
+        }
+        if flags.switch("strict-identities")? {
+            builder = builder.strict_identities();
+        }
+        if let Some(file) = flags.text("peer-secret-file") {
+            if listen.is_tls {
+                return Err(Failure::Usage(
+                    "--peer-secret-file replaces certificates: use http:// peer URLs".to_owned(),
+                ));
+            }
+            let tls = quorate::Tls::secret_file(file);
+            builder = builder.tls(if flags.switch("peer-secret-optional")? {
+                tls.optional()
+            } else {
+                tls
+            });
+        } else if let Some(hosts) = &peer_hosts {
             builder = builder.tls(hosts.tls.clone());
         } else if flags.switch("plaintext")? {
             builder = builder.plaintext();

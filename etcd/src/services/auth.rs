@@ -76,10 +76,21 @@ pub(crate) async fn add_user(
     let (auth, user) = (connection.client.auth(), User::new(request.name));
     let added = match request.options.is_some_and(|options| options.no_password) {
         true => auth.add_user(user).await,
-        false => auth.add_user_with_password(user, request.password).await,
+        false => auth.add_user_with_password(user, in_clear(request.password)?).await,
     };
     added.map_err(to_status)?;
     Ok(AuthUserAddResponse { header: connection.present_header().await? })
+}
+
+/// A request that has only etcd's field `hashedPassword` arrives without a password.
+fn in_clear(password: String) -> Result<String, Status> {
+    match password.is_empty() {
+        true => Err(Status::invalid_argument(
+            "quorate: the request has no `password`: send one. `hashedPassword` is not supported, \
+             because the group stores Argon2id and not bcrypt",
+        )),
+        false => Ok(password),
+    }
 }
 
 pub(crate) async fn user(
@@ -114,7 +125,7 @@ pub(crate) async fn set_password(
     connection
         .client
         .auth()
-        .set_password(request.name, request.password)
+        .set_password(request.name, in_clear(request.password)?)
         .await
         .map_err(to_status)?;
     Ok(AuthUserChangePasswordResponse { header: connection.present_header().await? })

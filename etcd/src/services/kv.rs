@@ -1,5 +1,6 @@
 //! The service `KV`. Each call becomes one transaction of quorate.
 
+use super::large_ranges::RangeBudget;
 use super::numbers::revision;
 use super::{large_ranges, operations};
 use crate::codec::encode;
@@ -36,10 +37,17 @@ pub(crate) async fn range(connection: &Connection, request: RangeRequest) -> Res
         if request.range_end.is_empty() { None } else { Some(connection.range_turn().await?) };
     let (revision, mut result) =
         run(connection, operations::range(&request)?, request.serializable).await?;
+    let mut budget = RangeBudget::new(connection);
+    budget.count(std::slice::from_ref(&result))?;
     if let OpResult::Range(page) = &mut result
         && page.is_cut_off
     {
-        Box::pin(large_ranges::complete(connection, &request, page, revision)).await?;
+        if large_ranges::is_in_key_order(&request) {
+            let whole =
+                large_ranges::encode_whole(connection, &request, page, revision, &mut budget);
+            return Box::pin(whole).await;
+        }
+        Box::pin(large_ranges::complete(connection, &request, page, revision, &mut budget)).await?;
     }
     encode_entries(connection, revision, result).await
 }
@@ -85,7 +93,7 @@ pub(crate) async fn txn(connection: &Connection, request: TxnRequest) -> Result<
     let txn = then.into_iter().fold(txn, |txn, op| txn.then(op));
     let txn = otherwise.into_iter().fold(txn, |txn, op| txn.otherwise(op));
     let mut outcome = txn.await.map_err(to_status)?;
-    large_ranges::complete_all(connection, &request, &mut outcome).await?;
+    let _budget = large_ranges::complete_all(connection, &request, &mut outcome).await?;
     let (header, has_written) =
         (connection.header(outcome.revision), outcome.results.iter().any(is_write));
     // As in etcd, the header of each operation has the revision that the operation has seen, and nothing else.

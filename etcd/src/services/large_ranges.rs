@@ -3,10 +3,13 @@
 use super::numbers::revision;
 use super::operations::{key_range, limit, order, with_range_options};
 use crate::connection::{Connection, LARGE_BYTES, UNSENT_BYTES_MAX};
-use crate::errors::to_status;
+use crate::errors::{to_status, too_many_requests};
+use crate::memory::AnswerMemory;
 use crate::messages::request_op::Request;
-use crate::messages::{RangeRequest, TxnRequest};
+use crate::messages::{RangeRequest, RangeResponse, TxnRequest};
+use bytes::Bytes;
 use futures::TryStreamExt;
+use prost::Message;
 use quorate::{Consistency, KeyValue, OpResult, Page, Revision, SortBy, TxnOutcome};
 use tonic::Status;
 
@@ -31,64 +34,122 @@ pub(super) fn bytes_of(result: &OpResult) -> usize {
     entries.iter().take(UNSENT_BYTES_MAX / ENTRY_BYTES + 1).map(entry_bytes).sum()
 }
 
-/// Adds the missing entries to a page that was cut off. `seen` is the revision at which the page was read, unless the
-/// request names another one.
+/// What the ranges of one answer have used up.
+pub(super) struct RangeBudget {
+    bytes_left: usize,
+    memory: AnswerMemory,
+}
+
+impl RangeBudget {
+    pub(super) fn new(connection: &Connection) -> Self {
+        Self { bytes_left: ANSWER_BYTES_MAX, memory: connection.shared.memory.part(0) }
+    }
+
+    /// Counts results that the server holds, and later holds again in their encoded form.
+    pub(super) fn count(&mut self, results: &[OpResult]) -> Result<(), Status> {
+        self.memory.grow(2 * results.iter().map(bytes_of).sum::<usize>())
+    }
+
+    fn take(&mut self, kv: &KeyValue, copies: usize) -> Result<(), Status> {
+        self.bytes_left = self.bytes_left.checked_sub(entry_bytes(kv)).ok_or_else(|| {
+            Status::resource_exhausted(
+                "quorate: the range has more than 512 MiB: read it in key order, with a limit",
+            )
+        })?;
+        self.memory.grow(copies * entry_bytes(kv))
+    }
+}
+
+pub(super) fn is_in_key_order(request: &RangeRequest) -> bool {
+    order(request) == (SortBy::Key, false)
+}
+
+/// Completes and encodes a range in key order, whose first page was read at the revision `seen`.
+/// Each entry is encoded as it arrives, so the server holds the range only once.
+pub(super) async fn encode_whole(
+    connection: &Connection,
+    request: &RangeRequest,
+    page: &mut Page,
+    seen: Revision,
+    budget: &mut RangeBudget,
+) -> Result<Bytes, Status> {
+    let _turn = connection.large_read_turn().await?;
+    // Encoded messages that follow each other decode as one message with the fields of all.
+    let mut answer =
+        RangeResponse { header: connection.header(seen), ..Default::default() }.encode_to_vec();
+    let mut single = RangeResponse::default();
+    let mut append = |kv: KeyValue| {
+        budget.take(&kv, 1)?;
+        // The capacity doubles up to the limit of an answer, and not beyond it.
+        let capacity = (answer.len() + entry_bytes(&kv)).next_power_of_two();
+        answer.try_reserve_exact(capacity - answer.len()).map_err(|_| too_many_requests())?;
+        single.kvs.clear();
+        single.kvs.push(kv.into());
+        single.encode(&mut answer).map_err(|_| too_many_requests())
+    };
+    let more = read_whole(connection, request, page, seen, &mut append).await?;
+    answer.extend(
+        RangeResponse { more, count: page.count.cast_signed(), ..Default::default() }
+            .encode_to_vec(),
+    );
+    Ok(answer.into())
+}
+
+/// Adds the missing entries to a page that was cut off, and was read at the revision `seen`.
 pub(super) async fn complete(
     connection: &Connection,
     request: &RangeRequest,
     page: &mut Page,
     seen: Revision,
+    budget: &mut RangeBudget,
 ) -> Result<(), Status> {
-    complete_within(connection, request, page, seen, &mut { ANSWER_BYTES_MAX }).await
+    let _turn = connection.large_read_turn().await?;
+    let mut entries = Vec::new();
+    let mut append = |kv| budget.take(&kv, 2).map(|()| entries.push(kv));
+    page.more = read_whole(connection, request, page, seen, &mut append).await?;
+    page.is_cut_off = false;
+    let request = request.clone();
+    page.entries = connection.prepare(LARGE_BYTES, move || Ok(arrange(entries, &request))).await?;
+    Ok(())
 }
 
-async fn complete_within(
+/// Passes the entries of a range to `append` in key order. Returns whether they exceed its limit.
+///
+/// For a request in key order, continues after the page, and stops at the limit. For any other,
+/// reads the whole range again. If quorate sorted it, each page would scan the whole range.
+async fn read_whole(
     connection: &Connection,
     request: &RangeRequest,
     page: &mut Page,
     seen: Revision,
-    bytes_left: &mut usize,
-) -> Result<(), Status> {
-    let _turn = connection.large_read_turn().await?;
-    let (by, is_descending) = order(request);
-    let limit = limit(request) as usize;
-    // For ascending order of keys, continue after the page, and stop one entry past the limit. For any other order,
-    // read the whole range again in the order of keys, and sort it below. Letting quorate sort would scan the range
-    // once for each page, or hold it in memory without a limit.
-    let continues = by == SortBy::Key && !is_descending;
-    let start = match page.entries.last() {
-        Some(last) if continues => [&last.key[..], &[0]].concat(),
-        _ => request.key.to_vec(),
-    };
+    append: &mut (dyn FnMut(KeyValue) -> Result<(), Status> + Send),
+) -> Result<bool, Status> {
+    let continues = is_in_key_order(request);
+    let mut first = std::mem::take(&mut page.entries);
+    first.retain(|_| continues);
+    let start = first.last().map_or(request.key.to_vec(), |it| [&it.key[..], &[0]].concat());
     let in_key_order = RangeRequest {
         sort_order: 0,
         sort_target: 0,
-        keys_only: request.keys_only && by != SortBy::Value,
+        keys_only: request.keys_only && order(request).0 != SortBy::Value,
         ..request.clone()
     };
     let read = connection.client.range(key_range(&start, &request.range_end));
     let read =
         read.at(revision(request.revision).unwrap_or(seen)).consistency(Consistency::Serializable);
     let mut rest = with_range_options!(read, &in_key_order).stream();
-    let mut entries = std::mem::take(&mut page.entries);
-    if !continues {
-        entries.clear();
-    }
-    while !(continues && limit > 0 && entries.len() > limit)
-        && let Some(kv) = rest.try_next().await.map_err(to_status)?
-    {
-        *bytes_left = bytes_left.checked_sub(entry_bytes(&kv)).ok_or_else(|| {
-            Status::resource_exhausted(
-                "quorate: the range has more than 512 MiB: read it in key order, with a limit",
-            )
-        })?;
-        entries.push(kv);
+    let exceeds_limit = |count| (1..count).contains(&(limit(request) as usize));
+    let mut count = first.len();
+    first.into_iter().try_for_each(&mut *append)?;
+    while let Some(kv) = rest.try_next().await.map_err(to_status)? {
+        count += 1;
+        if continues && exceeds_limit(count) {
+            break;
+        }
+        append(kv)?;
         tokio::task::coop::consume_budget().await;
     }
-    (page.more, page.is_cut_off) = (limit > 0 && entries.len() > limit, false);
-    let request = request.clone();
-    page.entries = connection.prepare(LARGE_BYTES, move || Ok(arrange(entries, &request))).await?;
-    Ok(())
+    Ok(exceeds_limit(count))
 }
 
 /// Applies the order, the limit and `keys_only` of a request to entries that are in the order of their keys.
@@ -128,11 +189,16 @@ pub(super) async fn complete_all(
     connection: &Connection,
     request: &TxnRequest,
     outcome: &mut TxnOutcome,
-) -> Result<(), Status> {
+) -> Result<RangeBudget, Status> {
+    let mut budget = RangeBudget::new(connection);
+    let has_room = budget.count(&outcome.results);
     let (after, mut steps) = (outcome.revision, Vec::new());
     collect_steps(request, outcome, &mut steps);
     let writes = steps.iter().filter(|step| matches!(step, Step::Write)).count();
-    let (mut passed, mut bytes_left) = (0, ANSWER_BYTES_MAX);
+    if writes == 0 {
+        has_room?;
+    }
+    let mut passed = 0;
     for step in steps {
         let Step::CutOff(request, page) = step else {
             passed += 1;
@@ -143,13 +209,12 @@ pub(super) async fn complete_all(
             0 => Revision::from(after.get() - 1),
             _ => return Err(applied_but(after, "it is between two writes")),
         };
-        let completed =
-            Box::pin(complete_within(connection, request, page, seen, &mut bytes_left)).await;
+        let completed = Box::pin(complete(connection, request, page, seen, &mut budget)).await;
         completed.map_err(
             |error| if writes == 0 { error } else { applied_but(after, error.message()) },
         )?;
     }
-    Ok(())
+    Ok(budget)
 }
 
 fn applied_but(revision: Revision, cause: &str) -> Status {

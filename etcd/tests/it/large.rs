@@ -104,3 +104,32 @@ fn only_a_large_range_leaves_the_executor_of_the_host() {
         }
     });
 }
+
+#[tokio::test]
+async fn the_answers_of_all_connections_share_a_limited_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = ["--answer-memory-bytes=24000000".to_owned()];
+    let member = Process::start(PROGRAM, folder.path(), "a", (free_port(), free_port()), &flags);
+    member.ready().await;
+    let etcd = Etcd::connect(member.port).await;
+    for key in 0..14 {
+        etcd.set(&format!("k{key}"), vec![0; 1_000_000]).await;
+    }
+    let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..with_prefix("k") };
+    assert!(etcd.range(descending).await.unwrap_err().message().contains("--answer-memory-bytes"));
+    let json = http(member.port, "POST /v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#).await;
+    assert_eq!(json.0, 429);
+
+    let greedy = Etcd::connect(member.port).await;
+    let request = futures::stream::iter([with_prefix("k")]);
+    let unread = greedy.0.stream::<RangeResponse>("/etcdserverpb.KV/Range", request).await.unwrap();
+    assert_eq!(
+        etcd.range(with_prefix("k")).await.unwrap_err().code(),
+        tonic::Code::ResourceExhausted
+    );
+    drop(unread);
+    eventually("the memory is free", async || {
+        etcd.range(with_prefix("k")).await.is_ok_and(|it| it.count == 14)
+    })
+    .await;
+}

@@ -84,3 +84,36 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
         eventually(cause, async || member.log().contains(cause)).await;
     }
 }
+
+#[tokio::test]
+async fn without_client_cert_auth_a_certificate_names_no_user_of_a_strict_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    authority(folder, "ca")("server");
+    std::fs::write(folder.join("secret"), "7".repeat(32)).unwrap();
+    for (flags, is_user, warns) in [
+        ("--client-cert-auth=false", true, true),
+        ("--strict-identities", false, false),
+        ("--strict-identities --client-cert-auth", true, false),
+    ] {
+        let (member, url) =
+            start(folder, &format!("--trusted-ca-file=ca.pem --peer-secret-file=secret {flags}"))
+                .await;
+        let call = async |path: &str, body: &str| {
+            let mut curl = Command::new("curl");
+            curl.args("--noproxy * --cacert ca.pem --cert server.pem --key server.key".split(' '));
+            curl.current_dir(folder).args(["--data", body, &format!("{url}/v3/{path}")]);
+            String::from_utf8(curl.output().await.unwrap().stdout).unwrap()
+        };
+        let hashed = call("auth/user/add", r#"{"name":"root","hashedPassword":"x"}"#).await;
+        assert!(hashed.contains("`hashedPassword` is not supported"), "{hashed}");
+        for user in ["root", "rcgen self signed cert"] {
+            call("auth/user/add", &format!(r#"{{"name":"{user}","password":"x"}}"#)).await;
+            call("auth/user/grant", &format!(r#"{{"user":"{user}","role":"root"}}"#)).await;
+        }
+        call("auth/enable", "{}").await;
+        let put = call("kv/put", r#"{"key":"aw=="}"#).await;
+        assert!(put.contains(if is_user { "revision" } else { NO_USER }), "{flags}: {put}");
+        assert_eq!(member.log().contains("without --client-cert-auth"), warns, "{flags}");
+    }
+}

@@ -120,8 +120,11 @@ spec:
               value: /data/replica
             - name: QUORATE_LISTEN
               value: 0.0.0.0:7401 # "[::]:7401" if the pods have only IPv6, and likewise for HTTP_LISTEN
-            - name: QUORATE_PLAINTEXT # every pod that reaches the port may read and write: use certificates in production
-              value: "true"
+            - name: QUORATE_SECRET # kubectl create secret generic quorate --from-literal=secret=$(openssl rand -hex 32)
+              valueFrom:
+                secretKeyRef:
+                  name: quorate
+                  key: secret
             - name: HTTP_LISTEN
               value: 0.0.0.0:8080
             - name: QUORATE_ENDPOINTS # for `kubectl exec deployment/counter -- quorate status`

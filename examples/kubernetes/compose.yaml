@@ -22,7 +22,7 @@ services:
       QUORATE_GROUP_NAME: counter
       QUORATE_DATA_DIR: /data/replica # in the container, because the replicas would share a named volume
       QUORATE_LISTEN: 0.0.0.0:7401
-      QUORATE_PLAINTEXT: "true" # the replicas' port is not published
+      QUORATE_SECRET: ${QUORATE_SECRET:?put one from openssl rand -hex 32 into the file .env}
       QUORATE_ENDPOINTS: replica:7401 # for `docker compose exec replica quorate status`
   prometheus:
     image: prom/prometheus:v3.5.0

@@ -138,7 +138,7 @@ class Observer:
             self.streams.pop(pod.uid).close()
         if pod.address and "quorate" in pod.ports and pod.process():
             endpoint = f"--endpoints={pod.address}:{pod.ports['quorate']}"
-            watch = [self.quorate, "--plaintext", "--json", endpoint, "watch", "counter/value"]
+            watch = [*self.quorate, "--json", endpoint, "watch", "counter/value"]
             command = pod.in_node_network() + watch
             self.streams[pod.uid] = Stream(command, lambda change: self.note_step(pod, change))
 

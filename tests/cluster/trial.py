@@ -2,6 +2,7 @@
 import json
 import os
 import random
+import secrets
 import threading
 import time
 import traceback
@@ -81,10 +82,14 @@ class Trial:
         metadata = {"name": self.namespace, "labels": {LABEL: self.namespace}}
         self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
         cleanup.callback(self.tear_down)
-        quorate = self.settings.programs / "quorate"
-        self.observer = Observer(self.namespace, logs, quorate, self.has_lease)
-        cleanup.callback(self.observer.close)
+        self.secret = secrets.token_hex(32)
+        self.set_secrets(self.secret)
         manifest = self.manifest()
+        has_secret = "QUORATE_SECRET" in manifest.text()
+        flag = f"--secret-file={self.folder / 'secret'}" if has_secret else "--plaintext"
+        self.command = [self.settings.programs / "quorate", flag]
+        self.observer = Observer(self.namespace, logs, self.command, self.has_lease)
+        cleanup.callback(self.observer.close)
         self.workload = f"{manifest.kind}/{manifest.name}"
         self.workloads = Watch(f"/apis/apps/v1/namespaces/{self.namespace}/{manifest.kind}s")
         cleanup.callback(self.workloads.close)
@@ -133,8 +138,15 @@ class Trial:
 
     def quorate(self, *arguments):
         endpoints = ",".join(f"{it.address}:7401" for it in self.pods() if it.is_ready)
-        program = self.settings.programs / "quorate"
-        return run(program, "--plaintext", f"--endpoints={endpoints}", *arguments)
+        return run(*self.command, f"--endpoints={endpoints}", *arguments)
+
+    def set_secrets(self, *values):
+        """Gives these secrets to new pods, and adds them to those of the trial's own commands."""
+        item = dict(apiVersion="v1", kind="Secret", metadata={"name": "quorate"})
+        item["stringData"] = {"secret": ",".join(values)}
+        self.kubectl("apply", "--validate=false", "-f", "-", stdin=json.dumps(item))
+        with open(self.folder / "secret", "a") as file:
+            print(*values, file=file)
 
     def create(self, item):
         self.kubectl("create", "--validate=false", "-f", "-", stdin=json.dumps(item))

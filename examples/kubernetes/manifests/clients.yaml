@@ -37,8 +37,11 @@ spec:
               value: 0.0.0.0:8080
             - name: QUORATE_ENDPOINTS
               value: quorate-0.quorate:7401,quorate-1.quorate:7401,quorate-2.quorate:7401
-            - name: QUORATE_PLAINTEXT
-              value: "true"
+            - name: QUORATE_SECRET # kubectl create secret generic quorate --from-literal=secret=$(openssl rand -hex 32)
+              valueFrom:
+                secretKeyRef:
+                  name: quorate
+                  key: secret
           livenessProbe:
             httpGet:
               path: /livez

@@ -95,8 +95,11 @@ spec:
               value: quorate-0.quorate:7401,quorate-1.quorate:7401,quorate-2.quorate:7401
             - name: QUORATE_QUOTA # the volume also holds the log, and a second state during a defragmentation
               value: 2GiB
-            - name: QUORATE_PLAINTEXT # every pod that reaches the port may read and write: use certificates in production
-              value: "true"
+            - name: QUORATE_SECRET # kubectl create secret generic quorate --from-literal=secret=$(openssl rand -hex 32)
+              valueFrom:
+                secretKeyRef:
+                  name: quorate
+                  key: secret
             - name: QUORATE_ENDPOINTS # for `kubectl exec quorate-0 -- quorate status`
               value: $(QUORATE_FORM)
           # The service answers from its first moment, so it needs no startup probe.

@@ -70,7 +70,7 @@ impl Cluster {
     /// A client in the process of the test.
     pub async fn connect(&self) -> Client {
         let endpoints = self.members.iter().map(|pod| pod.address("quorate").to_string());
-        let builder = Client::builder().endpoints(endpoints).timeout(PATIENCE);
+        let builder = crate::manifest::client_builder().endpoints(endpoints).timeout(PATIENCE);
         builder.connect().await.expect("a member answers")
     }
 

@@ -4,6 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use yaml_rust2::{Yaml, YamlLoader};
 
+/// The value of the Secret that the manifests name.
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+pub fn client_builder() -> quorate::ClientBuilder {
+    quorate::Client::builder().tls(quorate::Tls::secret(SECRET))
+}
+
 /// A file in `examples/kubernetes`.
 pub fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../kubernetes").join(file)
@@ -121,6 +128,7 @@ impl Workload {
                 Some("metadata.name" | "spec.nodeName") => pod.to_owned(),
                 Some("metadata.labels['topology.kubernetes.io/zone']") => String::new(),
                 Some(other) => panic!("the tests do not know the field {other}"),
+                None if !entry["valueFrom"]["secretKeyRef"].is_badvalue() => SECRET.to_owned(),
                 None => text(&entry["value"]).to_owned(),
             };
             for (name, earlier) in &variables {

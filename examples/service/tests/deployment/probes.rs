@@ -172,7 +172,7 @@ async fn a_member_that_receives_a_snapshot_is_alive_and_not_ready() {
     })
     .await;
     pod.becomes_ready().await;
-    let own = quorate::Client::builder().endpoints([pod.address("quorate").to_string()]);
+    let own = crate::manifest::client_builder().endpoints([pod.address("quorate").to_string()]);
     let status = own.only_endpoints().connect().await.unwrap().status().await.unwrap();
     assert!(status.revision >= revision, "it is ready, and lacks writes: {status:?}");
 }

@@ -3,7 +3,6 @@
 use crate::eventually;
 use crate::manifest::{self, Workload, text};
 use crate::pod::{Pod, http_get};
-use quorate::Client;
 use quorate_test_kit::free_addresses;
 use std::net::SocketAddr;
 use yaml_rust2::Yaml;
@@ -53,7 +52,7 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
         })
         .await;
     }
-    let client = Client::connect(&peers).await.unwrap();
+    let client = crate::manifest::client_builder().endpoints(&peers).connect().await.unwrap();
     client.put("kept", "yes").await.unwrap();
 
     for (old, new) in old.iter_mut().zip(&mut new) {

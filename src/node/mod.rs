@@ -446,7 +446,14 @@ impl RunningNode {
         }
         let (log, state) = member.stop(GRACE).await;
         #[cfg(feature = "testing")]
-        crate::world::let_others_end().await;
+        for _ in 0..GRACE.as_secs() {
+            crate::world::let_others_end().await;
+            // This function and the state have one each. A task of openraft keeps its handle until
+            // its call to a silent member has timed out.
+            if log.handles() <= 2 {
+                break;
+            }
+        }
         let closed = run_blocking(move || {
             // Close the log even if closing the state fails.
             let closed = [state.close(GRACE), log.close(GRACE)];

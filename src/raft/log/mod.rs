@@ -228,6 +228,11 @@ impl LogStore {
         self.inner.level
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) fn handles(&self) -> usize {
+        Arc::strong_count(&self.inner)
+    }
+
     pub(crate) fn health(&self) -> LogHealth {
         LogHealth {
             flushed: self.inner.flushed.clone(),

@@ -60,8 +60,8 @@ pub(crate) mod limits;
 #[cfg(any(test, feature = "node"))]
 mod listener;
 mod login;
-#[cfg(any(test, feature = "node"))]
 mod memory;
+#[cfg(any(test, feature = "node"))]
 mod peer;
 mod preamble;
 mod rpc;

@@ -55,7 +55,8 @@ impl Consensus {
             }
         };
         let (term, candidate, _) = peek.vote;
-        if peek.is_leader {
+        // A stopped member keeps its last role, and shows a vote that it has failed to store.
+        if peek.is_leader && peek.failed.is_none() {
             must(candidate == peek.node, "a leader has voted for another node");
             must(
                 self.led.insert((term, candidate), index).is_none_or(|it| it == index),

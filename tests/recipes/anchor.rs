@@ -8,7 +8,7 @@ use quorate::testing::{AnchorFault, Group, MemoryAnchor};
 use quorate::{Alarm, App, AppBuilder, GroupEvent, NodeOptions, Problem, Reason, Result};
 use std::sync::{Arc, Mutex};
 
-async fn serve(_: usize, builder: AppBuilder) -> Result<()> {
+pub(crate) async fn serve(_: usize, builder: AppBuilder) -> Result<()> {
     let main = async |app: App| {
         app.stopping().await;
         Result::<()>::Ok(())

@@ -1,5 +1,6 @@
 //! Tests of permissions under faults, and of changes of the policy under running calls and leases.
 
+use crate::anchor::serve;
 use crate::kit::{SECOND, begin, finish};
 use quorate::auth::{AccessRole, Credentials, Permission, Policy, User};
 use quorate::recipes::Schedule;
@@ -277,5 +278,32 @@ async fn count(steps: &AtomicU32) -> quorate::Result<()> {
     loop {
         steps.fetch_add(1, Ordering::Relaxed);
         tokio::time::sleep(SECOND).await;
+    }
+}
+
+#[tokio::test]
+async fn client_replicas_found_a_protected_group_only_if_the_lost_one_was_protected() {
+    for is_protected in [true, false] {
+        let group = Group::builder(3).timeout(300 * SECOND).start_service(serve).await.unwrap();
+        group.on(0, async |it| it.auth().add_user(User::root()).await).await.unwrap();
+        group.on(0, async |it| it.auth().enable().await).await.unwrap();
+        for _ in 3..10 {
+            group.add_replica(serve).await.unwrap();
+        }
+        if !is_protected {
+            group.on(0, async |it| it.auth().disable().await).await.unwrap();
+        }
+        group.run_for(3 * SECOND).await;
+        let members = group.on(0, async |it| it.members().await).await.unwrap();
+        let first = group.addresses().remove(0);
+        let addresses: Vec<_> =
+            (1..=10).map(|it| first.replace(".1:", &format!(".{it}:"))).collect();
+        for member in members {
+            group.kill(addresses.iter().position(|it| *it == member.address).unwrap()).await;
+        }
+        let stranger = Client::builder().endpoints(addresses).plaintext().timeout(60 * SECOND);
+        let write = async |_| stranger.connect().await?.put("k", "").await;
+        let refusal = group.on(9, write).await.err().map(|it| it.kind());
+        assert_eq!(refusal, is_protected.then_some(ErrorKind::Unauthenticated));
     }
 }

@@ -139,29 +139,3 @@ async fn a_dropped_replica_gives_its_vote_back_whether_it_follows_or_leads() {
     assert_eq!(status.members, [(status.id, new.address().unwrap())]);
     assert_eq!(new.backup(Vec::new()).await.unwrap().revision, status.revision);
 }
-
-#[tokio::test]
-async fn client_replicas_found_a_protected_group_only_if_the_lost_one_was_protected() {
-    let run = async |is_protected: bool| {
-        let service = Service::new(|it| it.learners(0).refound_after(Duration::from_secs(1)));
-        let members = service.start(3).await;
-        let auth = members[0].replica.client().auth();
-        auth.add_user(quorate::auth::User::root()).await.unwrap();
-        auth.enable().await.unwrap();
-        let clients = service.start(3).await;
-        if !is_protected {
-            auth.disable().await.unwrap();
-        }
-        tokio::time::sleep(HEARTBEAT * 30).await; // several reports to the leader
-        members.into_iter().for_each(|pod| drop(service.kill(pod)));
-        let stranger = Client::builder().endpoints(clients.iter().map(|pod| &pod.address));
-        let written = stranger.timeout(PATIENCE).connect().await.unwrap().put("k", "").await;
-        let status = clients[0].replica.client().auth().status().await.unwrap();
-        assert_eq!(status.is_enabled, is_protected);
-        written.map(drop).map_err(|error| error.kind())
-    };
-    assert_eq!(
-        tokio::join!(run(true), run(false)),
-        (Err(quorate::ErrorKind::Unauthenticated), Ok(()))
-    );
-}

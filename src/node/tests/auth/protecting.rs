@@ -16,7 +16,7 @@ async fn assert_shut_out(client: &Client) {
     let calls = tokio::join!(
         client.put("k", "stranger").into_future(),
         client.get("k").consistency(Consistency::Serializable).into_future(),
-        client.watch("k").into_future(),
+        async { timeout(LONG, client.watch("k").await?.recv()).await.expect("it is served") },
         auth.add_user(User::new("stranger")),
         auth.policy(),
     );

@@ -292,7 +292,7 @@ upgrade-build:
 upgrade-run:
 	set -e; for version in $(RELEASED); do \
 		echo "from $$version:"; \
-		case $$version in $(BEFORE_0_1_2)) skip=--skip=replicas_without_volumes;; *) skip=;; esac; \
+		case $$version in $(BEFORE_0_1_2)) skip='--skip=replicas_without_volumes --skip=since_0_1_2';; *) skip=;; esac; \
 		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
 			$(UPGRADE_TEST) -- --nocapture --test-threads 1 $$skip; \
 	done

@@ -181,7 +181,7 @@ impl fmt::Debug for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let message: &dyn fmt::Display = self.0.text.as_ref().map_or(&self.0.reason, |it| it);
-        match (&self.0.reason, &self.0.source) {
+        match (&self.0.reason, self.0.source.as_ref().map(|it| with_causes(&**it))) {
             // Omit the message of these two reasons, because the source gives the real cause.
             (Reason::Closed | Reason::WorkFailed, Some(source)) => write!(f, "{source}")?,
             (_, Some(source)) => write!(f, "{message}: {source}")?,

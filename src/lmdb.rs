@@ -43,7 +43,7 @@ pub(crate) use files::{
 pub(crate) use known_file::KnownFile;
 pub(crate) use lock::FolderLock;
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
-pub(crate) use worker::{Inbox, Worker, panic_text};
+pub(crate) use worker::{Inbox, Worker};
 
 use self::errors::DATA;
 use crate::error::Fault;

@@ -6,9 +6,9 @@
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table};
-use crate::{escape, input, typed};
+use crate::{escape, input, keys, syntax, typed};
 use quorate::auth::recipe_prefix;
-use quorate::{Client, Codec, ErrorKind, KeyRange, KeyValue, Reason, Revision, limits};
+use quorate::{Client, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision, limits};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -46,12 +46,15 @@ struct Key {
 struct Set {
     #[command(flatten)]
     key: Key,
-    /// The value, as JSON [default: the standard input]
+    /// The value, as JSON; - is the standard input [default: -]
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Read the value from this file
     #[arg(long, conflicts_with = "value")]
     file: Option<PathBuf>,
+    /// Store it only if the last write of the key was at this revision; 0 if it must not exist
+    #[arg(long, value_name = "REVISION", value_parser = typed::number)]
+    if_revision: Option<u64>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -70,16 +73,20 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     };
     match args.action {
         Action::Get(Key { key }) => get(&connect().await?, &key, out).await,
-        Action::Set(Set { key: Key { key }, value, file }) => {
+        Action::Set(Set { key: Key { key }, value, file, if_revision }) => {
             // A missing endpoint is reported before the operator has typed a value.
             connection.endpoints()?;
-            let value = match value {
+            let value = match value.filter(|it| it != "-") {
                 Some(value) => value.into_encoded_bytes(),
                 None => read_value(file.as_deref().unwrap_or(Path::new("-")), out)?,
             };
             let value = clean_json(&value)?;
             let client = connect().await?;
-            report_write(&client, client.put(key, value).await?, out).await
+            let compares =
+                Vec::from_iter(if_revision.map(|it| Compare::mod_revision(&key).equals(it)));
+            let (revision, _) =
+                keys::write_if(&client, key.as_bytes(), compares, Op::put(&key, value)).await?;
+            report_write(&client, revision, out).await
         }
         Action::History(Key { key }) => history(&connect().await?, &key, out).await,
         Action::Rollback(Rollback { key: Key { key }, revision }) => {
@@ -102,22 +109,19 @@ async fn report_write(client: &Client, revision: Revision, out: Output) -> Resul
         saved => saved?,
     }
     out.note(
-        "the command line cannot run the application's check: `quorate config history KEY` lists this revision once \
-         a process has accepted the value",
+        "the command line cannot run the application's check: `quorate config history KEY` lists the value once \
+         a process has accepted it",
     );
     out.either(format!("written at revision {revision}"), &json!({ "revision": revision }))
 }
 
 async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
     let entry = client.get(key).await?.ok_or_else(|| no_key(key))?;
-    let is_accepted = match client.range(copies(key)).keys_only().read_all().await {
+    let is_accepted = match is_accepted(client, key, &entry).await {
         // The user may read only the key, or the key is too long to have a history.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
         Err(error) if matches!(error.reason(), Reason::KeyTooLong { .. }) => None,
-        read => {
-            let (copies, wanted) = (read?.0, copy_key(key, entry.mod_revision));
-            (!copies.is_empty()).then(|| copies.iter().any(|copy| copy.key == wanted))
-        }
+        read => read?,
     };
     if is_accepted == Some(false) {
         note_not_accepted(entry.mod_revision, out);
@@ -134,18 +138,43 @@ async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
     }
 }
 
+/// Whether the history has the stored value; `None` if it is empty. A write of the same bytes gets
+/// no copy of its own.
+pub(crate) async fn is_accepted(
+    client: &Client,
+    key: &str,
+    entry: &KeyValue,
+) -> quorate::Result<Option<bool>> {
+    let (all, _) = client.range(copies(key)).keys_only().read_all().await?;
+    let is_older = |it: &&KeyValue| revision_of(key, it).is_some_and(|it| it <= entry.mod_revision);
+    let Some(newest) = all.iter().rfind(is_older) else {
+        return Ok((!all.is_empty()).then_some(false));
+    };
+    if newest.key == copy_key(key, entry.mod_revision) {
+        return Ok(Some(true));
+    }
+    // `entry` may have been read without its value.
+    let stored = client.get(key).await?.map(|it| it.value);
+    Ok(Some(client.get(&newest.key).await?.map(|it| it.value) == stored))
+}
+
 async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
     let (entries, read_at) = client.range(copies(key)).read_all().await?;
-    let current = client.get(key).at(read_at).await?.map(|entry| entry.mod_revision);
-    let versions: Vec<_> =
-        entries.iter().rev().filter_map(|it| Some((revision_of(key, it)?, &it.value))).collect();
+    let stored = client.get(key).at(read_at).await?;
+    let current = stored.as_ref().map(|entry| entry.mod_revision);
+    let mut versions: Vec<_> =
+        entries.iter().filter_map(|it| Some((revision_of(key, it)?, &it.value))).collect();
+    versions.dedup_by_key(|it| it.1);
+    versions.reverse();
+    let in_use =
+        versions.first().filter(|it| stored.is_some_and(|kv| kv.value == it.1)).map(|it| it.0);
     match current {
         None if versions.is_empty() => return Err(no_key(key)),
         None => out.note("the key is deleted, so the processes use their defaults"),
         Some(_) if versions.is_empty() => out.note(
             "the history is empty: a process writes it if it uses `Client::config_with`, and accepts the value",
         ),
-        Some(current) if versions.iter().all(|(revision, _)| *revision != current) => {
+        Some(current) if in_use.is_none() => {
             note_not_accepted(current, out);
         }
         Some(_) => {}
@@ -161,7 +190,7 @@ async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure>
     }
     let mut table = Table::new(&["REVISION", "CURRENT", "VALUE"]);
     for (revision, value) in versions {
-        let mark = if current == Some(revision) { "yes" } else { "-" };
+        let mark = if in_use == Some(revision) { "yes" } else { "-" };
         table.row([revision.to_string(), mark.to_owned(), one_line(value)]);
     }
     table.print(out)
@@ -215,12 +244,6 @@ fn clean_json(value: &[u8]) -> Result<String, Failure> {
     let refuse = |why: &str| Failure::usage(format!("the value is not stored, because {why}"));
     let text =
         input::to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
-    // The library's decoder gives the position, and does not repeat a part of the value, which may be secret.
-    if let Err(error) = Codec::Json.decode::<Value>(b"", text.as_bytes()) {
-        let error = error.to_string();
-        return Err(refuse(
-            error.split_once("is not as expected: ").map_or(&error, |(_, why)| why),
-        ));
-    }
+    syntax::check_json(&text).map_err(|why| refuse(&why))?;
     Ok(text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"))
 }

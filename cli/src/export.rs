@@ -4,7 +4,7 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::keys::{self, ENTRIES_AT_ONCE};
 use crate::output::{Output, counted};
-use crate::{escape, progress};
+use crate::{escape, moved_recipes, progress};
 use futures::StreamExt;
 use quorate::{KeyRange, Revision};
 use serde_json::json;
@@ -45,7 +45,8 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             }
             let mut object = json!({});
             escape::set_bytes(&mut object, "key", &entry.key);
-            escape::set_bytes(&mut object, "value", &entry.value);
+            let value = moved_recipes::exported_value(&entry).map_or(entry.value, Into::into);
+            escape::set_bytes(&mut object, "value", &value);
             text += &(escape::json(&object) + "\n");
         }
         out.raw(text)?;

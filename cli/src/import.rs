@@ -9,8 +9,9 @@
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::input::{self, JSON_BYTES_MAX};
+use crate::moved_recipes::{RecipeKey, RecipeNeeds};
 use crate::output::{Output, counted};
-use crate::{escape, paths, progress};
+use crate::{escape, paths, progress, syntax};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate::{Client, Op, Reason, limits};
 use serde::Deserialize;
@@ -30,6 +31,9 @@ pub(crate) struct Args {
     /// Only check the file. This needs no group
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Also import queues, ids and barriers whose ids this group could repeat
+    #[arg(long)]
+    force: bool,
 }
 
 /// Other fields are refused: a `ttl` would be lost, and the JSON of etcdctl has base64 in `key`.
@@ -53,7 +57,8 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         out.note("type the lines, and end them with Ctrl-D");
     }
     let copy = copy_of(&args.file)?;
-    let count = check(&copy)
+    let mut needs = RecipeNeeds::default();
+    let count = check(&copy, &mut needs)
         .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
     // A command that fails in front of the pipe leaves the input empty.
     if count == 0 && input::is_standard_input(&args.file) {
@@ -69,7 +74,11 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     if args.dry_run {
         return out.either(format!("would import {keys}"), &json!({ "would_import": count }));
     }
-    write(&connection.connect().await?, &copy, count).await?;
+    let client = connection.connect().await?;
+    if !args.force {
+        needs.check(&client, out).await?;
+    }
+    write(&client, &copy, count).await?;
     out.either(format!("imported {keys}"), &json!({ "imported": count }))
 }
 
@@ -96,11 +105,12 @@ fn copy_of(path: &Path) -> Result<File, Failure> {
 }
 
 /// Returns the number of keys.
-fn check(file: &File) -> Result<u64, Failure> {
+fn check(file: &File, needs: &mut RecipeNeeds) -> Result<u64, Failure> {
     let bar = progress::bar("checking");
     bar.set_length(file.metadata()?.len());
     let (mut records, mut lines) = (Records::of(bar.wrap_read(file))?, HashMap::new());
-    while let Some(Record { line, key, .. }) = records.next()? {
+    while let Some(Record { line, key, value }) = records.next()? {
+        needs.add(&key, &value);
         if let Some(first) = lines.get(&key) {
             let key = escape::bytes(&key);
             return Err(Failure::usage(format!(
@@ -119,9 +129,11 @@ async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> 
     let mut next = records.next()?;
     while let Some(Record { line, .. }) = next {
         let (mut txn, mut keys, mut room) = (client.txn(), 0, limits::REQUEST_BYTES_MAX);
-        while let Some(record) =
-            next.take_if(|it| keys < limits::TXN_OPERATIONS_MAX && it.bytes() <= room)
-        {
+        while let Some(record) = next.take_if(|it| {
+            keys < limits::TXN_OPERATIONS_MAX
+                && it.bytes() <= room
+                && (keys == 0 || !it.begins_batch())
+        }) {
             (keys, room) = (keys + 1, room - record.bytes());
             txn = txn.then(Op::put(record.key, record.value));
             next = records.next()?;
@@ -200,7 +212,10 @@ impl Record {
                 }
                 false => format!(
                     "{}; {FORM}",
-                    error.to_string().replace(" at line 1 column", " at column")
+                    syntax::check_json(text)
+                        .err()
+                        .unwrap_or(error.to_string())
+                        .replace(" at line 1 column", " at column")
                 ),
             })?;
         let key = field("key", fields.key, fields.key_base64)?;
@@ -209,6 +224,11 @@ impl Record {
             Some(reason) => Err(quorate::Error::from(reason).to_string()),
             None => Ok(Some(record)),
         }
+    }
+
+    /// A job sorts the records of its runs by revision first, so one batch has to write them all.
+    fn begins_batch(&self) -> bool {
+        RecipeKey::of(&self.key).is_some_and(|it| it.kind == "job" && it.rest == "run/00")
     }
 
     fn bytes(&self) -> usize {

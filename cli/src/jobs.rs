@@ -1,4 +1,4 @@
-//! `jobs`: lists the jobs with their last and next runs, and shows the last runs of one job.
+//! `jobs`: lists the jobs with their last and next runs, and shows or controls one job.
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
@@ -10,24 +10,66 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) async fn run(
-    args: queues::Args,
-    connection: &Connection,
-    out: Output,
-) -> Result<(), Failure> {
-    let client = args.connect(connection).await?;
-    let Some(name) = &args.name else { return list(&client, out).await };
-    let job = client.job_status(name).await?.ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("there is no job {name:?}"))
-            .hint("`quorate jobs` lists the names")
-    })?;
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    job: queues::Args,
+    /// Ask for one run beside the schedule, also of a suspended job
+    #[arg(long, requires = "name", group = "control")]
+    run_now: bool,
+    /// Let no slot start. A run that has begun goes on
+    #[arg(long, requires = "name", group = "control")]
+    suspend: bool,
+    /// End a suspension, whose slots count as missed
+    #[arg(long, requires = "name", group = "control")]
+    resume: bool,
+}
+
+pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    let client = args.job.connect(connection).await?;
+    let Some(name) = &args.job.name else { return list(&client, out).await };
+    let (exists, done, text) = match args {
+        Args { run_now: true, .. } => {
+            (client.run_job_now(name).await?, "requested", "runs as soon as a process is free")
+        }
+        Args { suspend: true, .. } => {
+            (client.suspend_job(name).await?, "suspended", "is suspended")
+        }
+        Args { resume: true, .. } => {
+            (client.resume_job(name).await?, "resumed", "follows its schedule")
+        }
+        _ => return show(&client, name, out).await,
+    };
+    if !exists {
+        return Err(no_job(name));
+    }
+    out.either(format!("the job {name:?} {text}"), &json!({ done: name }))
+}
+
+fn no_job(name: &str) -> Failure {
+    Failure::new(Exit::NotFound, format!("there is no job {name:?}"))
+        .hint("`quorate jobs` lists the names")
+}
+
+fn next_run(job: &JobStatus) -> String {
+    match job {
+        JobStatus { is_requested: true, .. } => "requested".to_owned(),
+        JobStatus { is_suspended: true, .. } => "suspended".to_owned(),
+        _ => or_dash(job.next.and_then(utc)),
+    }
+}
+
+async fn show(client: &Client, name: &str, out: Output) -> Result<(), Failure> {
+    let job = client.job_status(name).await?.ok_or_else(|| no_job(name))?;
     if out.is_json() {
         let mut object = job_json(name, &job);
         object["runs"] = job.runs.iter().map(run_json).collect();
         return out.json(&object);
     }
     out.line(format!("schedule: {}", job.schedule))?;
-    out.line(format!("next run: {}", or_dash(job.next.and_then(utc))))?;
+    job.warning.iter().try_for_each(|it| out.line(format!("warning: {it}")))?;
+    out.line(format!("next run: {}", next_run(&job)))?;
     if let Some(lease) = job.lease {
         out.line(format!("runs now under lease {lease}"))?;
     }
@@ -60,11 +102,12 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
         };
         let Some(job) = job else { continue };
         jobs.push(job_json(&name, &job));
+        job.warning.iter().for_each(|it| out.note(format!("the job {name:?}: {it}")));
         let last = job.runs.first();
         table.row([
             name,
-            job.schedule,
-            or_dash(job.next.and_then(utc)),
+            job.schedule.clone(),
+            next_run(&job),
             or_dash(last.and_then(|run| utc(run.started))),
             or_dash(last.map(|run| outcome(run).0)),
             or_dash(last.map(|run| &run.process)),
@@ -77,6 +120,9 @@ fn job_json(name: &str, job: &JobStatus) -> Value {
     json!({
         "name": name,
         "schedule": job.schedule,
+        "warning": job.warning,
+        "is_suspended": job.is_suspended,
+        "is_requested": job.is_requested,
         "next_ms": job.next.map(unix_ms),
         "lease": job.lease.map(|lease| lease.to_string()),
         "last": job.runs.first().map(run_json),

@@ -100,7 +100,7 @@ impl Condition {
 }
 
 /// Makes one write if all comparisons of `key` hold.
-async fn write_if(
+pub(crate) async fn write_if(
     client: &Client,
     key: &[u8],
     compares: Vec<Compare>,
@@ -444,6 +444,9 @@ pub(crate) struct Watch {
     /// Begin at this revision [default: the next one]
     #[arg(long, alias = "rev", value_name = "REVISION", value_parser = revision)]
     from: Option<Revision>,
+    /// Begin with the keys that exist, each as a put
+    #[arg(long, conflicts_with = "from")]
+    with_existing: bool,
     /// Run this for each change. It gets the value as its input, and QUORATE_WATCH_KEY, QUORATE_WATCH_VALUE,
     /// QUORATE_WATCH_TYPE and QUORATE_WATCH_REVISION
     #[arg(last = true)]
@@ -465,6 +468,7 @@ pub(crate) async fn watch(
     let client = connection.connect().await?;
     let mut watch = match args.from {
         Some(revision) => client.watch(range).from(revision).await?,
+        None if args.with_existing => client.watch(range).with_existing().await?,
         None => client.watch(range).await?,
     };
     out.note(format!("watching from revision {}", args.from.unwrap_or(watch.position())));

@@ -27,6 +27,7 @@ mod keys;
 mod leases;
 mod login;
 mod members;
+mod moved_recipes;
 mod names;
 mod output;
 mod paths;
@@ -40,6 +41,7 @@ mod serve;
 mod shards;
 mod status;
 mod survey;
+mod syntax;
 mod txn;
 mod typed;
 mod ui;
@@ -125,8 +127,8 @@ enum Command {
     Elections(queues::Args),
     /// List the sets of shards, or the owners of one set
     Shards(shards::Args),
-    /// List the jobs with their last and next runs, or the last runs of one job
-    Jobs(queues::Args),
+    /// List the jobs, show the last runs of one, run it now, suspend it or resume it
+    Jobs(jobs::Args),
     /// List, grant, renew and revoke leases, or force their holders out
     #[command(visible_alias = "lease")]
     Leases(leases::Args),

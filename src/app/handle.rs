@@ -197,6 +197,20 @@ impl App {
         self.wait_for_lock(name.as_ref()).await
     }
 
+    /// Takes the lock with this name, unless another contender holds it or waits for it. In an
+    /// outage it waits for a session, and fails if that is lost.
+    ///
+    /// # Errors
+    ///
+    /// As for [`lock`](Self::lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `lock`.
+    pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
+        self.session().await?.try_lock_as(name, self.address()).await
+    }
+
     #[boxed]
     async fn wait_for_lock(&self, name: &str) -> Result<LockGuard> {
         let mut pauses = Backoff::outage();

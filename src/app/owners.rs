@@ -57,7 +57,7 @@ impl App {
     pub async fn find_leader(&self, election: &str) -> Result<Owner<Leadership>> {
         let known = self.known_election(election);
         let search = async {
-            let open = || Box::pin(async { self.session().await?.election(election).view().await });
+            let open = || Box::pin(self.client().election_view(election));
             let view = known.view.get_or_try_init(open).await?;
             let named = || view.leader().filter(|_| !view.is_stale()).map(|it| it.name);
             Ok(self.until_owned(|| self.leadership(election), named).await)

@@ -9,8 +9,7 @@ use super::handle::{App, KnownShards};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
-use crate::lmdb::panic_text;
-use crate::poison::IgnorePoison;
+use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::{JobRun, Leadership, Schedule, Shard};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -162,7 +161,8 @@ impl App {
                 own(self.clone(), session, name.to_owned(), count, work).await
             }
             Supervised::Job(schedule, work) => {
-                let job = session.job(name, *schedule).late_after_failure(PAUSE_MIN);
+                let job =
+                    session.job(name, *schedule).metrics_label(name).late_after_failure(PAUSE_MIN);
                 job.run_until(self.address().to_owned(), self.stopping(), async move |run| {
                     work.call(run).await
                 })
@@ -196,7 +196,8 @@ impl<G> BoxedWork<G> {
 }
 
 async fn lead(app: App, session: Session, name: String, work: BoxedWork<Leadership>) -> Result<()> {
-    let election = session.election(&name).stop_within(app.0.settings.stop_within);
+    let election =
+        session.election(&name).metrics_label(&name).stop_within(app.0.settings.stop_within);
     let known = app.known_election(&name);
     let term = async move |lead: Arc<Leadership>| {
         tracing::info!(election = name, token = %lead.token(), "this process leads");
@@ -213,7 +214,8 @@ async fn own(
     count: u32,
     work: BoxedWork<Shard>,
 ) -> Result<()> {
-    let shards = session.shards(&name, count).stop_within(app.0.settings.stop_within);
+    let shards =
+        session.shards(&name, count).metrics_label(&name).stop_within(app.0.settings.stop_within);
     let known = app.known_shards(&name);
     known.count.get_or_init(|| count);
     let _logger = session.client().spawn(log_moves(name, Arc::clone(&known)));

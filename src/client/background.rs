@@ -27,6 +27,14 @@ pub struct Task {
 }
 
 impl Client {
+    /// Logs a warning, unless this client or its node has logged `message` in the last minute.
+    /// A recipe that retries without end calls this after each failure.
+    pub fn warn(&self, message: &'static str, detail: impl std::fmt::Display) {
+        if self.ended().is_none() {
+            self.sender().warn(message, &detail);
+        }
+    }
+
     /// Runs `work` on the tokio runtime of this client. The caller needs no runtime. If the client has
     /// [ended](Self::ended), `work` is dropped.
     ///

@@ -14,7 +14,7 @@ use super::value::{Codec, wrong_type};
 use super::{Client, Watch};
 use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
-use crate::types::{KeyRange, LeaseId, Revision};
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -129,10 +129,12 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Dropping the future has no effect.
     pub async fn get(&self, key: &str) -> Result<Option<T>> {
         let found = self.client.get(self.key(key)).await?;
+        self.report_unknown_fields(found.as_slice());
         found.map(|kv| self.codec.decode(&kv.key, &kv.value)).transpose()
     }
 
-    /// Writes a value, and returns the revision of the write.
+    /// Replaces the whole value, and returns the revision of the write. [`update`](Self::update)
+    /// keeps the fields that `T` does not know.
     ///
     /// # Errors
     ///
@@ -198,6 +200,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
     /// so it must not have side effects. The key stays attached to its lease.
+    /// Stored fields that `T` does not know [are kept](Codec::encode_over).
     ///
     /// # Errors
     ///
@@ -273,7 +276,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                     put.timeout(left()).await.map_err(of_all)?.is_some()
                 }
                 (Some(kv), Some(new)) => {
-                    let value = self.codec.encode_readable(new)?;
+                    let value = self.encode_change(&key, new, &kv.value)?;
                     let mut put = self.client.update_if(&key, kv.mod_revision, value);
                     if let Some(lease) = kv.lease {
                         put = put.lease(lease);
@@ -312,6 +315,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Dropping the future has no effect.
     pub async fn entries(&self) -> Result<Vec<(String, T)>> {
         let (entries, _) = self.client.range(KeyRange::prefix(&self.prefix)).read_all().await?;
+        self.report_unknown_fields(&entries);
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;
@@ -344,6 +348,30 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
 
     fn key(&self, key: &str) -> Vec<u8> {
         [&self.prefix, key.as_bytes()].concat()
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Map<T> {
+    /// `put` does not read the stored value, so the read before it has to warn.
+    fn report_unknown_fields(&self, entries: &[KeyValue]) {
+        let mut each = entries.iter().map(|kv| (kv, self.codec.unknown_fields::<T>(&kv.value)));
+        if let Some((kv, fields)) = each.find(|(_, fields)| !fields.is_empty()) {
+            let message = "an entry has unknown fields, which `put` drops and `update` keeps";
+            self.warn_of_fields(message, &kv.key, &fields);
+        }
+    }
+
+    pub(super) fn encode_change(&self, key: &[u8], value: &T, stored: &[u8]) -> Result<Bytes> {
+        let (encoded, dropped) = self.codec.encode_over(value, stored)?;
+        if !dropped.is_empty() {
+            self.warn_of_fields("a write drops unknown fields of an entry", key, &dropped);
+        }
+        Ok(encoded)
+    }
+
+    fn warn_of_fields(&self, message: &'static str, key: &[u8], fields: &[String]) {
+        self.client
+            .warn(message, format_args!("{}: {:.500}", key.escape_ascii(), fields.join(", ")));
     }
 }
 

@@ -87,6 +87,8 @@ pub use session::Session;
 pub use session::keys::KeySuffix;
 pub use transact::Transaction;
 pub use value::Codec;
+#[cfg(feature = "node")]
+pub(crate) use value::check_json_syntax;
 pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
@@ -228,6 +230,12 @@ impl Client {
     pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
         let sender = self.sender().within(prefix.as_ref());
         Self::of(sender, Arc::clone(&self.shared.tasks))
+    }
+
+    /// The whole prefix of this client's [namespace](Self::namespace). It is empty without one.
+    #[must_use]
+    pub fn namespace_prefix(&self) -> bytes::Bytes {
+        self.sender().namespace().key(bytes::Bytes::new())
     }
 
     /// Returns a client that has at most `requests` reads and writes in flight; zero counts as one. Further requests

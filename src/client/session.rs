@@ -456,7 +456,10 @@ impl Session {
             match self.client().session(self.ttl()).await {
                 Ok(successor) if self.add_successor(&successor) => return Ok(successor),
                 Ok(_) => break,
-                Err(error) if may_open_later(&error) => self.client().sleep(backoff.next()).await,
+                Err(error) if may_open_later(&error) => {
+                    self.client().warn("a lost session cannot be replaced yet", error);
+                    self.client().sleep(backoff.next()).await;
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -32,6 +32,7 @@ use crate::types::{
 };
 use bytes::Bytes;
 use read_set::{ReadSet, Seen};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -114,6 +115,7 @@ impl Client {
             let (sender, mut backoff) = (self.sender(), Backoff::contention());
             let deadline = Instant::now() + sender.timeout();
             let mut runs = 0;
+            let mut longest = Duration::ZERO;
             loop {
                 runs += 1;
                 let (began, mut tx) = (Instant::now(), Transaction::new(sender.clone(), deadline));
@@ -122,11 +124,12 @@ impl Client {
                     Attempt::Committed(value) => return Ok(value),
                     Attempt::Repeat(cause) => cause,
                 };
+                longest = longest.max(began.elapsed());
                 // If the deadline passed during the next commit, its outcome would be unknown. So a run begins only if it
                 // has as much time as the last one took.
                 let pause = backoff.next();
                 if Instant::now() + pause + began.elapsed() >= deadline {
-                    return Err(gave_up(sender.timeout(), runs, cause));
+                    return Err(gave_up(sender.timeout(), runs, longest, cause));
                 }
                 sender.sleep(pause).await;
             }
@@ -145,10 +148,22 @@ const CONFLICT: &str =
     "other clients have changed what it had read: read fewer keys, or take a lock around it";
 const COMPACTION: &str = "the revision of its reads was compacted: keep more history";
 
-fn gave_up(waited: Duration, runs: u32, cause: &str) -> Error {
-    Error::new(Reason::DeadlinePassed { waited }).worded(format!(
-        "the transaction has written nothing in {runs} runs within its timeout of {waited:?}, because {cause}"
-    ))
+/// `longest` is the time of the slowest run. A conflict is to be expected after a slow run, and is
+/// then not the cause.
+fn gave_up(waited: Duration, runs: u32, longest: Duration, cause: &str) -> Error {
+    let text = if runs == 1 || longest > waited / 3 {
+        format!(
+            "the transaction has written nothing within its timeout of {waited:?}: one run took \
+             {longest:.1?}, and left no time to repeat it. The group was unavailable, or the \
+             closure is slow: call again, or raise the timeout"
+        )
+    } else {
+        format!(
+            "the transaction has written nothing in {runs} runs within its timeout of {waited:?}, \
+             because {cause}"
+        )
+    };
+    Error::new(Reason::DeadlinePassed { waited }).worded(text)
 }
 
 /// The reads and writes of one run of the closure of [`Client::transact`].
@@ -187,6 +202,8 @@ pub struct Transaction {
     reads: ReadSet,
     writes: WriteSet,
     conditions: Vec<Compare>,
+    /// The values that maps have read, so that a write can keep their unknown fields.
+    typed_reads: BTreeMap<Bytes, Bytes>,
     /// The first error of a read or of a delete. It prevents the commit.
     failure: Option<Error>,
 }
@@ -283,8 +300,17 @@ impl Transaction {
     }
 
     fn new(sender: RequestSender, deadline: Instant) -> Self {
-        let (reads, writes, conditions) = Default::default();
-        Self { sender, deadline, revision: None, reads, writes, conditions, failure: None }
+        let (reads, writes, conditions, typed_reads) = Default::default();
+        Self {
+            sender,
+            deadline,
+            revision: None,
+            reads,
+            writes,
+            conditions,
+            typed_reads,
+            failure: None,
+        }
     }
 
     async fn read_key(&mut self, key: Bytes) -> Result<Option<KeyValue>> {

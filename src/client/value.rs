@@ -7,6 +7,7 @@
 
 mod scan;
 mod text;
+mod unknown;
 
 use crate::codec::{self, GuardedWriter, TOO_DEEP, Unfit};
 use crate::error::{Error, Reason, Result};
@@ -16,6 +17,7 @@ use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::any::type_name;
 use std::panic::catch_unwind;
+use unknown::UnknownFields;
 
 /// How typed values are stored.
 ///
@@ -146,6 +148,55 @@ impl Codec {
         self.read(value, READ_STACK_MAX).map_err(|why| wrong_type(key, &why))
     }
 
+    /// The paths of the fields in `stored` that `T` ignores, such as `limits.burts`. There are none
+    /// with bincode, and if `stored` is no `T`. Keys of maps above a field can appear as `*`.
+    ///
+    /// ```
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Limits {
+    ///     rate: u32,
+    /// }
+    ///
+    /// let stored = br#"{"rate":1,"burst":5}"#;
+    /// let json = quorate::Codec::Json;
+    /// assert_eq!(json.unknown_fields::<Limits>(stored), ["burst"]);
+    /// let (new, dropped) = json.encode_over(&Limits { rate: 2 }, stored)?;
+    /// assert!(new == r#"{"rate":2,"burst":5}"# && dropped.is_empty());
+    /// # Ok::<(), quorate::Error>(())
+    /// ```
+    #[must_use]
+    pub fn unknown_fields<T: Serialize + DeserializeOwned>(self, stored: &[u8]) -> Vec<String> {
+        let stored = self.json_text(stored);
+        let found = stored.as_ref().and_then(|it| UnknownFields::find(it, &round_trip::<T>));
+        found.map(UnknownFields::into_paths).unwrap_or_default()
+    }
+
+    /// Encodes a value that replaces `stored`, and keeps the [unknown fields](Self::unknown_fields)
+    /// of `stored`. Also returns the paths of those that are dropped, for example because `value`
+    /// no longer has the object around them.
+    ///
+    /// # Errors
+    ///
+    /// As for [`encode_readable`](Self::encode_readable).
+    pub fn encode_over<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        stored: &[u8],
+    ) -> Result<(Bytes, Vec<String>)> {
+        let new = self.encode_readable(value)?;
+        let merge = |stored: String| {
+            Some(UnknownFields::find(&stored, &round_trip::<T>)?.add_to(str::from_utf8(&new).ok()?))
+        };
+        let (merged, dropped) = self.json_text(stored).and_then(merge).unwrap_or_default();
+        Ok((merged.map_or(new, Bytes::from), dropped))
+    }
+
+    /// `None` unless `stored` is JSON that can have fields.
+    fn json_text(self, stored: &[u8]) -> Option<String> {
+        let utf8 = (self == Self::Json && stored.contains(&b'{')).then(|| text::to_utf8(stored))?;
+        Some(str::from_utf8(utf8.trim_ascii()).ok()?.to_owned())
+    }
+
     fn write<T: Serialize>(self, value: &T) -> Result<(Bytes, Scan)> {
         // Encode first, and then scan for parts that the format would lose. The order matters: both steps serialize the
         // value, and some values, such as an iterator, yield their content only the first time.
@@ -246,6 +297,18 @@ impl Codec {
         let detail = format!("a {type_name} cannot be stored {format}{part}: {why}");
         Error::new(Reason::WrongType { detail })
     }
+}
+
+/// The error names a comment or a pasted character, which those of serde_json do not.
+#[cfg(feature = "node")]
+pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
+    Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX).map(drop)
+}
+
+fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
+    let encode =
+        || Codec::Json.written(&Codec::Json.deserialize::<T>(json.as_bytes(), READ_STACK_MAX)?);
+    String::from_utf8(catch_unwind(encode).ok()?.ok()?).ok()
 }
 
 /// Retries a failed decoding with all numbers converted to `u64`, `i64` or `f64`. With its feature

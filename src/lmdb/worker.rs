@@ -1,6 +1,7 @@
 //! Threads for writing to the disk. A [`Worker`] owns one thread, which handles the messages of a queue in order.
 
 use crate::error::{Fault, Reason};
+use crate::poison::panic_text;
 #[cfg(feature = "testing")]
 use crate::world::workers::{Baton, Pump};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -151,13 +152,6 @@ impl<M> Inbox<M> {
         batch.extend(self.waiting.try_iter());
         Some(batch)
     }
-}
-
-/// The message of a panic.
-pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("a panic without a message").to_owned()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
 use crate::erased::{Tasks, boxed, run_as_task};
 use crate::error::{Error, Fault, Reason, Result};
-use crate::lmdb::{self, FolderLock};
+use crate::lmdb::FolderLock;
 use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
 use crate::member::requests::gateway::Gateway;
@@ -509,7 +509,7 @@ impl PrivateRuntime {
         };
         // tokio panics if the system refuses to create a thread. Turn that panic into an error.
         let started = catch_unwind(AssertUnwindSafe(start))
-            .unwrap_or_else(|panic| Err(std::io::Error::other(lmdb::panic_text(&*panic))));
+            .unwrap_or_else(|panic| Err(std::io::Error::other(crate::poison::panic_text(&*panic))));
         started.map_err(|error| Fault::disk("cannot start the node's threads", error).into())
     }
 
@@ -530,7 +530,7 @@ impl PrivateRuntime {
         SyncFuture::new(run_as_task(future, &self.handle)).map(|ended| match ended {
             Ok(done) => done,
             Err(error) if error.is_panic() => {
-                Err(Fault::assertion(lmdb::panic_text(&*error.into_panic())).into())
+                Err(Fault::assertion(crate::poison::panic_text(&*error.into_panic())).into())
             }
             Err(_) => Err(Reason::Closed.into()),
         })

@@ -5,8 +5,8 @@
 //! - The text of a panic is kept. openraft itself reports only that a task has panicked, or even only that a channel is
 //!   closed.
 
-use crate::lmdb::panic_text;
 use crate::logging::{Library, quietly};
+use crate::poison::panic_text;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::{AsyncRuntime, OptionalSend};

@@ -73,8 +73,26 @@ impl Barrier {
     ///
     /// Dropping the future withdraws the party, unless it was counted already.
     pub async fn wait(&self, name: impl Into<String>) -> Result<()> {
-        let own = self.parties.join(name.into().into()).await?;
-        self.until_released(&own).await?;
+        self.arrive(name.into(), true).await.map(drop)
+    }
+
+    /// Passes the barrier if this party is the last one that is missing. Otherwise returns `false`.
+    /// The call is itself a party for a moment, so a concurrent arrival can count it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`wait`](Self::wait).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `wait`.
+    pub async fn try_wait(&self, name: impl Into<String>) -> Result<bool> {
+        self.arrive(name.into(), false).await
+    }
+
+    async fn arrive(&self, name: String, may_wait: bool) -> Result<bool> {
+        let own = self.parties.join(name.into()).await?;
+        let is_released = self.until_released(&own, may_wait).await?;
         // The last party deletes `released`. Errors do not matter here: the client deletes the party's key in the
         // background, and a `released` that stays is below the revisions of all later parties.
         if own.release().await.is_ok() {
@@ -82,17 +100,17 @@ impl Barrier {
             let txn = self.parties.session.client().txn().when(is_unused);
             drop(txn.then(Op::delete(&self.released)).await);
         }
-        Ok(())
+        Ok(is_released)
     }
 
-    async fn until_released(&self, own: &SessionKey) -> Result<()> {
+    async fn until_released(&self, own: &SessionKey, may_wait: bool) -> Result<bool> {
         let SizedQueue { session, prefix, size, .. } = &self.parties;
         let mut copy = RangeCopy::read(session, self.keys.clone()).await?;
         loop {
             copy.require(own)?;
             let released: u64 = copy.get(&self.released).map_or(Ok(0), from_json)?;
             if own.created().get() <= released {
-                return Ok(());
+                return Ok(true);
             }
             let mut waiting: Vec<_> =
                 copy.below(prefix).filter(|kv| kv.create_revision.get() > released).collect();
@@ -100,6 +118,9 @@ impl Barrier {
             let mut names = BTreeSet::new();
             waiting.retain(|kv| names.insert(kv.value.clone()));
             let Some(last) = waiting.get(*size as usize - 1).map(|kv| kv.create_revision) else {
+                if !may_wait {
+                    return Ok(false);
+                }
                 copy.changed().await?;
                 continue;
             };

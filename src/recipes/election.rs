@@ -37,7 +37,7 @@ pub use view::LeaderView;
 
 use super::meters::{CounterMeter, GaugeMeter, Metric};
 use super::session_key::SessionKey;
-use crate::client::Session;
+use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::OpResult;
 use bytes::Bytes;
@@ -91,7 +91,7 @@ pub struct Election {
     eligibility: Eligibility,
     yield_after: Option<Duration>,
     stop_within: Duration,
-    label: &'static str,
+    label: String,
     /// The latest leadership of this value and its clones.
     own: Arc<OwnTerm>,
 }
@@ -106,9 +106,43 @@ impl Session {
             eligibility: Eligibility::default(),
             yield_after: None,
             stop_within: STOP_WITHIN,
-            label: "",
+            label: String::new(),
             own: Arc::default(),
         }
+    }
+}
+
+impl Client {
+    /// Reads the leader of the election `name`, like [`Election::leader`], without a session.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or refuses the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn election_leader(&self, name: impl AsRef<str>) -> Result<Option<Leader>> {
+        let outcome = self.txn().then(PriorityQueue::new(name.as_ref()).entries.head()).await?;
+        Ok(match outcome.results.first() {
+            Some(OpResult::Range(page)) => page.entries.first().map(Leader::of),
+            _ => None,
+        })
+    }
+
+    /// Follows the leader of the election `name`, without a session. The view knows no campaign,
+    /// so its [`is_leader`](LeaderView::is_leader) is false. A candidate uses [`Election::view`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`election_leader`](Self::election_leader).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `election_leader`.
+    pub async fn election_view(&self, name: impl AsRef<str>) -> Result<LeaderView> {
+        let queue = PriorityQueue::new(name.as_ref()).entries.keys();
+        LeaderView::open(self, leaders(self, queue).await?, Arc::default()).await
     }
 }
 
@@ -214,8 +248,8 @@ impl Election {
     /// # }
     /// ```
     #[must_use]
-    pub fn metrics_label(mut self, label: &'static str) -> Self {
-        self.label = label;
+    pub fn metrics_label(mut self, label: &str) -> Self {
+        self.label = label.to_owned();
         self
     }
 
@@ -247,16 +281,49 @@ impl Election {
     /// # Ok(()) }
     /// ```
     pub async fn campaign(&self, name: impl Into<String>) -> Result<Leadership> {
-        let (name, label) = (name.into(), Some(("election", self.label)));
+        let name = name.into();
         // Register the series before the wait, so that a process that does not lead reports 0.
-        let leading = GaugeMeter::new(LEADING, label);
-        let changes = CounterMeter::new(LEADER_CHANGES, label);
+        let meters = self.register_meters();
         let entry = self.wait_for_turn(Bytes::from(name.clone())).await?;
+        Ok(self.begin_term(name, entry, meters))
+    }
+
+    /// Leads if this candidate is [eligible](Self::eligible), and no other one leads or waits.
+    ///
+    /// # Errors
+    ///
+    /// As for [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `campaign`.
+    pub async fn try_campaign(&self, name: impl Into<String>) -> Result<Option<Leadership>> {
+        let name = name.into();
+        let meters = self.register_meters();
+        let eligible = tokio::task::unconstrained(self.eligibility.until_eligible());
+        if eligible.now_or_never().transpose()?.is_none() {
+            return Ok(None);
+        }
+        let entry = self.queue.entries.insert_if_empty(&self.session, name.clone().into()).await?;
+        Ok(entry.map(|entry| self.begin_term(name, entry, meters)))
+    }
+
+    fn register_meters(&self) -> (GaugeMeter, CounterMeter) {
+        let label = Some(("election", &*self.label));
+        (GaugeMeter::new(LEADING, label), CounterMeter::new(LEADER_CHANGES, label))
+    }
+
+    fn begin_term(
+        &self,
+        name: String,
+        entry: SessionKey,
+        (leading, changes): (GaugeMeter, CounterMeter),
+    ) -> Leadership {
         changes.increment();
         let hand_over = self.hand_over_is_due();
         let leadership = Leadership::new(entry, hand_over, self.stop_within, leading.raise());
         self.own.begin(name, &leadership);
-        Ok(leadership)
+        leadership
     }
 
     /// Waits until this candidate may lead. It has an entry in the queue only while it is eligible.
@@ -292,11 +359,7 @@ impl Election {
     ///
     /// Dropping the future changes nothing.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        let outcome = self.session.client().txn().then(self.queue.entries.head()).await?;
-        Ok(match outcome.results.first() {
-            Some(OpResult::Range(page)) => page.entries.first().map(Leader::of),
-            _ => None,
-        })
+        self.session.client().election_leader(&self.name).await
     }
 
     /// Returns a stream that yields the current leader, and then the new leader after each change. `None` means that no

@@ -1,12 +1,19 @@
 //! The methods that the guards of several recipes have in common.
 
-/// Adds `held`, `lost` and `run` to a type whose field `key` is a [`SessionKey`](super::session_key::SessionKey).
+/// Adds `held`, `is_held`, `lost`, `run` and `try_run` to a type whose field `key` is a
+/// [`SessionKey`](super::session_key::SessionKey).
 /// `$what` names the thing that the guard holds. With `release`, also adds that method.
 macro_rules! guard_methods {
     ($what:literal) => {
         #[doc = concat!("A condition for your own transactions. It is false once ", $what, " can have passed on.")]
         pub fn held(&self) -> Compare {
             self.key.held()
+        }
+
+        #[doc = concat!("Whether ", $what, " is not [lost](Self::lost) now. This sends no request.")]
+        #[must_use]
+        pub fn is_held(&self) -> bool {
+            self.key.is_held()
         }
 
         #[doc = concat!("Completes when this process no longer holds ", $what, ", for example because its session is lost.")]
@@ -29,6 +36,26 @@ macro_rules! guard_methods {
         /// Dropping the future drops `work`.
         pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
             self.key.run(work).await
+        }
+
+        /// Like [`run`](Self::run), for work that can fail with [any error](crate::Work).
+        ///
+        /// # Errors
+        ///
+        /// The error of `work`, and those of `run`.
+        ///
+        /// # Cancel safety
+        ///
+        /// Dropping the future drops `work`.
+        pub fn try_run<V, E: Into<crate::recipes::AnyError>>(
+            &self,
+            work: impl Future<Output = Result<V, E>>,
+        ) -> crate::error::Work<
+            impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::recipes::AnyError>,
+            E,
+        > {
+            let running = async { self.key.run(work).await?.map_err(crate::error::Error::of_work) };
+            crate::error::Work::new(running)
         }
     };
     ($what:literal, release) => {

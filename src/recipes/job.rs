@@ -31,6 +31,10 @@
 //!
 //! [Jobs](crate::_docs::jobs) in the manual explains missed slots, changes of the clocks, and changes of the schedule.
 
+mod control;
+#[cfg(feature = "cron")]
+mod cron;
+mod meters;
 mod runner;
 mod schedule;
 mod state;

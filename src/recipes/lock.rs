@@ -218,6 +218,12 @@ impl LockGuard {
         self.entry.held()
     }
 
+    /// Whether the lock is not [lost](Self::lost) now. This sends no request.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.entry.is_held()
+    }
+
     /// Completes when the lock is lost: its session is lost, or another client has deleted its key.
     ///
     /// If the holder can reach the group, it learns of a revoked lease or a deleted key within half a second.

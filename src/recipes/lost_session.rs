@@ -1,7 +1,7 @@
 //! Lets elections, shards and jobs go on with a new session, until the application closes the session that it gave them.
 
 use crate::backoff::Backoff;
-use crate::client::Session;
+use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use futures::{FutureExt, select_biased};
 use std::time::Duration;
@@ -16,7 +16,6 @@ const START_TIME: Duration = Duration::from_secs(3);
 const DENIAL_TIME: Duration = Duration::from_secs(60);
 /// Failures that are further apart than this are unrelated. It exceeds the pause between attempts.
 const UNRELATED_AFTER: Duration = Duration::from_secs(20);
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs `work`, but fails with `SessionLost` as soon as the application closes `session`. That holds even if this
 /// session was lost earlier and `work` now uses a new one.
@@ -38,18 +37,18 @@ pub(super) struct Recovery {
     started: Instant,
     last_failure: Instant,
     denied_since: Option<Instant>,
-    warned: Option<Instant>,
+    client: Client,
 }
 
 impl Recovery {
-    pub(super) fn new(recipe: &str) -> Self {
+    pub(super) fn new(session: &Session, recipe: &str) -> Self {
         Self {
             recipe: recipe.to_owned(),
             pauses: Backoff::outage(),
             started: Instant::now(),
             last_failure: Instant::now(),
             denied_since: None,
-            warned: None,
+            client: session.client().clone(),
         }
     }
 
@@ -85,11 +84,10 @@ impl Recovery {
         if !can_pass {
             return Err(error);
         }
-        // The client logs an outage and a lost session itself.
-        let is_refusal = !error.is_retryable() && *error.reason() != Reason::SessionLost;
-        if is_refusal && self.warned.is_none_or(|at| now - at >= WARN_EVERY) {
-            self.warned = Some(now);
-            tracing::warn!(recipe = self.recipe, %error, "a recipe is refused, and keeps trying");
+        // The client logs a lost session itself.
+        if *error.reason() != Reason::SessionLost {
+            let detail = format_args!("{:?}: {error}", self.recipe);
+            self.client.warn("a recipe cannot go on, and keeps trying", detail);
         }
         Ok(self.pauses.next())
     }

@@ -1,9 +1,9 @@
-//! The metrics of the application's side: locks, elections and configurations. A remote client reports them too.
+//! The metrics of the recipes. A remote client reports them too.
 //!
 //! With the feature `metrics`, each meter is a handle of the recorder that is installed when the meter is made. Without
 //! the feature the methods are empty, so the recipes need no `cfg`. `docs/metrics.md` lists the names and meanings.
 //!
-//! Invariant: the value of a label is a `&'static str` that the application has chosen for this purpose. The name of a
+//! Invariant: the value of a label is a text that the application has chosen for this purpose. The name of a
 //! lock, an election or a configuration is never a label. An application may have one for each order or tenant, and a
 //! recorder keeps each series for ever.
 
@@ -19,7 +19,7 @@ pub(super) struct Metric {
 }
 
 /// The key and the value of a metric's only label.
-pub(super) type MeterLabel = Option<(&'static str, &'static str)>;
+pub(super) type MeterLabel<'a> = Option<(&'static str, &'a str)>;
 
 /// Declares the handle of one series. `new` describes the metric and registers the series, which then exists with 0.
 macro_rules! meter {
@@ -32,7 +32,7 @@ macro_rules! meter {
         }
 
         impl $meter {
-            pub(super) fn new(metric: Metric, label: MeterLabel) -> Self {
+            pub(super) fn new(metric: Metric, label: MeterLabel<'_>) -> Self {
                 Self {
                     #[cfg(feature = "metrics")]
                     handle: metrics::with_recorder(|recorder| {
@@ -63,8 +63,8 @@ static METADATA: metrics::Metadata<'static> =
     metrics::Metadata::new("quorate", metrics::Level::INFO, None);
 
 #[cfg(feature = "metrics")]
-fn key_of(metric: Metric, label: MeterLabel) -> metrics::Key {
-    let labels = label.map(|(key, value)| metrics::Label::from_static_parts(key, value));
+fn key_of(metric: Metric, label: MeterLabel<'_>) -> metrics::Key {
+    let labels = label.map(|(key, value)| metrics::Label::new(key, value.to_owned()));
     metrics::Key::from_parts(metric.name, Vec::from_iter(labels))
 }
 

@@ -23,6 +23,8 @@
 //!   queue when its worker drops it or loses its session. No timeout takes it from a worker that is only slow.
 //! - After [five deliveries](WorkQueue::deliveries_max) without an acknowledgement, a task is kept as [dead](WorkQueue::dead).
 //!   A dropped task is delivered again at once, so keep the task while you wait to retry its work.
+//! - A worker passes over a task that it cannot decode, and logs a warning. The task stays for a
+//!   worker of another release.
 //! - A single worker gets the tasks in the order of the pushes. Several workers get them in roughly that order.
 //! - Without fencing, a worker that was paused can go on for a moment beside the next worker. Its `ack` fails. Use
 //!   [`QueueTask::id`] as an idempotency key, or [`QueueTask::token`] as a fencing token. Writes to this group happen
@@ -41,29 +43,40 @@ use super::bad_option;
 use super::guard::guard_methods;
 use super::process_name::process_name;
 use super::range_copy::{from_json, number_after};
-use super::retry::until_answered;
+use super::retry::{report_retry, until_answered};
 use super::session_key::SessionKey;
+use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
+use crate::poison::IgnorePoison;
 use crate::types::{
     Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, limits, recipe_prefix,
 };
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const DELIVERIES_MAX: u32 = 5;
 /// A worker that has lost races for the oldest task chooses at random among up to this many tasks.
 const CHOICE_MAX: u32 = 256;
+/// The keys of tasks in one read.
+const PAGE_MAX: u32 = 4096;
+/// Each search reads the keys of the tasks that the worker cannot decode. So an idle worker pauses
+/// between two searches: a millisecond for each of these tasks, and at most this time.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A queue of tasks of the type `T`. Made by [`Client::queue`]. The [module](self) has a program.
 pub struct WorkQueue<T> {
     keys: QueueKeys,
     client: Client,
     deliveries_max: u32,
+    /// The tasks that are no `T`, each with the revision of its last write.
+    undecodable: Arc<Mutex<BTreeMap<u64, Revision>>>,
     _task: PhantomData<fn(T) -> T>,
 }
 
@@ -89,7 +102,13 @@ impl Client {
     #[must_use]
     pub fn queue<T>(&self, name: impl AsRef<str>) -> WorkQueue<T> {
         let keys = QueueKeys { prefix: recipe_prefix("queue", name.as_ref()) };
-        WorkQueue { keys, client: self.clone(), deliveries_max: DELIVERIES_MAX, _task: PhantomData }
+        WorkQueue {
+            keys,
+            client: self.clone(),
+            deliveries_max: DELIVERIES_MAX,
+            undecodable: Arc::default(),
+            _task: PhantomData,
+        }
     }
 }
 
@@ -118,9 +137,26 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         if actual > limit {
             return Err(Reason::ValueTooLarge { actual, limit }.into());
         }
-        let id = self.client.put(format!("{}sequence", self.keys.prefix), "").await?.get();
-        self.client.put(self.keys.of("task", id), value).await?;
-        Ok(id)
+        loop {
+            let id = self.client.put(format!("{}sequence", self.keys.prefix), "").await?.get();
+            // A task that was copied from another group can have this id.
+            let key = self.keys.of("task", id);
+            let txn = self
+                .client
+                .txn()
+                .when(Compare::absent(&key))
+                .when(Compare::absent(self.keys.of("dead", id)));
+            match txn.then(Op::put(&key, value.clone())).await {
+                Ok(outcome) if !outcome.succeeded => {}
+                // A comparison needs the right to read, which a producer may lack.
+                Err(error)
+                    if error.kind() == ErrorKind::PermissionDenied && !error.may_have_applied() =>
+                {
+                    return self.client.put(key, value).await.map(|_| id);
+                }
+                pushed => return pushed.map(|_| id),
+            }
+        }
     }
 
     /// Waits for a task that no other worker has, and takes it. The worker's requests go through the client of `session`,
@@ -129,39 +165,144 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     /// # Errors
     ///
     /// - [`SessionLost`](Reason::SessionLost) if the session was lost during the wait.
-    /// - [`WrongType`](Reason::WrongType) if the next task is not a `T`. That task is then dead, so call again.
     /// - [`NoSpace`](Reason::NoSpace) if the group is full, because taking a task is a write. Raise the quota then, or
     ///   delete other keys. Producers can check [`count`](Self::count) to keep the queue from filling the group.
-    /// - [`BadOption`](Reason::BadOption) if `deliveries_max` is 0.
+    /// - [`BadOption`](Reason::BadOption) if `deliveries_max` is 0, or the namespaces differ.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped just after it has taken a task, the task returns to the queue. That counts as a delivery.
     pub async fn take(&self, session: &Session) -> Result<QueueTask<T>> {
-        if self.deliveries_max == 0 {
-            return Err(bad_option(
-                "with deliveries_max 0 all tasks would be dead: give at least 1".to_owned(),
-            ));
+        loop {
+            let searched_at = match self.take_free(session).await? {
+                Ok(task) => return Ok(task),
+                Err(revision) => revision,
+            };
+            let passed_over = self.undecodable.lock().ignore_poison().len() as u64;
+            if passed_over > 0 {
+                let pause = Duration::from_millis(passed_over).min(SEARCH_PAUSE_MAX);
+                session.run(session.client().sleep(pause)).await?;
+            }
+            self.keys.until_changed(session, searched_at).await?;
         }
+    }
+
+    /// Takes a task that no other worker has. Returns `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// As for [`take`](Self::take).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `take`.
+    pub async fn try_take(&self, session: &Session) -> Result<Option<QueueTask<T>>> {
+        Ok(self.take_free(session).await?.ok())
+    }
+
+    /// Returns a task, or else a revision at which none was free.
+    async fn take_free(&self, session: &Session) -> Result<Result<QueueTask<T>, Revision>> {
+        self.check_worker(session)?;
         let mut choice = 1;
         loop {
-            let (id, task) = self.keys.next_free(session, choice).await?;
+            let (free, revision) =
+                until_answered(session, || self.read_free(session.client(), choice)).await?;
+            let Some((id, task)) = free else { return Ok(Err(revision)) };
             let delivery = task.version;
             if delivery > self.deliveries_max.into() {
                 self.keys.move_to_dead(session, id, &task).await?;
                 continue;
             }
-            let value = match from_json(&task) {
-                Ok(value) => value,
-                Err(error) => {
-                    return self.keys.move_to_dead(session, id, &task).await.and(Err(error));
-                }
-            };
             if let Some(key) = self.keys.claim(session, id, &task).await? {
-                return Ok(QueueTask { key, task_key: task.key, id, delivery, value });
+                let value = from_json(&task)?;
+                return Ok(Ok(QueueTask { key, task_key: task.key, id, delivery, value }));
             }
             choice = (choice * 4).min(CHOICE_MAX);
         }
+    }
+
+    fn check_worker(&self, session: &Session) -> Result<()> {
+        if self.deliveries_max == 0 {
+            return Err(bad_option(
+                "with deliveries_max 0 all tasks would be dead: give at least 1".to_owned(),
+            ));
+        }
+        let [own, other] = [&self.client, session.client()].map(Client::namespace_prefix);
+        if own != other {
+            return Err(bad_option(format!(
+                "the queue is in the namespace \"{}\", and the session in \"{}\": open the session \
+                 with the client of the queue",
+                own.escape_ascii(),
+                other.escape_ascii(),
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns one of the `choice` oldest tasks that have no claim and are a `T`, and the revision of
+    /// the read. The cost does not grow with the number of tasks behind it.
+    async fn read_free(
+        &self,
+        client: &Client,
+        choice: u32,
+    ) -> Result<(Option<(u64, KeyValue)>, Revision)> {
+        let keys = &self.keys;
+        let mut limit = choice + 16;
+        let claims = Op::range(keys.all("claim")).keys_only();
+        let tasks = Op::range(keys.all("task")).keys_only().without_count().limit(limit);
+        let read = client.txn().then(claims).then(tasks).await?;
+        let Ok([OpResult::Range(claims), OpResult::Range(mut page)]) =
+            <[_; 2]>::try_from(read.results)
+        else {
+            return Err(Reason::Malformed { what: "result of a range".to_owned() }.into());
+        };
+        let claimed: BTreeSet<_> =
+            claims.entries.iter().filter_map(|kv| keys.id("claim", kv)).collect();
+        let mut from = 0;
+        loop {
+            let listed =
+                page.entries.iter().filter_map(|kv| Some((keys.id("task", kv)?, kv.mod_revision)));
+            let listed: BTreeMap<_, _> = listed.collect();
+            let last = listed.keys().next_back().copied().filter(|last| page.more && *last >= from);
+            let end = last.map_or(u64::MAX, |last| last.saturating_add(1));
+            let mut free = self.without_undecodable(&listed, from..end);
+            free.retain(|id| !claimed.contains(id));
+            while !free.is_empty() {
+                let id = free.remove(
+                    getrandom::u32().unwrap_or(0) as usize % free.len().min(choice as usize),
+                );
+                let task = client.get(keys.of("task", id)).at(read.revision).await?;
+                if let Some(task) = task.filter(|task| self.can_decode(id, task)) {
+                    return Ok((Some((id, task)), read.revision));
+                }
+            }
+            if end == u64::MAX {
+                return Ok((None, read.revision));
+            }
+            from = end;
+            limit = (limit * 4).min(PAGE_MAX);
+            let rest = client.range(keys.of("task", from)..keys.of("task", u64::MAX));
+            page = rest.keys_only().limit(limit).at(read.revision).await?;
+        }
+    }
+
+    /// `listed` has all tasks among `ids`. Forgets the undecodable ones that are gone or changed.
+    fn without_undecodable(
+        &self,
+        listed: &BTreeMap<u64, Revision>,
+        ids: std::ops::Range<u64>,
+    ) -> Vec<u64> {
+        let mut known = self.undecodable.lock().ignore_poison();
+        known.retain(|id, revision| !ids.contains(id) || listed.get(id) == Some(revision));
+        listed.keys().filter(|id| !known.contains_key(id)).copied().collect()
+    }
+
+    fn can_decode(&self, id: u64, task: &KeyValue) -> bool {
+        let Err(error) = from_json::<T>(task) else { return true };
+        self.undecodable.lock().ignore_poison().insert(id, task.mod_revision);
+        let message = "a task stays for a worker that can decode it; if none will, delete its key";
+        self.client.warn(message, error);
+        false
     }
 
     /// The number of tasks that wait or are being worked on.
@@ -227,52 +368,15 @@ impl QueueKeys {
         number_after(&format!("{}{folder}/", self.prefix), &kv.key)
     }
 
-    /// Waits for tasks without a claim, and returns one of the `choice` oldest.
-    async fn next_free(&self, session: &Session, choice: u32) -> Result<(u64, KeyValue)> {
-        let client = session.client();
-        loop {
-            let (free, revision) =
-                until_answered(session, || self.read_free(client, choice)).await?;
-            if let Some(free) = free {
-                return Ok(free);
+    /// Waits for a change of the queue after `revision`. May return without one.
+    async fn until_changed(&self, session: &Session, revision: Revision) -> Result<()> {
+        let watch = session.client().watch(KeyRange::prefix(&self.prefix)).from(revision.next());
+        match session.run(async { watch.await?.recv().await }).await? {
+            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+                report_retry(session.client(), &error);
+                session.run(session.client().sleep(Backoff::outage().next())).await
             }
-            let watch = client.watch(KeyRange::prefix(&self.prefix)).from(revision.next());
-            if let Err(error) = session.run(async { watch.await?.recv().await }).await?
-                && !(error.is_retryable() || error.kind() == ErrorKind::Compacted)
-            {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Reads the claims and the oldest tasks at one revision. The cost does not grow with the number of waiting tasks.
-    async fn read_free(
-        &self,
-        client: &Client,
-        choice: u32,
-    ) -> Result<(Option<(u64, KeyValue)>, Revision)> {
-        let claims = Op::range(self.all("claim")).keys_only();
-        let mut limit = choice + 16;
-        loop {
-            let tasks = Op::range(self.all("task")).keys_only().without_count().limit(limit);
-            let read = client.txn().then(claims.clone()).then(tasks).await?;
-            let [OpResult::Range(claims), OpResult::Range(tasks)] = &read.results[..] else {
-                return Err(Reason::Malformed { what: "result of a range".to_owned() }.into());
-            };
-            let claimed: BTreeSet<_> =
-                claims.entries.iter().filter_map(|kv| self.id("claim", kv)).collect();
-            let tasks_by_id =
-                tasks.entries.iter().filter_map(|kv| Some((self.id("task", kv)?, &kv.key)));
-            let free: Vec<_> =
-                tasks_by_id.filter(|(id, _)| !claimed.contains(id)).take(choice as usize).collect();
-            match free.get(getrandom::u32().unwrap_or(0) as usize % free.len().max(1)) {
-                Some((id, key)) => {
-                    let task = client.get(key).at(read.revision).await?;
-                    return Ok((task.map(|task| (*id, task)), read.revision));
-                }
-                None if tasks.entries.len() < limit as usize => return Ok((None, read.revision)),
-                None => limit = limit.saturating_mul(4),
-            }
+            changed => changed.map(drop),
         }
     }
 
@@ -362,7 +466,12 @@ impl<T> QueueTask<T> {
 
 impl<T> Clone for WorkQueue<T> {
     fn clone(&self) -> Self {
-        Self { keys: self.keys.clone(), client: self.client.clone(), ..*self }
+        Self {
+            keys: self.keys.clone(),
+            client: self.client.clone(),
+            undecodable: self.undecodable.clone(),
+            ..*self
+        }
     }
 }
 

@@ -185,10 +185,7 @@ impl RangeWatch {
         if self.client.is_final(&error) || (self.has_caller && is_refusal) {
             return Err(error);
         }
-        // Thousands of calls may wait at once, and would flood the log.
-        if !self.has_caller {
-            tracing::warn!(%error, "a watch has failed, and is started again");
-        }
+        self.client.warn("a watch has failed, and is started again", error);
         self.client.sleep(self.pauses.next()).await;
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Repeats the calls that a recipe makes under a session.
 
 use crate::backoff::Backoff;
-use crate::client::Session;
-use crate::error::{ErrorKind, Result};
+use crate::client::{Client, Session};
+use crate::error::{Error, ErrorKind, Result};
 
 /// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
 pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
@@ -15,9 +15,18 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
         match session.run(Box::pin(call())).await? {
             // A compaction can remove the revision of a read between two of its pages.
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+                report_retry(session.client(), &error);
                 session.run(session.client().sleep(pauses.next())).await?
             }
             answer => return answer,
         }
+    }
+}
+
+/// Logs why a request is repeated. The client logs a lost session itself, and a compaction is no
+/// failure.
+pub(super) fn report_retry(client: &Client, error: &Error) {
+    if !matches!(error.kind(), ErrorKind::Compacted | ErrorKind::LeaseExpired) {
+        client.warn("a request of a recipe has failed, and is repeated", error);
     }
 }

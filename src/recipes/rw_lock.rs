@@ -97,22 +97,61 @@ impl RwLock {
         Ok(WriteGuard { key: self.wait(WRITE).await? })
     }
 
+    /// Takes the lock as a reader, unless a writer holds it or waits for it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read`](Self::read).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `read`.
+    pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
+        let (key, queue) = self.join(READ).await?;
+        match self.admits(READ, &key, &queue)? {
+            true => Ok(Some(ReadGuard { key: key.watched()? })),
+            false => key.release().await.map(|()| None),
+        }
+    }
+
+    /// Takes the lock as a writer, unless another contender holds it or waits for it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read`](Self::read).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `read`.
+    pub async fn try_write(&self) -> Result<Option<WriteGuard>> {
+        let is_empty = [Compare::absent(KeyRange::prefix(&self.prefix))];
+        let entry = (&self.prefix[..], value(WRITE));
+        let key = SessionKey::create(&self.session, entry, &is_empty, Vec::new()).await?;
+        key.map(|key| Ok(WriteGuard { key: key.watched()? })).transpose()
+    }
+
     async fn wait(&self, mode: &[u8]) -> Result<SessionKey> {
+        let (key, mut queue) = self.join(mode).await?;
+        while !self.admits(mode, &key, &queue)? {
+            queue.changed().await?;
+        }
+        key.watched()
+    }
+
+    async fn join(&self, mode: &[u8]) -> Result<(SessionKey, RangeCopy)> {
         let created =
             SessionKey::create(&self.session, (&self.prefix, value(mode)), &[], Vec::new());
         let key = created.await?.ok_or(Reason::SessionLost)?;
-        let mut queue = RangeCopy::read(&self.session, KeyRange::prefix(&self.prefix)).await?;
-        // A stale copy is safe: an older entry can only leave, or turn from a writer into a reader.
+        Ok((key, RangeCopy::read(&self.session, KeyRange::prefix(&self.prefix)).await?))
+    }
+
+    /// A stale copy is safe: an older entry can only leave, or turn from a writer into a reader.
+    fn admits(&self, mode: &[u8], key: &SessionKey, queue: &RangeCopy) -> Result<bool> {
+        queue.require(key)?;
         let blocks = |kv: &KeyValue| {
             kv.create_revision < key.created() && !(mode == READ && kv.value.starts_with(READ))
         };
-        loop {
-            queue.require(&key)?;
-            if !queue.below(&self.prefix).any(blocks) {
-                return key.watched();
-            }
-            queue.changed().await?;
-        }
+        Ok(!queue.below(&self.prefix).any(blocks))
     }
 }
 

@@ -10,6 +10,7 @@
 use crate::backoff::Backoff;
 use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
+use crate::recipes::retry::report_retry;
 use crate::types::{Compare, FencingToken, KeyValue, Op, OpResult, Revision, TxnOutcome};
 use bytes::Bytes;
 use futures::future::select;
@@ -276,6 +277,7 @@ impl SessionKey {
                 // wrote the key, the next attempt reads that key.
                 Err(error) if matches!(error.reason(), Reason::AnswerNotKept { .. }) => {}
                 Err(error) if error.is_retryable() => {
+                    report_retry(&client, &error);
                     in_doubt |= error.may_have_applied();
                     self.session.run(client.sleep(pauses.next())).await?;
                 }

@@ -58,32 +58,57 @@ impl Session {
     ///
     /// If the future is dropped and has taken a number, the client releases the number in the background.
     pub async fn worker_id(&self, name: impl AsRef<str>, limit: u32) -> Result<WorkerId> {
+        let prefix = recipe_prefix("worker-id", name.as_ref());
+        loop {
+            if let Some(id) = WorkerId::try_take(self, &prefix, limit).await? {
+                return Ok(id);
+            }
+            let mut copy = RangeCopy::read(self, KeyRange::prefix(&prefix)).await?;
+            while lowest_free(&copy, &prefix, limit).is_none() {
+                copy.changed().await?;
+            }
+        }
+    }
+
+    /// Takes the lowest free worker id below `limit`. Returns `None` if all are taken.
+    ///
+    /// # Errors
+    ///
+    /// As for [`worker_id`](Self::worker_id).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `worker_id`.
+    pub async fn try_worker_id(
+        &self,
+        name: impl AsRef<str>,
+        limit: u32,
+    ) -> Result<Option<WorkerId>> {
+        WorkerId::try_take(self, &recipe_prefix("worker-id", name.as_ref()), limit).await
+    }
+}
+
+fn lowest_free(copy: &RangeCopy, prefix: &str, limit: u32) -> Option<u32> {
+    let taken: BTreeSet<u32> =
+        copy.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
+    (0..limit).find(|it| !taken.contains(it))
+}
+
+impl WorkerId {
+    async fn try_take(session: &Session, prefix: &str, limit: u32) -> Result<Option<Self>> {
         if limit == 0 {
             return Err(bad_option(
                 "no worker id is below the limit 0: give at least 1".to_owned(),
             ));
         }
-        WorkerId::take(self, &recipe_prefix("worker-id", name.as_ref()), limit).await
-    }
-}
-
-impl WorkerId {
-    async fn take(session: &Session, prefix: &str, limit: u32) -> Result<Self> {
         let mut pauses = Backoff::outage();
         loop {
-            let mut copy = RangeCopy::read(session, KeyRange::prefix(prefix)).await?;
-            let number = loop {
-                let taken: BTreeSet<u32> =
-                    copy.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
-                match (0..limit).find(|it| !taken.contains(it)) {
-                    Some(free) => break free,
-                    None => copy.changed().await?,
-                }
-            };
+            let copy = RangeCopy::read(session, KeyRange::prefix(prefix)).await?;
+            let Some(number) = lowest_free(&copy, prefix, limit) else { return Ok(None) };
             let own = format!("{prefix}{number}/");
             let is_free = [Compare::absent(KeyRange::prefix(&own))];
             match SessionKey::create(session, (&own, process_name()), &is_free, Vec::new()).await? {
-                Some(key) => return Ok(Self { key: key.watched()?, number }),
+                Some(key) => return Ok(Some(Self { key: key.watched()?, number })),
                 // Without a random pause, all processes that start together would race for each further number.
                 None => session.client().sleep(pauses.next()).await,
             }

@@ -497,11 +497,7 @@ async fn a_remote_client_reports_elections_locks_and_lost_sessions_without_their
     assert_eq!(values.get("quorate_lock_wait_seconds"), 3);
     assert_eq!(values.get("quorate_lock_held_seconds"), 6);
     assert_eq!(values.series.lock().unwrap().len(), 5);
-    let page = include_str!("../../docs/metrics.md");
-    for (name, (kind, meaning)) in &*values.described.lock().unwrap() {
-        let row = page.lines().find(|it| it.contains(&format!("| `{name}` | {kind} |")));
-        assert!(row.is_some_and(|it| it.ends_with(&format!("| {meaning} |"))), "{name}");
-    }
+    compare_with_the_page(&values);
 }
 
 #[tokio::test]
@@ -538,4 +534,59 @@ async fn a_revocation_that_a_lock_notices_first_counts_as_one_lost_session() {
     group.on(1, give_up).await;
     group.run_for(TTL * 2).await;
     assert_eq!(lost(), 4, "the client has ended these sessions itself");
+}
+
+fn compare_with_the_page(values: &Values) {
+    let page = include_str!("../../docs/metrics.md");
+    for (name, (kind, meaning)) in &*values.described.lock().unwrap() {
+        let row = page.lines().find(|it| it.contains(&format!("| `{name}` | {kind} |")));
+        assert!(row.is_some_and(|it| it.ends_with(&format!("| {meaning} |"))), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn jobs_and_shards_report_their_work() {
+    let (group, _) = with_clients(1).await;
+    let values = Values::default();
+    let _local = metrics::set_default_local_recorder(&values);
+    let gauge = |series| f64::from_bits(values.get(series));
+    let work = async |client: Client| {
+        let session = client.session(TTL).await?;
+        let job = session.job("a", quorate::recipes::Schedule::every(SECOND)?).metrics_label("x");
+        let mut runs = 0;
+        let running = job.run_until("me", sleep(5 * SECOND), async |run| {
+            runs += 1;
+            if runs == 1 {
+                return Err("the first run fails");
+            }
+            run.stop_requested().await;
+            assert_eq!(gauge("quorate_job_running job_name=x"), 1.0);
+            Ok(())
+        });
+        running.await?;
+        let drain = async {
+            sleep(5 * SECOND).await;
+            assert_eq!(gauge("quorate_shards_owned shards="), 3.0);
+        };
+        let shards = session.shards("a", 3);
+        shards
+            .own_until("me", drain, async |shard| {
+                shard.stop_requested().await;
+                Err("each shard fails")
+            })
+            .await
+    };
+    group.on(1, work).await.unwrap_err();
+    for (series, value) in [
+        ("job_runs_total job_name=x", 2),
+        ("job_failures_total job_name=x", 1),
+        ("job_running job_name=x", 0),
+        ("shards_owned shards=", 0),
+        ("shard_starts_total shards=", 3),
+        ("shard_failures_total shards=", 3),
+    ] {
+        assert_eq!(values.get(&format!("quorate_{series}")), value, "{series}");
+    }
+    assert!(gauge("quorate_job_last_success_timestamp_seconds job_name=x") > 0.0);
+    compare_with_the_page(&values);
 }

@@ -340,12 +340,7 @@ async fn a_run_that_ends_while_the_group_is_full_is_not_repeated() {
     service.start(&[0], &every(HOUR), 5 * SECOND, |it| it.retry_interrupted(1)).await;
     service.run(0).await;
     let fill_for_a_while = async |client: Client| {
-        let mut key = 0;
-        for size in [100_000, 3000, 1] {
-            while client.put(format!("fill/{key}"), vec![0; size]).await.is_ok() {
-                key += 1;
-            }
-        }
+        fill(&client).await;
         sleep(7 * SECOND).await;
         assert_eq!(
             client.job_status("bill").await.unwrap().unwrap().runs[0].outcome,
@@ -359,4 +354,57 @@ async fn a_run_that_ends_while_the_group_is_full_is_not_repeated() {
         (service.slots().len(), &service.status().await.runs[0].outcome),
         (1, &RunOutcome::Succeeded)
     );
+}
+
+#[tokio::test]
+async fn a_panic_and_all_causes_are_recorded_and_a_run_learns_of_the_shutdown() {
+    let service = Service::at(noon()).await;
+    let work = async |client: Client| {
+        let job = client.session(TTL).await?.job("bill", every(SECOND));
+        let mut runs = 0;
+        let running = job.run_until("me", sleep(10 * SECOND), async |run| {
+            runs += 1;
+            assert!(runs > 1, "a panic that this test wants");
+            if runs == 2 {
+                return Err(anyhow::anyhow!("the disk is full").context("ü".repeat(600)));
+            }
+            assert!(run.is_held() && !run.is_stop_requested());
+            run.stop_requested().await;
+            assert!(run.is_held() && run.is_stop_requested());
+            Ok(())
+        });
+        running.await
+    };
+    service.group.on(1, work).await.unwrap();
+    let outcomes = Vec::from_iter(service.status().await.runs.into_iter().map(|it| it.outcome));
+    let [RunOutcome::Succeeded, RunOutcome::Failed(error), RunOutcome::Failed(panic)] =
+        &outcomes[..]
+    else {
+        panic!("{outcomes:?}")
+    };
+    assert!(error.ends_with("ü: the disk is full") && panic.ends_with("this test wants"));
+}
+
+#[tokio::test]
+async fn a_suspended_job_runs_only_on_request_and_its_slots_count_as_missed() {
+    let service = Service::at(noon()).await;
+    let suspend = async || service.group.on(0, async |it| it.suspend_job("bill").await).await;
+    let request = async || service.group.on(0, async |it| it.run_job_now("bill").await).await;
+    assert!(!suspend().await.unwrap() && !request().await.unwrap());
+    service.start(&[1, 2], &every(HOUR), SECOND, |it| it).await;
+    assert!(suspend().await.unwrap());
+    service.jump_to(noon() + HOUR + MINUTE).await;
+    assert!(service.slots().is_empty());
+
+    request().await.unwrap();
+    service.run(0).await;
+    request().await.unwrap();
+    request().await.unwrap();
+    let status = service.status().await;
+    assert!(status.is_suspended && status.is_requested && status.lease.is_some());
+    service.group.run_for(5 * SECOND).await;
+    assert_eq!(service.slots().len(), 2);
+
+    service.group.on(0, async |it| it.resume_job("bill").await).await.unwrap();
+    assert_eq!(service.run(2).await.1.slot(), noon() + HOUR);
 }

@@ -2,8 +2,11 @@
 
 use quorate::testing::Group;
 use quorate::{Client, Error, ErrorKind, KeyRange, Revision, Session};
+use std::sync::{Mutex, Once};
 use std::time::Duration;
 use tokio::task::JoinHandle;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// Enough time for a few requests.
@@ -60,4 +63,42 @@ pub(crate) fn assert_refused(error: &Error, words: &str) {
         error.kind() == ErrorKind::InvalidInput && error.to_string().contains(words),
         "{error}"
     );
+}
+
+/// Writes until the quota is used up.
+pub(crate) async fn fill(client: &Client) {
+    let mut key = 0;
+    for size in [100_000, 3000, 1] {
+        while client.put(format!("fill/{key}"), vec![0; size]).await.is_ok() {
+            key += 1;
+        }
+    }
+}
+
+static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+struct WarningLog;
+
+impl<S: tracing::Subscriber> Layer<S> for WarningLog {
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::WARN)
+    }
+
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        let mut line = String::new();
+        event.record(&mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+            line += &format!("{value:?} ");
+        });
+        WARNINGS.lock().unwrap().push(line);
+    }
+}
+
+/// The warnings that contain `words`. All tests share the log, which begins at the first call.
+pub(crate) fn warnings(words: &str) -> Vec<String> {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(WarningLog))
+            .unwrap();
+    });
+    WARNINGS.lock().unwrap().iter().filter(|it| it.contains(words)).cloned().collect()
 }

@@ -2,8 +2,10 @@
 #![allow(clippy::disallowed_methods, reason = "applications spawn tasks without an owner")]
 #![allow(clippy::print_stdout, reason = "some tests print the times that they have seen")]
 
+mod alike;
 mod anchor;
 mod config;
+mod cron;
 mod discovery;
 mod elections;
 mod failover;
@@ -17,6 +19,7 @@ mod queue;
 mod roles;
 mod service;
 mod shards;
+mod stored_values;
 mod transact;
 mod versions;
 mod waiting;

@@ -70,7 +70,7 @@ async fn a_busy_worker_holds_no_task_that_it_has_not_begun() {
 }
 
 #[tokio::test]
-async fn a_task_that_keeps_failing_or_has_another_type_is_kept_as_dead() {
+async fn a_task_that_keeps_failing_is_kept_as_dead() {
     let group = with_clients(0).await;
     let work = async |client: Client| {
         let (queue, session) =
@@ -81,11 +81,13 @@ async fn a_task_that_keeps_failing_or_has_another_type_is_kept_as_dead() {
             ErrorKind::InvalidInput
         );
         let (foreign, failing) = (texts.push(&"text".to_owned()).await?, queue.push(&7).await?);
+        let texts = texts.deliveries_max(1);
+        texts.take(&session).await?.release().await?;
+        assert!(texts.try_take(&session).await?.is_none());
         assert_refused(
             &queue.clone().deliveries_max(0).take(&session).await.unwrap_err(),
             "at least 1",
         );
-        assert_eq!(queue.take(&session).await.unwrap_err().kind(), ErrorKind::Codec);
         drop(queue.take(&session).await?);
         queue.take(&session).await?.release().await?;
         assert!(timeout(SECOND, queue.take(&session)).await.is_err());
@@ -117,4 +119,39 @@ async fn an_acknowledgement_that_is_applied_during_a_force_out_succeeds() {
         .await
         .unwrap();
     assert_eq!(count(&group, "sent").await, 1);
+}
+
+#[tokio::test]
+async fn tasks_that_a_worker_cannot_decode_stay_for_one_that_can() {
+    warnings("");
+    let work = async |client: Client| {
+        let session = client.session(TTL).await?;
+        let old = client.queue::<u32>("two-releases");
+        let new = client.queue::<i32>("two-releases");
+        for value in -100..=0 {
+            new.push(&value).await?;
+        }
+        old.take(&session).await?.ack().await?;
+        timeout(SECOND, old.take(&session)).await.unwrap_err();
+        assert_eq!((warnings("two-releases").len(), new.count().await?), (1, 100));
+        let task = new.take(&session).await?;
+        assert_eq!((*task.value(), task.delivery()), (-100, 1));
+        let key = format!("quorate/queue/two-releases/task/{:020}", task.id());
+        task.release().await?;
+        client.put(key, "5").await?; // an operator's correction
+        assert_eq!(*old.take(&session).await?.value(), 5);
+        client.namespace("other/").queue::<u32>("mail").take(&session).await
+    };
+    assert_refused(&with_clients(0).await.on(0, work).await.unwrap_err(), "namespace \"other/\"");
+}
+
+#[tokio::test]
+async fn a_push_does_not_overwrite_a_task_from_another_group() {
+    let group = with_clients(0).await;
+    let next = revision(&group).await.get() + 3;
+    for (folder, id) in [("task", next), ("dead", next + 1)] {
+        let key = format!("quorate/queue/mail/{folder}/{id:020}");
+        group.on(0, async |it| it.put(key, "1").await).await.unwrap();
+    }
+    assert_eq!(push(&group, 2).await, next + 2);
 }

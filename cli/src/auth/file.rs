@@ -5,6 +5,7 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::paths::file;
+use crate::syntax;
 use crate::{escape, input};
 use quorate::auth::Policy;
 use quorate::{Node, limits};
@@ -107,12 +108,14 @@ pub(crate) fn read(file: &Path) -> Result<Policy, Failure> {
 fn parse(text: &str) -> Result<Policy, String> {
     // Otherwise the line ends of a file would change the keys of an issuer, which can span lines.
     let text = text.replace("\r\n", "\n");
-    let (policy, is_empty) = if text.trim_start().starts_with('{') {
+    let (policy, is_empty) = if syntax::is_json(&text) {
+        syntax::check_json(&text)?;
         let policy = serde_json::from_str(&text).map_err(|error| error.to_string())?;
         (policy, !text.contains(':'))
     } else {
+        let table = syntax::parse_toml(&text)?;
         let policy = toml::from_str(&text).map_err(|error| describe(&error, &text))?;
-        (policy, text.parse::<toml::Table>().is_ok_and(|table| table.is_empty()))
+        (policy, table.is_empty())
     };
     // A failed command in front of a pipe or a redirection must not remove all users.
     match is_empty {

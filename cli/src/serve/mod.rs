@@ -48,6 +48,8 @@ fn level(text: &str) -> Result<LevelFilter, &'static str> {
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let (mut terminate, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    // logrotate and `systemctl reload` send SIGHUP, which would end the member like a crash.
+    let _hangup = signal(SignalKind::hangup())?;
     let mut stop = async || {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -4,7 +4,7 @@
 //! name variables, and [`Sources::explain`] puts in the flag or the field that the operator has written.
 
 use crate::failure::Failure;
-use crate::{input, typed};
+use crate::{input, syntax, typed};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use quorate::{NodeOptions, Reason};
@@ -170,16 +170,12 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
 /// The fields that a file in TOML or JSON sets.
 fn read_file(path: &Path) -> Result<Map<String, Value>, Failure> {
     let text = input::text(path, "options", FILE_BYTES_MAX)?;
-    let options: Result<NodeOptions, _> = match text.trim_start().starts_with('{') {
-        true => serde_json::from_str(&text).map_err(|error| error.to_string()),
-        false => match text.parse::<toml::Table>() {
-            Ok(table) => table.try_into().map_err(|it: toml::de::Error| it.message().to_owned()),
-            Err(error) => {
-                let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-                let line = 1 + before.filter(|byte| *byte == b'\n').count();
-                Err(format!("line {line} is not TOML: {}", error.message()))
-            }
-        },
+    let options: Result<NodeOptions, _> = match syntax::is_json(&text) {
+        true => syntax::check_json(&text)
+            .and_then(|()| serde_json::from_str(&text).map_err(|error| error.to_string())),
+        false => syntax::parse_toml(&text).and_then(|table| {
+            table.try_into().map_err(|it: toml::de::Error| it.message().to_owned())
+        }),
     };
     let options = options.map_err(|why| input::unreadable(path, "options", why))?;
     let fields = serde_json::to_value(options).and_then(serde_json::from_value);

@@ -7,7 +7,6 @@ use super::holdings::{Costed, ROWS_MAX};
 use super::text::printable;
 use crate::output::millis;
 use crate::{jobs, scan, shards};
-use quorate::auth::recipe_prefix;
 use quorate::recipes::job::JobStatus;
 use quorate::recipes::shards::ShardStatus;
 use quorate::{Client, ErrorKind, KeyRange, Reason};
@@ -109,7 +108,9 @@ fn job_row(job: &JobStatus) -> (Value, usize) {
             "error": error.map(|error| printable(error.as_bytes())),
         })
     });
-    let (schedule, next) = (printable(job.schedule.as_bytes()), job.next.map(jobs::unix_ms));
+    let mark = if job.is_suspended { ", suspended" } else { "" };
+    let schedule = printable(job.schedule.as_bytes()) + mark;
+    let next = job.next.filter(|_| !job.is_suspended).map(jobs::unix_ms);
     (json!({ "schedule": schedule, "next_ms": next, "last": last }), job.runs.len())
 }
 
@@ -120,8 +121,7 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
         client.range(KeyRange::key(key)).keys_only().await.map(|mut page| page.entries.pop())
     };
     let Some(stored) = first(key).await? else { return Ok(None) };
-    let copy = format!("{}{:020}", recipe_prefix("config", key), stored.mod_revision.get());
-    let is_accepted = first(&copy).await?.is_some();
+    let is_accepted = crate::config::is_accepted(client, key, &stored).await? == Some(true);
     let revision = stored.mod_revision.to_string();
     Ok(Some((json!({ "revision": revision, "is_accepted": is_accepted }), 2)))
 }

@@ -1,6 +1,6 @@
 //! Tests of `config get`, `set`, `history` and `rollback`.
 
-use crate::kit::{Group, run_with_input, wait_for};
+use crate::kit::{Group, Running, run_with_input, wait_for};
 use serde_json::{Value, json};
 
 fn revisions(history: &Value) -> Vec<&Value> {
@@ -78,4 +78,22 @@ async fn only_accepted_values_enter_the_history_and_a_rollback_replaces_a_refuse
     config(&["rollback", "api/workers", &first.to_string()]).ok();
     wait_for("the old value", || (*workers.get() == 4).then_some(()));
     assert!(workers.last_error().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conditional_write_of_the_same_value_counts_as_accepted_and_a_watch_begins_with_it() {
+    let group = Group::start(1);
+    let seen = group.client().await.config_with("a", 7).await.unwrap().revision().to_string();
+    let set = || {
+        run_with_input(
+            &mut group.command(&["config", "set", "a", "-", "--if-revision", &seen]),
+            b"7\n",
+        )
+    };
+    set().ok();
+    set().exits(11, "the condition does not hold");
+    assert_eq!(group.run(&["config", "get", "a", "--json"]).ok().json()["is_accepted"], true);
+    assert!(group.run(&["config", "history", "a"]).ok().stdout.contains("yes"));
+    let watch = Running::start(&mut group.command(&["watch", "a", "--with-existing"]));
+    assert!(watch.stdout_line("put").ends_with('7'));
 }

@@ -34,6 +34,8 @@ fn ask(endpoints: &str, line: &str) -> Ran {
 }
 
 fn stop(member: Running) {
+    // SIGHUP must not end the member.
+    member.signal(Signal::HUP);
     member.signal(Signal::TERM);
     member.finish().ok();
 }
@@ -183,4 +185,21 @@ fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
     ask(&new_secret(), "get a").exits(6, "another secret");
     ask("short", "get a").exits(2, "too short");
     stop(member);
+}
+
+#[test]
+fn a_syntax_error_names_a_comment_or_a_pasted_character() {
+    let folder = tempdir().unwrap();
+    for (text, words) in [
+        ("// first\n{\"solo\":true}", "comment at line 1"),
+        ("# first\n{\"solo\":true}", "comment at line 1"),
+        ("solo = true // alone", "begins with `#`"),
+        ("solo = true\ndata_dir =\u{a0}\"b\"", "line 2 is not TOML: it has a no-break"),
+        ("data_dir = “b”", "typographic quotes"),
+    ] {
+        fs::write(folder.path().join("file"), text).unwrap();
+        for flags in ["--config file", "--solo --data-dir a --policy-file file"] {
+            run(&mut serve(&folder, flags)).exits(2, words);
+        }
+    }
 }

@@ -87,3 +87,30 @@ fn a_bad_line_is_named_before_any_write_and_a_denied_import_says_how_far_it_came
     std::fs::write(group.path("keys"), lines(200) + &line("b", "")).unwrap();
     ask_as(&group, "app", "import @keys").exits(10, "line 129 on, after writing 128 keys");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recipes_are_imported_only_into_a_group_that_cannot_repeat_their_ids() {
+    let [old, new] = [1, 1].map(Group::start);
+    let from = old.client().await.namespace("shop/");
+    let to = new.client().await.namespace("shop/");
+    let task = from.queue("mail").push(&1).await.unwrap();
+    let id = from.ids("orders").next().await.unwrap();
+    let file = old.run(&["export", ""]).ok().stdout;
+    let import = |file: &str| run_with_input(&mut new.command(&["import"]), file.as_bytes());
+    import(&file).exits(11, "shop/quorate/ids/orders/, shop/quorate/queue/mail/");
+    import(r#"{"key":"quorate/barrier/a/released","value":"9"}"#).exits(11, "barrier/a/");
+    assert_eq!(to.range(..).await.unwrap().count, 0);
+
+    assert_eq!(to.queue("mail").push(&2).await.unwrap(), task);
+    to.put("a", "").await.unwrap();
+    import(&file).exits(11, "another task has the id");
+    to.delete(..).await.unwrap();
+    import(&file).ok();
+    import(&file).ok();
+    assert!(to.ids("orders").next().await.unwrap() > id);
+
+    let of_0_1_2 = r#"{"key":"quorate/ids/a/reserved","value":""}"#;
+    import(of_0_1_2).exits(11, "--force");
+    run_with_input(&mut new.command(&["import", "--force"]), of_0_1_2.as_bytes()).ok();
+    import(of_0_1_2).ok();
+}

@@ -22,10 +22,20 @@ impl ConfigFile {
     pub(crate) fn read(path: &str) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
         let text = decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
+        // The parser takes such a space for a letter, and so names another cause.
+        Self::parse(&text).map_err(|error| {
+            match text.lines().position(|it| it.contains('\u{a0}')) {
+                Some(index) => format!("{error}; line {} has a no-break space", index + 1),
+                None => error,
+            }
+        })
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
         let not_yaml = |error| format!("it is not YAML: {error}");
-        let values = settings(&YamlLoader::load_from_str(&text).map_err(not_yaml)?)?;
+        let values = settings(&YamlLoader::load_from_str(text).map_err(not_yaml)?)?;
         let mut literal = LiteralLoader::default();
-        Parser::new_from_str(&text).load(&mut literal, true).map_err(not_yaml)?;
+        Parser::new_from_str(text).load(&mut literal, true).map_err(not_yaml)?;
         Ok(Self {
             values,
             spelled: settings(literal.loader.documents())?,

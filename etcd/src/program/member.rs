@@ -90,6 +90,9 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let recorder = MemberMetrics::default();
     metrics::set_global_recorder(recorder.clone())
         .map_err(|error| Failure::Other(error.to_string()))?;
+    // logrotate and `systemctl reload` send SIGHUP, which would end the member like a crash.
+    #[cfg(unix)]
+    let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
     let mut signal = pin!(end_signal()?);
     tracing::info!(peer = %peer_url, members = members.join(","), joins, "starting; a first start waits for the other members");
     if joins && peer_url.is_tls {

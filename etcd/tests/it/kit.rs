@@ -151,6 +151,10 @@ impl Process {
         self.child.signal(Signal::TERM);
     }
 
+    pub fn hang_up(&self) {
+        self.child.signal(Signal::HUP);
+    }
+
     pub async fn ended(&mut self) -> ExitStatus {
         self.child.ended().await
     }

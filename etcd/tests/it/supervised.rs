@@ -15,6 +15,8 @@ async fn at_sigterm_each_write_that_is_applied_is_answered() {
         while etcd.put(PutRequest { key: bytes("k"), ..Default::default() }).await.is_ok() {
             answered += 1;
             if (writer, answered) == (0, 10) {
+                // SIGHUP must not end the member.
+                member.hang_up();
                 member.terminate();
             }
         }

@@ -110,7 +110,7 @@ impl OwnKey {
                 Err(error) if client.is_final(&error) => pending().await,
                 // `Compacted` shows that the group is reachable, so read the key again after a short pause.
                 Err(error) if error.kind() == ErrorKind::Compacted => backoff.reset(),
-                Err(_) => {}
+                Err(error) => client.warn("a holder cannot watch its key yet", error),
             }
             client.sleep(backoff.next()).await;
         }

@@ -42,6 +42,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Dropping the future has no effect.
     pub async fn get_in(&self, tx: &mut Transaction, key: &str) -> Result<Option<T>> {
         let found = tx.get(self.key_in(tx, key)?).await?;
+        tx.typed_reads.extend(found.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
         found.map(|kv| self.parts().2.decode(&kv.key, &kv.value)).transpose()
     }
 
@@ -57,6 +58,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     pub async fn entries_in(&self, tx: &mut Transaction) -> Result<Vec<(String, T)>> {
         let prefix = self.key_in(tx, "")?;
         let entries = tx.range(KeyRange::prefix(&prefix)).await?;
+        tx.typed_reads.extend(entries.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;
@@ -65,13 +67,19 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         named.collect()
     }
 
-    /// Like [`put`](Self::put), as part of a transaction.
+    /// Like [`put`](Self::put), as part of a transaction. If the closure has read the key through a
+    /// map, the fields that `T` does not know are kept.
     ///
     /// # Errors
     ///
     /// [`WrongType`](Reason::WrongType) as for `put`, and `BadOption` as for [`get_in`](Self::get_in).
     pub fn put_in(&self, tx: &mut Transaction, key: &str, value: &T) -> Result<()> {
-        tx.put(self.key_in(tx, key)?, self.parts().2.encode_readable(value)?);
+        let key = Bytes::from(self.key_in(tx, key)?);
+        let stored = match tx.writes.get(&key) {
+            Some(written) => written.map(|kv| kv.value),
+            None => tx.typed_reads.get(&key).cloned(),
+        };
+        tx.put(&key, self.encode_change(&key, value, &stored.unwrap_or_default())?);
         Ok(())
     }
 

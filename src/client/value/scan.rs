@@ -23,7 +23,7 @@ use serde::ser;
 use std::fmt::{self, Write};
 
 /// The maximum nesting depth of lists and objects that `serde_json` can read.
-const JSON_DEPTH_MAX: usize = 127;
+pub(super) const JSON_DEPTH_MAX: usize = 127;
 /// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
 

@@ -48,6 +48,9 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
             Ok(_) => redact(text, |text| text.is_in_json(json)) + &location,
         };
     }
+    let text = pasted_character(json, line, column)
+        .filter(|_| !error.is_eof() && text != "invalid escape")
+        .unwrap_or(text);
     // serde_json's texts for syntax errors are constants, so they contain no data of the value.
     let found = match text {
         "trailing comma" => "a comma follows the last item",
@@ -61,6 +64,22 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
         _ => text,
     };
     format!("it is not JSON: {found}{location}")
+}
+
+/// Names the character at the position of a syntax error, if a reader would not see its fault.
+fn pasted_character(json: &str, line: usize, column: usize) -> Option<&'static str> {
+    let rest = json.lines().nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..)?;
+    match rest.chars().next()? {
+        first if first == '#' || rest.starts_with("//") || rest.starts_with("/*") => {
+            Some("remove the comment")
+        }
+        '\'' | '\u{2018}'..='\u{201f}' => Some("type a straight double quote for the quote"),
+        '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => Some("remove the invisible character"),
+        first if first.is_whitespace() && !first.is_ascii() => {
+            Some("type a plain space for the special space")
+        }
+        _ => None,
+    }
 }
 
 /// Removes the content of a stored value from `text`, an error from serde or from the application's type. The callback

@@ -473,7 +473,12 @@ impl MultiplexerLoop {
                 if self.sender.is_remote() && *error.reason() == Reason::ConnectionLost {
                     self.restart_stream();
                 }
-                self.handle_lost_answer(call)
+                self.handle_lost_answer(call).inspect_err(|pause| {
+                    // The pause grows to this length only if several attempts have failed.
+                    if *pause >= Duration::from_secs(1) {
+                        self.sender.warn("watches are stale, and wait for the group", &error);
+                    }
+                })
             }
             // The member has refused a cursor as invalid. End only the watches of the cursors that this call adds,
             // because the member has accepted all other cursors in earlier calls.

@@ -42,7 +42,6 @@ use crate::api::address;
 use crate::client::Client;
 use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Reason, Result};
-use crate::lmdb;
 use crate::logging::Awaited;
 use crate::member::autopilot::manager::is_last;
 use crate::member::observation::event_log::EventLog;
@@ -506,7 +505,8 @@ async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
         never = report_start.fuse() => never,
         outcome = AssertUnwindSafe(replica).catch_unwind().fuse() => outcome,
     };
-    let outcome = outcome.unwrap_or_else(|panic| Err(pilot::panicked(&lmdb::panic_text(&*panic))));
+    let outcome =
+        outcome.unwrap_or_else(|panic| Err(pilot::panicked(&crate::poison::panic_text(&*panic))));
     if let Err(error) = &outcome {
         shared.route.send_replace(CallRoute::Ended(error.clone()));
         shared.events.push(GroupEvent::Failed { cause: error.to_string() });

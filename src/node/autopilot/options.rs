@@ -98,7 +98,8 @@ impl Autopilot {
         F: Future<Output = Result<Vec<String>, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let list = move || list().map(|listed| listed.map_err(|error| error.to_string())).boxed();
+        let list =
+            move || list().map(|listed| listed.map_err(|error| format!("{error:#}"))).boxed();
         Self::new(Peers::Function(Arc::new(list)), expect)
     }
 

@@ -21,6 +21,11 @@ impl NodeOptions {
         let refuse = |why| bad_option(format!("{}: {why}", self.describe("policy_file")));
         let text =
             std::fs::read_to_string(path).map_err(|it| refuse(format!("cannot read it: {it}")))?;
+        if let Err(error) = crate::client::check_json_syntax(text.as_bytes()) {
+            return Err(refuse(format!(
+                "{error}: give the JSON that `quorate auth export --json` prints"
+            )));
+        }
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map(Some).map_err(|error| {
             refuse(format!("{error}: give the JSON that `quorate auth export --json` prints"))
         })

@@ -14,7 +14,7 @@ use super::{Flushed, LogStore, SharedLog};
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{self, KnownFile};
+use crate::lmdb::KnownFile;
 use crate::logging::{Library, quiet};
 use crate::poison::IgnorePoison;
 use crate::raft::{Entry, LogId, Types, Vote};
@@ -232,7 +232,7 @@ fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Re
         Ok(())
     };
     catch_unwind(AssertUnwindSafe(write))
-        .unwrap_or_else(|panic| Err(Fault::assertion(lmdb::panic_text(&*panic))))
+        .unwrap_or_else(|panic| Err(Fault::assertion(crate::poison::panic_text(&*panic))))
 }
 
 /// Runs one write to the disk, and publishes its start time while it runs, so that other threads can notice a stalled

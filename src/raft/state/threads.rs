@@ -25,7 +25,7 @@ use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{self, FolderLock, Inbox};
+use crate::lmdb::{FolderLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
 use crate::poison::IgnorePoison;
@@ -631,7 +631,7 @@ fn not_flushed(state: &Arc<State>, generation: u64, fault: Fault) {
 /// Runs `work`. A panic ends the thread, but its cause is stored first, so that waiting callers get it.
 fn unless_it_panics(state: &Arc<State>, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-        not_flushed(state, u64::MAX, Fault::assertion(lmdb::panic_text(&*panic)));
+        not_flushed(state, u64::MAX, Fault::assertion(crate::poison::panic_text(&*panic)));
         resume_unwind(panic);
     }
 }

@@ -2,12 +2,13 @@
 
 use super::handle::Config;
 use super::history::ValueHistory;
-use super::local::{ConfigMeters, LocalValue, ValueUpdater};
-use super::rules::{ValueCheck, ValueRules};
+use super::local::{ConfigMeters, LocalValue, ValueOrigin, ValueUpdater};
+use super::rules::{Decoded, ValueCheck, ValueRules};
 use crate::backoff::Backoff;
 use crate::client::{Client, Codec};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::retry::report_retry;
 use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -102,6 +103,7 @@ impl Client {
             key: key.as_ref().to_owned(),
             default,
             checks: Vec::new(),
+            denies_unknown: false,
             kept: KEPT_BY_DEFAULT,
             label: None,
             in_outage: InOutage::Fail,
@@ -123,6 +125,7 @@ pub struct ConfigBuilder<T> {
     key: String,
     default: T,
     checks: Vec<ValueCheck<T>>,
+    denies_unknown: bool,
     kept: usize,
     label: Option<&'static str>,
     in_outage: InOutage,
@@ -160,6 +163,16 @@ impl<T> ConfigBuilder<T> {
         check: impl Fn(&T) -> Result<(), E> + Send + Sync + 'static,
     ) -> Self {
         self.checks.push(Box::new(move |value| check(value).map_err(|error| format!("{error:#}"))));
+        self
+    }
+
+    /// Refuses a stored value that has a field that `T` does not know, at any depth. By default
+    /// such fields are named in the log, and kept by [`Config::set`].
+    ///
+    /// A misspelled field then has no effect. But during a rolling update, the old release also
+    /// refuses each value that has a field of the new one.
+    pub fn deny_unknown_fields(mut self) -> Self {
+        self.denies_unknown = true;
         self
     }
 
@@ -234,7 +247,7 @@ where
         return Err(Reason::BadOption { detail }.into());
     }
     let history = Arc::new(ValueHistory::new(&client, &key, kept));
-    let rules = Arc::new(ValueRules::new(key, checks));
+    let rules = Arc::new(ValueRules::new(key, checks, options.denies_unknown));
     rules.run_checks(&default, "the default")?;
     let (default, meters) = (Arc::new(default), ConfigMeters::new(label));
     let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone());
@@ -267,7 +280,7 @@ async fn store_default<T: Serialize>(
         return Ok(None);
     }
     let stored = match rules.to_stored(default) {
-        Ok(stored) => stored,
+        Ok((stored, _)) => stored,
         // JSON cannot represent `default` at all, for example because it is a map with structs as keys.
         Err(error) if !Codec::Json.can_write(default) => return Err(error),
         Err(error) => return Ok(Some(error)),
@@ -277,7 +290,7 @@ async fn store_default<T: Serialize>(
         written => written?,
     };
     if let Some(revision) = written {
-        history.remember(revision, &stored);
+        history.remember(revision, revision, &stored);
         history.copy_now().await;
     }
     Ok(None)
@@ -305,10 +318,12 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             let mut pauses = Backoff::outage();
             loop {
                 match self.read_once(updater).await {
-                    Err(error) if in_outage != InOutage::Fail && error.is_retryable() => {}
+                    Err(error) if in_outage != InOutage::Fail && error.is_retryable() => {
+                        report_retry(&self.client, &error);
+                    }
                     // No caller could try again, so wait as a watch does.
                     Err(error) if updater.is_provisional() && !self.client.is_final(&error) => {
-                        tracing::warn!(%error, "a configuration cannot be read, and stays stale");
+                        self.client.warn("a configuration cannot be read, and stays stale", error);
                         self.client.sleep(REFUSAL_PAUSE).await;
                     }
                     read => return read,
@@ -322,11 +337,11 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         let Self { client, rules, history, default } = self;
         history.refuse_long_key().await?;
         let unstored = store_default(client, rules, history, default).await?;
-        let (range, entries, _) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
+        let (range, entries, read_at) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
         match entries.first() {
-            Some(entry) => self.begin_with(entry, updater).await?,
+            Some(entry) => self.begin_with(entry, read_at, updater).await?,
             None => {
-                updater.take_effect(default.clone(), Revision::from(0));
+                updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
                 unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
             }
         }
@@ -342,9 +357,9 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         while self.client.ended().is_none() {
             let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
             if let Ok(Some(entry)) = read.timeout(COPY_TIME).await
-                && let Ok(Ok(value)) = self.decode_in_background(&entry).await
+                && let Ok(Ok(decoded)) = self.decode_in_background(&entry).await
             {
-                return updater.take_effect(Arc::new(value), entry.mod_revision);
+                return self.put_into_effect(&entry, decoded, entry.mod_revision, updater);
             }
             if in_outage == InOutage::TakeCopyOrDefault {
                 return;
@@ -372,22 +387,28 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
     }
 
     /// Puts the stored value into effect, or else the newest earlier value that is good.
-    async fn begin_with(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
+    async fn begin_with(
+        &self,
+        entry: &KeyValue,
+        read_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) -> Result<()> {
         // This normally runs in the application's task. After an outage it runs on the thread
         // that renews sessions, which a slow check must not block.
         let decoded = match updater.is_provisional() {
             true => self.decode_in_background(entry).await?,
-            false => self.rules.decode_good(&entry.value),
+            false => self.rules.decode_stored(&entry.value),
         };
-        let Err(error) = decoded.map(|value| self.adopt(entry, value, updater)) else {
+        let Err(error) = decoded.map(|value| self.adopt(entry, value, read_at, updater)) else {
             return Ok(());
         };
         let accept = |stored: &[u8]| self.rules.decode_good(stored);
         if let Some(good) = self.history.newest_before(entry, accept).await? {
-            self.history.remember(good.revision, &good.stored);
-            updater.take_effect(Arc::new(good.value), good.revision);
+            self.history.remember(good.revision, entry.create_revision, &good.stored);
+            let origin = ValueOrigin::of_write(good.revision, &good.stored, read_at);
+            updater.take_effect(Arc::new(good.value), origin);
         }
-        updater.report_refusal(error);
+        updater.report_refusal(error, read_at);
         Ok(())
     }
 
@@ -400,44 +421,70 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         updater: &ValueUpdater<T>,
     ) -> Error {
         loop {
-            let entry = match range.next().await {
-                Ok(RangeUpdate::Reread(mut entries, _)) => entries.pop(),
+            let (entry, known_at) = match range.next().await {
+                Ok(RangeUpdate::Reread(mut entries, read_at)) => (entries.pop(), read_at),
                 Ok(RangeUpdate::Changes(mut changes)) => match changes.events.pop() {
-                    Some(Event::Put { kv, .. }) => Some(kv),
-                    Some(Event::Delete { .. }) => None,
+                    Some(Event::Put { kv, .. }) => (Some(kv), changes.revision),
+                    Some(Event::Delete { .. }) => (None, changes.revision),
                     None => continue,
                 },
                 Err(error) => return error,
             };
             // A read after a compaction can return the same value again, whose refusal must not count twice.
             let written = entry.as_ref().map(|entry| entry.mod_revision);
-            if std::mem::replace(&mut seen, written) == written {
+            if std::mem::replace(&mut seen, written) == written && updater.is_refusing() {
                 continue;
             }
             let Some(entry) = entry else {
-                updater.take_effect(self.default.clone(), Revision::from(0));
+                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
                 continue;
             };
             match self.decode_in_background(&entry).await {
-                Ok(Ok(value)) => self.adopt(&entry, value, updater),
-                Ok(Err(refusal)) => updater.report_refusal(refusal),
+                Ok(Ok(value)) => self.adopt(&entry, value, known_at, updater),
+                Ok(Err(refusal)) => updater.report_refusal(refusal, known_at),
                 Err(closed) => return closed,
             }
         }
     }
 
     /// Decodes and checks a value. The outer error means that the client has ended.
-    async fn decode_in_background(&self, entry: &KeyValue) -> Result<Result<T>> {
+    async fn decode_in_background(&self, entry: &KeyValue) -> Result<Result<Decoded<T>>> {
         let rules = Arc::clone(&self.rules);
         let stored = entry.value.clone();
-        let decode = move || rules.decode_good(&stored);
-        if self.rules.has_checks() { self.client.run_blocking(decode).await } else { Ok(decode()) }
+        let decode = move || rules.decode_stored(&stored);
+        if self.rules.is_slow_for(&entry.value) {
+            self.client.run_blocking(decode).await
+        } else {
+            Ok(decode())
+        }
     }
 
-    /// Puts `value`, the good value of `entry`, into effect.
-    fn adopt(&self, entry: &KeyValue, value: T, updater: &ValueUpdater<T>) {
+    /// Puts `value`, the good value of `entry`, into the history and into effect.
+    fn adopt(
+        &self,
+        entry: &KeyValue,
+        value: Decoded<T>,
+        known_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) {
         // The application may ask for the history as soon as it sees the value, so this comes first.
-        self.history.remember(entry.mod_revision, &entry.value);
-        updater.take_effect(Arc::new(value), entry.mod_revision);
+        self.history.remember(entry.mod_revision, entry.create_revision, &entry.value);
+        self.put_into_effect(entry, value, known_at, updater);
+    }
+
+    fn put_into_effect(
+        &self,
+        entry: &KeyValue,
+        Decoded { value, unknown }: Decoded<T>,
+        known_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) {
+        let origin = ValueOrigin::of_write(entry.mod_revision, &entry.value, known_at);
+        if updater.take_effect(Arc::new(value), origin)
+            && let Some(fields) = unknown
+        {
+            let key = &self.rules.key;
+            tracing::warn!(key, fields, "a configuration has unknown fields, which have no effect");
+        }
     }
 }

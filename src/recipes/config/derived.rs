@@ -1,7 +1,7 @@
 //! A value that the application builds from a configuration, and that a task builds again at each change.
 
 use super::handle::Config;
-use super::local::{LocalValue, ValueUpdater};
+use super::local::{LocalValue, ValueOrigin, ValueUpdater};
 use super::rules::guarded;
 use crate::error::{Error, Reason, Result};
 use crate::types::Revision;
@@ -75,7 +75,7 @@ impl<T: Send + Sync + 'static> Config<T> {
                     return Err(error);
                 };
                 let updater = ValueUpdater::new(good.value, good.revision, meters);
-                updater.report_refusal(error);
+                updater.report_refusal(error, 0.into());
                 updater
             }
         };
@@ -93,8 +93,11 @@ impl<T: Send + Sync + 'static> Config<T> {
                     }
                     let build = Arc::clone(&build);
                     match source.client.run_blocking(move || build(&value)).await {
-                        Ok(Ok(derived)) => updater.take_effect(derived, revision),
-                        Ok(Err(refusal)) => updater.report_refusal(refusal),
+                        Ok(Ok(derived)) => {
+                            let origin = ValueOrigin { revision, stored: None, known_at: 0.into() };
+                            updater.take_effect(derived, origin);
+                        }
+                        Ok(Err(refusal)) => updater.report_refusal(refusal, 0.into()),
                         Err(closed) => return closed,
                     }
                 }

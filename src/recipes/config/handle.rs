@@ -1,14 +1,18 @@
 //! [`Config`], through which the application reads and writes a configuration.
 
 use super::history::ValueHistory;
-use super::local::{ConfigMeters, LocalValue};
+use super::local::{ConfigMeters, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
+use crate::backoff::Backoff;
 use crate::error::{Error, Reason, Result};
-use crate::types::Revision;
+use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::sync::Arc;
+
+/// After this many conflicts, `set` writes without a condition, so that it cannot starve.
+const CONFLICTS_MAX: usize = 8;
 
 /// A value that every process reads locally, and that any process can change. Made by
 /// [`Client::config_with`](crate::Client::config_with) or [`Client::config`](crate::Client::config).
@@ -150,7 +154,8 @@ impl<T> Config<T> {
     }
 
     /// Waits until the value has changed since the last call on this clone, or since the clone was made. Returns the
-    /// new value. Several changes may be reported as one. A stored value that is refused is not reported.
+    /// new value. Several changes may be reported as one. A stored value that is refused is not reported,
+    /// nor is a write of the bytes that are in use.
     ///
     /// # Errors
     ///
@@ -236,29 +241,69 @@ impl<T> Config<T> {
     /// If the future is dropped, the write may still happen.
     pub async fn rollback(&self, revision: Revision) -> Result<Revision> {
         self.history.copy_now().await;
-        let stored = self.history.copy_of(revision).await?;
+        let stored = self.history.value_of(revision).await?;
         let stored = stored.ok_or(Reason::NotInHistory { revision })?;
-        self.rules.decode_good(&stored)?;
-        self.store(stored).await
+        let value = self.rules.decode_good(&stored)?;
+        let old = self.local.client.get(&self.rules.key).await?;
+        let written = self.local.client.put(&self.rules.key, stored.clone()).await?;
+        self.finish_write(old, written, &stored, value).await
     }
 
-    async fn store(&self, stored: Bytes) -> Result<Revision> {
-        let revision = self.local.client.put(&self.rules.key, stored.clone()).await?;
-        self.add_to_history(revision, &stored).await;
+    /// Puts a write of this process into effect, and into the history at once. If this process is a
+    /// tool that ends now, no other process might be there to copy the value.
+    async fn finish_write(
+        &self,
+        old: Option<KeyValue>,
+        revision: Revision,
+        stored: &[u8],
+        value: T,
+    ) -> Result<Revision> {
+        self.history.remember(revision, old.map_or(revision, |it| it.create_revision), stored);
+        if let Some(updater) = self.local.updater.upgrade() {
+            updater.take_effect(Arc::new(value), ValueOrigin::of_write(revision, stored, revision));
+        }
+        self.history.copy_now().await;
         self.local.client.saved(revision).unless_too_large().await?;
         Ok(revision)
     }
 
-    /// Copies a value that this process has written into the history, at once. If this process is a tool that ends now,
-    /// and no other process has the configuration open, the value would otherwise never get there.
-    async fn add_to_history(&self, revision: Revision, stored: &[u8]) {
-        self.history.remember(revision, stored);
-        self.history.copy_now().await;
+    /// Whether each write since `revision` has stored the same bytes again. That is no conflict: a
+    /// caller that waits for `changed` before its next attempt would wait for ever.
+    async fn is_rewrite_of(&self, revision: Revision, entry: Option<&KeyValue>) -> Result<bool> {
+        let Some(entry) = entry else { return Ok(false) };
+        let mut written = entry.mod_revision;
+        while written > revision {
+            match self.local.client.get(&self.rules.key).at((written.get() - 1).into()).await {
+                Ok(Some(before))
+                    if before.value == entry.value && before.mod_revision < written =>
+                {
+                    written = before.mod_revision
+                }
+                Err(error) if error.is_retryable() => return Err(error),
+                _ => return Ok(false),
+            }
+        }
+        Ok(written == revision)
+    }
+
+    /// Encodes `value` with the unknown fields of `old`.
+    fn encode_over(&self, value: &T, old: Option<&KeyValue>) -> Result<Bytes> {
+        let (stored, dropped) =
+            self.rules.to_stored_over(value, old.map_or(&[], |it| &it.value))?;
+        if let Some(fields) = dropped {
+            let key = &self.rules.key;
+            tracing::warn!(key, fields, "a write drops unknown fields of a configuration");
+        }
+        Ok(stored)
     }
 }
 
 impl<T: Serialize> Config<T> {
-    /// Stores the value, and returns the write's revision. Every process, including this one, sees it a moment later.
+    /// Stores the value, and returns the write's revision. [`get`](Self::get) then has the value, or
+    /// a newer one. Other processes see it a moment later.
+    ///
+    /// Stored fields that `T` does not know [are kept](crate::Codec::encode_over). If the same bytes
+    /// are stored already, nothing is written, and the result is their revision.
     ///
     /// # Errors
     ///
@@ -281,10 +326,32 @@ impl<T: Serialize> Config<T> {
     /// # Ok(()) }
     /// ```
     pub async fn set(&self, value: &T) -> Result<Revision> {
-        self.store(self.rules.to_stored(value)?).await
+        let client = &self.local.client;
+        let key = &self.rules.key;
+        let (_, decoded) = self.rules.to_stored(value)?;
+        let mut pauses = Backoff::contention();
+        let mut conflicts = 0;
+        loop {
+            let old = client.get(key).await?;
+            let stored = self.encode_over(value, old.as_ref())?;
+            let seen = revision_of(old.as_ref());
+            let written = match &old {
+                Some(old) if old.value == stored && old.lease.is_none() => Some(seen),
+                _ if conflicts < CONFLICTS_MAX => {
+                    client.update_if(key, seen, stored.clone()).await?
+                }
+                _ => Some(client.put(key, stored.clone()).await?),
+            };
+            if let Some(written) = written {
+                return self.finish_write(old, written, &stored, decoded).await;
+            }
+            conflicts += 1;
+            client.sleep(pauses.next()).await;
+        }
     }
 
-    /// Stores `value` if the last write of the key was at `revision`. Returns whether `value` was stored.
+    /// Stores `value` like [`set`](Self::set), if the stored bytes have not changed since the write
+    /// at `revision`. Returns whether `value` was stored.
     ///
     /// Use the revision that [`current`](Self::current) has returned together with the old value. With a newer revision
     /// you could overwrite a change that you have not seen.
@@ -316,17 +383,23 @@ impl<T: Serialize> Config<T> {
         T: DeserializeOwned,
     {
         let (client, key) = (&self.local.client, &self.rules.key);
-        let stored = self.rules.to_stored(value)?;
-        if let Some(written) = client.update_if(key, revision, stored.clone()).await? {
-            self.add_to_history(written, &stored).await;
-            client.saved(written).unless_too_large().await?;
-            return Ok(true);
+        let (_, decoded) = self.rules.to_stored(value)?;
+        let old = client.get(key).await?;
+        let seen = revision_of(old.as_ref());
+        if seen != revision && !self.is_rewrite_of(revision, old.as_ref()).await? {
+            if let Some(old) = old.filter(|_| self.last_error().is_some()) {
+                self.rules.decode_good(&old.value)?;
+            }
+            return Ok(false);
         }
-        if self.last_error().is_some()
-            && let Some(entry) = client.get(key).await?
-        {
-            self.rules.decode_good(&entry.value)?;
+        let stored = self.encode_over(value, old.as_ref())?;
+        match client.update_if(key, seen, stored.clone()).await? {
+            Some(written) => self.finish_write(old, written, &stored, decoded).await.map(|_| true),
+            None => Ok(false),
         }
-        Ok(false)
     }
+}
+
+fn revision_of(entry: Option<&KeyValue>) -> Revision {
+    entry.map_or(0.into(), |it| it.mod_revision)
 }

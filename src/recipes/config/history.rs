@@ -13,12 +13,14 @@
 //! - A copy is written only by a process whose check has accepted the value.
 //! - The transaction that adds a copy also deletes all but the newest ones. It fails if another copy was added since
 //!   the writer has listed them, so concurrent writers cannot exceed the limit.
+//! - A value gets no copy if the copy before it has the same bytes.
 //! - A failure to write a copy fails no call, and delays no change of the value.
 
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
+use crate::recipes::retry::report_retry;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +39,14 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 const LOOK_BACK_MAX: usize = 20;
 
 /// Stored values, each by the revision that wrote it.
-type Values = BTreeMap<Revision, Bytes>;
+type Values = BTreeMap<Revision, AcceptedValue>;
+
+#[derive(Clone, PartialEq, Eq)]
+struct AcceptedValue {
+    stored: Bytes,
+    /// The create revision of the key.
+    created: Revision,
+}
 
 /// A good value that the key had earlier.
 pub(super) struct EarlierValue<T> {
@@ -84,12 +93,16 @@ impl ValueHistory {
     }
 
     /// Remembers a good value, so that it gets a copy.
-    pub(super) fn remember(&self, revision: Revision, stored: &[u8]) {
+    pub(super) fn remember(&self, revision: Revision, created: Revision, stored: &[u8]) {
         if self.kept == 0 {
             return;
         }
         let mut uncopied = self.uncopied.lock().ignore_poison();
-        uncopied.insert(revision, Bytes::copy_from_slice(stored));
+        let value = AcceptedValue { stored: Bytes::copy_from_slice(stored), created };
+        if uncopied.range(..revision).next_back().is_some_and(|(_, before)| *before == value) {
+            return;
+        }
+        uncopied.insert(revision, value);
         if uncopied.len() > self.kept {
             uncopied.pop_first();
         }
@@ -117,7 +130,10 @@ impl ValueHistory {
             let mut pauses = Backoff::outage();
             let copied = loop {
                 match self.copy_missing(&values).await {
-                    Err(error) if error.is_retryable() => self.client.sleep(pauses.next()).await,
+                    Err(error) if error.is_retryable() => {
+                        report_retry(&self.client, &error);
+                        self.client.sleep(pauses.next()).await;
+                    }
                     copied => break copied,
                 }
             };
@@ -143,10 +159,18 @@ impl ValueHistory {
             left.retain(|revision| {
                 !copies.contains(revision) && copies.range(revision..).count() < self.kept
             });
-            let Some(&revision) = left.last() else { break };
+            let Some(&revision) = left.first() else { break };
+            let AcceptedValue { stored, created } = &values[&revision];
+            // `newest_before` ignores the copies from before a deletion of the key.
+            if let Some(&before) = copies.range(..revision).next_back().filter(|it| *it >= created)
+                && self.copy_of(before).await?.as_ref() == Some(stored)
+            {
+                left.remove(&revision);
+                continue;
+            }
             copies.insert(revision);
             let is_unchanged = Compare::mod_revision(self.all_keys()).below(listed_at.next());
-            let put = Op::put(self.key_of(revision), values[&revision].clone());
+            let put = Op::put(self.key_of(revision), stored.clone());
             let mut txn = self.client.txn().when(is_unchanged).then(put);
             if let Some(&oldest) = copies.iter().nth_back(self.kept - 1) {
                 txn = txn.then(Op::delete(self.prefix.clone()..self.key_of(oldest)));
@@ -168,11 +192,29 @@ impl ValueHistory {
     /// All copies, the newest first.
     pub(super) async fn all_copies(&self) -> Result<Vec<(Revision, Bytes)>> {
         let (entries, _) = self.client.range(self.all_keys()).read_all().await?;
-        let copies = entries.into_iter().rev();
-        Ok(copies.filter_map(|entry| Some((self.revision_of(&entry)?, entry.value))).collect())
+        let copy = |entry: KeyValue| Some((self.revision_of(&entry)?, entry.value));
+        let mut copies: Vec<_> = entries.into_iter().filter_map(copy).collect();
+        // Version 0.1.2 also copies a value that has not changed.
+        copies.dedup_by(|one, other| one.1 == other.1);
+        copies.reverse();
+        Ok(copies)
     }
 
-    pub(super) async fn copy_of(&self, revision: Revision) -> Result<Option<Bytes>> {
+    /// The value of `revision`, if the history has it. A write that has changed nothing has no
+    /// copy of its own, and is found until the group compacts it.
+    pub(super) async fn value_of(&self, revision: Revision) -> Result<Option<Bytes>> {
+        if let Some(copy) = self.copy_of(revision).await? {
+            return Ok(Some(copy));
+        }
+        let written = match self.client.get(&self.key).at(revision).await {
+            Err(error) if error.is_retryable() => return Err(error),
+            read => read.ok().flatten().filter(|it| it.mod_revision == revision),
+        };
+        let before = self.all_copies().await?.into_iter().find(|copy| copy.0 < revision);
+        Ok(before.map(|copy| copy.1).filter(|copy| written.is_some_and(|it| it.value == copy)))
+    }
+
+    async fn copy_of(&self, revision: Revision) -> Result<Option<Bytes>> {
         Ok(self.client.get(self.key_of(revision)).await?.map(|entry| entry.value))
     }
 

@@ -7,10 +7,11 @@ use crate::error::{Error, Result};
 use crate::recipes::meters::{CounterMeter, GaugeMeter, Metric, RaisedGauge};
 use crate::recipes::range_watch::{end_of_copy, next_change, until_end};
 use crate::types::Revision;
+use bytes::Bytes;
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -64,11 +65,34 @@ struct State<T> {
     value: Arc<T>,
     /// The revision at which the value was written; 0 for the application's default.
     revision: Revision,
+    /// The stored form of the value. `None` for the default, and for a derived value.
+    stored: Option<Bytes>,
+    /// The newest revision of the group at which this process knows the key. A write of this
+    /// process takes effect before the watch reports it, and older reports must not undo it.
+    known_at: Revision,
     last_error: Option<Error>,
     end: Option<Error>,
     /// The gauges are here and not in the task, so that they stay raised for as long as the application reads the value.
     refusing: Option<RaisedGauge>,
     stale: Option<RaisedGauge>,
+}
+
+/// Where a value comes from. The fields are those of `State`.
+pub(super) struct ValueOrigin {
+    pub(super) revision: Revision,
+    pub(super) stored: Option<Bytes>,
+    pub(super) known_at: Revision,
+}
+
+impl ValueOrigin {
+    pub(super) fn of_write(revision: Revision, stored: &[u8], known_at: Revision) -> Self {
+        // A slice of a large answer would keep all of it in memory.
+        Self { revision, stored: Some(Bytes::copy_from_slice(stored)), known_at }
+    }
+
+    pub(super) fn of_default(known_at: Revision) -> Self {
+        Self { revision: 0.into(), stored: None, known_at }
+    }
 }
 
 pub(super) struct ValueUpdater<T> {
@@ -81,36 +105,66 @@ pub(super) struct ValueUpdater<T> {
 
 impl<T> ValueUpdater<T> {
     pub(super) fn new(value: Arc<T>, revision: Revision, meters: ConfigMeters) -> Self {
-        let state =
-            State { value, revision, last_error: None, end: None, refusing: None, stale: None };
+        let state = State {
+            value,
+            revision,
+            stored: None,
+            known_at: 0.into(),
+            last_error: None,
+            end: None,
+            refusing: None,
+            stale: None,
+        };
         let updater =
             Self { sender: watch::Sender::new(state), meters, is_provisional: Arc::default() };
         updater.meter_revision(revision);
         updater
     }
 
-    /// Puts a value into effect. Wakes the callers of `changed` if its revision is another one.
-    pub(super) fn take_effect(&self, value: Arc<T>, revision: Revision) {
-        self.meter_revision(revision);
+    /// Puts a value into effect. Returns whether that is a change, which wakes the callers of
+    /// `changed`. The same bytes under a new revision are no change.
+    pub(super) fn take_effect(&self, value: Arc<T>, origin: ValueOrigin) -> bool {
         self.sender.send_if_modified(|state| {
-            (state.value, state.last_error, state.refusing) = (value, None, None);
-            std::mem::replace(&mut state.revision, revision) != revision
-        });
+            if origin.known_at < state.known_at {
+                return false;
+            }
+            let is_change = match origin.stored {
+                Some(_) => origin.stored != state.stored,
+                None => origin.revision != state.revision,
+            };
+            self.meter_revision(origin.revision);
+            state.revision = origin.revision;
+            state.stored = origin.stored;
+            state.known_at = origin.known_at;
+            state.last_error = None;
+            state.refusing = None;
+            if is_change {
+                state.value = value;
+            }
+            is_change
+        })
     }
 
     /// Reports a value that has no effect.
-    pub(super) fn report_refusal(&self, error: Error) {
+    pub(super) fn report_refusal(&self, error: Error, known_at: Revision) {
         tracing::warn!(%error, "a stored value is refused; the last good one stays");
         self.meters.refused.increment();
         self.change_silently(|state| {
-            state.last_error = Some(error);
-            state.refusing.get_or_insert_with(|| self.meters.refusing.raise());
+            if known_at >= state.known_at {
+                state.known_at = known_at;
+                state.last_error = Some(error);
+                state.refusing.get_or_insert_with(|| self.meters.refusing.raise());
+            }
         });
     }
 
     pub(super) fn report_unstored_default(&self, error: Error) {
         tracing::warn!(%error, "a default value cannot be stored, so only this process uses it");
         self.change_silently(|state| state.last_error = Some(error));
+    }
+
+    pub(super) fn is_refusing(&self) -> bool {
+        self.sender.borrow().last_error.is_some()
     }
 
     pub(super) fn is_provisional(&self) -> bool {
@@ -168,6 +222,8 @@ impl<T> Drop for ValueUpdater<T> {
 pub(super) struct LocalValue<T> {
     pub(super) client: Client,
     state: watch::Receiver<State<T>>,
+    /// Weak, because the end of the updater tells the readers that the task has ended.
+    pub(super) updater: Weak<ValueUpdater<T>>,
     pub(super) is_provisional: Arc<AtomicBool>,
     /// Owns the task that updates the state.
     _task: Arc<Task>,
@@ -181,6 +237,7 @@ impl<T> Clone for LocalValue<T> {
         Self {
             client: self.client.clone(),
             state,
+            updater: self.updater.clone(),
             is_provisional: self.is_provisional.clone(),
             _task: self._task.clone(),
         }
@@ -192,15 +249,17 @@ impl<T> LocalValue<T> {
     pub(super) fn updated_by<F>(
         client: &Client,
         updater: ValueUpdater<T>,
-        task: impl FnOnce(ValueUpdater<T>) -> F,
+        task: impl FnOnce(Arc<ValueUpdater<T>>) -> F,
     ) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        let updater = Arc::new(updater);
         let state = updater.sender.subscribe();
         Self {
             client: client.clone(),
             state,
+            updater: Arc::downgrade(&updater),
             is_provisional: updater.is_provisional.clone(),
             _task: Arc::new(client.spawn(task(updater))),
         }

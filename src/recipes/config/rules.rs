@@ -7,49 +7,89 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+const QUICK_BYTES_MAX: usize = 4096;
+
+/// A good value.
+pub(super) struct Decoded<T> {
+    pub(super) value: T,
+    /// The stored fields that the type does not know, if there are any.
+    pub(super) unknown: Option<String>,
+}
+
 /// A check of the application. The error is its explanation.
 pub(super) type ValueCheck<T> = Box<dyn Fn(&T) -> Result<(), String> + Send + Sync>;
+
+type Encoder<T> = fn(&T, &[u8]) -> Result<(Bytes, Vec<String>)>;
 
 pub(super) struct ValueRules<T> {
     pub(super) key: String,
     checks: Vec<ValueCheck<T>>,
-    /// These two need `T: DeserializeOwned`, a bound that `Config::set` lacks and must not gain.
-    encoder: fn(&T) -> Result<Bytes>,
+    denies_unknown_fields: bool,
+    /// These three need `T: DeserializeOwned`, a bound that `Config::set` lacks and must not gain.
+    encoder: Encoder<T>,
+    find_unknown: fn(&[u8]) -> Vec<String>,
     decoder: fn(&[u8], &[u8]) -> Result<T>,
 }
 
 impl<T> ValueRules<T> {
-    pub(super) fn new(key: String, checks: Vec<ValueCheck<T>>) -> Self
+    pub(super) fn new(key: String, checks: Vec<ValueCheck<T>>, denies_unknown_fields: bool) -> Self
     where
         T: Serialize + DeserializeOwned,
     {
         Self {
             key,
             checks,
-            encoder: |value| Codec::Json.encode_readable(value),
+            denies_unknown_fields,
+            encoder: |value, stored| Codec::Json.encode_over(value, stored),
+            find_unknown: |stored| Codec::Json.unknown_fields::<T>(stored),
             decoder: |key, stored| Codec::Json.decode(key, stored),
         }
     }
 
-    pub(super) fn has_checks(&self) -> bool {
-        !self.checks.is_empty()
+    /// Whether `decode_stored` can take long enough to delay the renewal of sessions.
+    pub(super) fn is_slow_for(&self, stored: &[u8]) -> bool {
+        !self.checks.is_empty() || stored.len() > QUICK_BYTES_MAX
+    }
+
+    /// Like `decode_good`, and also names the unknown fields.
+    pub(super) fn decode_stored(&self, stored: &[u8]) -> Result<Decoded<T>> {
+        Ok(Decoded { value: self.decode_good(stored)?, unknown: self.unknown_in(stored) })
+    }
+
+    fn unknown_in(&self, stored: &[u8]) -> Option<String> {
+        listed(&(self.find_unknown)(stored))
     }
 
     /// Decodes and checks a stored value.
     pub(super) fn decode_good(&self, stored: &[u8]) -> Result<T> {
         let value = (self.decoder)(self.key.as_bytes(), stored)?;
+        if self.denies_unknown_fields
+            && let Some(fields) = self.unknown_in(stored)
+        {
+            let key = self.key.escape_debug();
+            let detail =
+                format!("the value of {key} has unknown fields: correct or remove {fields}");
+            return Err(Reason::ValueRefused { detail }.into());
+        }
         self.run_checks(&value, "the value")?;
         Ok(value)
     }
 
     /// Encodes a value for a write. The checks get the decoded form, as they do in a reader: it differs from `value` if
     /// the type skips or normalizes a field.
-    pub(super) fn to_stored(&self, value: &T) -> Result<Bytes> {
-        let stored = (self.encoder)(value)?;
-        if self.has_checks() {
-            self.decode_good(&stored)?;
+    pub(super) fn to_stored(&self, value: &T) -> Result<(Bytes, T)> {
+        let (stored, _) = (self.encoder)(value, b"")?;
+        let decoded = (self.decoder)(self.key.as_bytes(), &stored)?;
+        self.run_checks(&decoded, "the value")?;
+        Ok((stored, decoded))
+    }
+
+    /// Encodes a value with the unknown fields of `old`. Also names those that are dropped.
+    pub(super) fn to_stored_over(&self, value: &T, old: &[u8]) -> Result<(Bytes, Option<String>)> {
+        if self.denies_unknown_fields {
+            return Ok(((self.encoder)(value, b"")?.0, self.unknown_in(old)));
         }
-        Ok(stored)
+        (self.encoder)(value, old).map(|(stored, dropped)| (stored, listed(&dropped)))
     }
 
     /// `what` names the value in the error.
@@ -66,4 +106,8 @@ impl<T> ValueRules<T> {
 pub(super) fn guarded<U, E: Display>(call: impl FnOnce() -> Result<U, E>) -> Result<U, String> {
     catch_unwind(AssertUnwindSafe(|| call().map_err(|error| format!("{error:#}"))))
         .unwrap_or_else(|_| Err("the function has panicked".to_owned()))
+}
+
+fn listed(fields: &[String]) -> Option<String> {
+    (!fields.is_empty()).then(|| format!("{:.500}", fields.join(", ")))
 }

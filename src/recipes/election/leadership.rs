@@ -86,6 +86,13 @@ pub(super) enum WorkEnd<T> {
 }
 
 impl LeaderTerm {
+    /// Completes when the leadership has ended. The future does not keep the session alive.
+    pub(super) fn until_over(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lost = self.entry.lost_owned();
+        let phase = self.phase.clone();
+        async move { _ = select(pin!(lost), pin!(until_phase(&phase, Phase::Over))).await }
+    }
+
     /// Whether the leadership lasts at this moment. This compares the session's deadline with the clock.
     pub(super) fn is_current(&self) -> bool {
         self.entry.is_held() && *self.phase.borrow() != Phase::Over
@@ -281,6 +288,12 @@ impl Leadership {
         let is_requested = !entry.is_held() || *phase.borrow() != Phase::Leading;
         is_stop_seen.fetch_or(is_requested, Ordering::Relaxed);
         is_requested
+    }
+
+    /// Whether the leadership is not [lost](Self::lost) now. This sends no request.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.term.is_current()
     }
 
     /// Completes when the leadership is lost: its session is lost, another client has deleted its key, the time

@@ -19,6 +19,7 @@ use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::recipes::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
@@ -73,6 +74,7 @@ impl PriorityQueue {
                 warn_unless_closed(&error);
                 return pending().await;
             }
+            report_retry(client, &error);
             client.sleep(pauses.next()).await;
         }
     }

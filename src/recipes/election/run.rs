@@ -31,7 +31,7 @@ macro_rules! run_terms {
         let mut election = $election.clone();
         unless_closed(&$election.session, async move {
             let mut shutdown = pin!(async { _ = $shutdown.await }.fuse());
-            let mut recovery = Recovery::new(&$election.name);
+            let mut recovery = Recovery::new(&$election.session, &$election.name);
             while !shutdown.is_terminated() {
                 let held = select_biased! {
                     () = shutdown => break,

@@ -6,13 +6,13 @@
 use super::leadership::{LeaderTerm, Leadership};
 use super::observer::Leader;
 use crate::client::{Client, Task};
-use crate::error::{Reason, Result};
-use crate::poison::IgnorePoison;
-use crate::recipes::range_watch::until_end;
+use crate::error::{Error, Reason, Result};
+use crate::recipes::range_watch::{end_of_copy, until_end};
 use crate::types::{Compare, FencingToken};
-use futures::StreamExt;
 use futures::stream::BoxStream;
-use std::sync::{Arc, RwLock, Weak};
+use futures::{FutureExt, StreamExt, select_biased};
+use std::future::pending;
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 /// Tells a request handler whether this process leads, and which one does, without a request and without waiting. Made
@@ -44,23 +44,43 @@ use tokio::sync::watch;
 ///
 /// Clones share one watch. The view does not keep the session alive, and goes on with the new sessions of
 /// [`run_as_leader`](super::Election::run_as_leader).
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct LeaderView {
     client: Client,
     own: Arc<OwnTerm>,
-    /// The head of the queue, as the watch has last seen it.
-    observed: watch::Receiver<Option<Leader>>,
+    observed: watch::Receiver<ObservedHead>,
+    /// The results of `leader` and `is_leader` when `changed` has last returned.
+    reported: (Option<Leader>, bool),
     _task: Arc<Task>,
+}
+
+#[derive(Debug)]
+struct ObservedHead {
+    /// The head of the queue, as the watch has last seen it.
+    leader: Option<Leader>,
+    end: Option<Error>,
+}
+
+impl Clone for LeaderView {
+    fn clone(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            own: self.own.clone(),
+            observed: self.observed.clone(),
+            reported: self.answers(),
+            _task: self._task.clone(),
+        }
+    }
 }
 
 /// The latest leadership of an `Election` and its clones. It may have ended.
 #[derive(Debug, Default)]
-pub(super) struct OwnTerm(RwLock<Option<(Leader, Weak<LeaderTerm>)>>);
+pub(super) struct OwnTerm(watch::Sender<Option<(Leader, Weak<LeaderTerm>)>>);
 
 impl OwnTerm {
     pub(super) fn begin(&self, name: String, leadership: &Leadership) {
         let leader = Leader { name, token: leadership.token() };
-        *self.0.write().ignore_poison() = Some((leader, leadership.weak_term()));
+        self.0.send_replace(Some((leader, leadership.weak_term())));
     }
 }
 
@@ -70,18 +90,29 @@ impl LeaderView {
         mut leaders: BoxStream<'static, Result<Option<Leader>>>,
         own: Arc<OwnTerm>,
     ) -> Result<Self> {
-        let (sender, observed) = watch::channel(leaders.next().await.transpose()?.flatten());
-        let updates = async move {
-            loop {
-                match leaders.next().await {
-                    Some(Ok(leader)) => drop(sender.send_replace(leader)),
-                    Some(Err(error)) => return error,
-                    None => return Reason::Closed.into(),
+        let leader = leaders.next().await.transpose()?.flatten();
+        let (sender, observed) = watch::channel(ObservedHead { leader, end: None });
+        let task = client.spawn(async move {
+            let updates = async {
+                loop {
+                    match leaders.next().await {
+                        Some(Ok(leader)) => sender.send_modify(|it| it.leader = leader),
+                        Some(Err(error)) => return error,
+                        None => return Reason::Closed.into(),
+                    }
                 }
-            }
+            };
+            let error = until_end(updates).await;
+            sender.send_modify(|it| it.end = Some(error));
+        });
+        let view = Self {
+            client: client.clone(),
+            own,
+            observed,
+            reported: (None, false),
+            _task: Arc::new(task),
         };
-        let task = client.spawn(async { drop(until_end(updates).await) });
-        Ok(Self { client: client.clone(), own, observed, _task: Arc::new(task) })
+        Ok(Self { reported: view.answers(), ..view })
     }
 
     /// Whether this process leads at this moment. That includes the time in which its work stops for a hand-over.
@@ -112,8 +143,8 @@ impl LeaderView {
         if self.client.is_forked() {
             return None;
         }
-        let observed = self.observed.borrow().clone();
-        let own = self.own.0.read().ignore_poison();
+        let observed = self.observed.borrow().leader.clone();
+        let own = self.own.0.borrow();
         let Some((own, term)) = &*own else { return observed };
         // Tokens rise, so they show whether the watch is behind this process's own knowledge.
         match term.upgrade().is_some_and(|term| term.is_current()) {
@@ -131,12 +162,60 @@ impl LeaderView {
             || self.observed.has_changed().is_err()
     }
 
+    /// Why [`leader`](Self::leader) gets no more updates; `None` while it is kept current.
+    #[must_use]
+    pub fn ended(&self) -> Option<Error> {
+        match self.client.is_forked() {
+            true => self.client.ended(),
+            false => end_of_copy(&self.observed, &self.client, |it| &it.end),
+        }
+    }
+
+    /// Waits until [`leader`](Self::leader) or [`is_leader`](Self::is_leader) has another result than
+    /// at the last call on this clone, or when the clone was made. Returns the leader.
+    ///
+    /// # Errors
+    ///
+    /// The error of [`ended`](Self::ended).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no change.
+    pub async fn changed(&mut self) -> Result<Option<Leader>> {
+        loop {
+            self.ended().map_or(Ok(()), Err)?;
+            // The waits begin before the comparison, so that they notice each later change.
+            let mut own = self.own.0.subscribe();
+            let term_end = self.current().map(|term| term.until_over());
+            let answers = self.answers();
+            if answers != self.reported {
+                self.reported = answers.clone();
+                return Ok(answers.0);
+            }
+            let term_end = async {
+                match term_end {
+                    Some(end) => end.await,
+                    None => pending().await,
+                }
+            };
+            select_biased! {
+                _ = self.observed.changed().fuse() => {}
+                _ = own.changed().fuse() => {}
+                () = term_end.fuse() => {}
+            }
+        }
+    }
+
+    fn answers(&self) -> (Option<Leader>, bool) {
+        (self.leader(), self.is_leader())
+    }
+
     fn current(&self) -> Option<Arc<LeaderTerm>> {
         // In a forked child, a thread of the parent may have held the lock during the fork.
         if self.client.is_forked() {
             return None;
         }
-        let term = self.own.0.read().ignore_poison().as_ref()?.1.upgrade()?;
+        let term = self.own.0.borrow().as_ref()?.1.upgrade()?;
         term.is_current().then_some(term)
     }
 }

@@ -3,11 +3,13 @@
 //! No process leads. Each one whose clock has reached a slot sends the same transaction: if `state` is unchanged and no
 //! run lasts, mark the slot as done and create the key below `running/`. The wall clock decides only when a process tries.
 
+use super::meters::JobMeters;
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
-use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun};
+use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun, order_of_run};
 use crate::client::{Codec, Session};
-use crate::error::{DefaultsTo, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::fault::{Bug, bug};
+use crate::poison::panic_text;
 use crate::recipes::AnyError;
 use crate::recipes::guard::guard_methods;
 use crate::recipes::lost_session::{Recovery, unless_closed};
@@ -18,10 +20,12 @@ use crate::types::{Compare, FencingToken, KeyRange, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
 use std::future::pending;
+use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The longest sleep before a process reads the wall clock again. Timers do not notice when that clock is set.
@@ -46,6 +50,7 @@ pub struct Job {
     missed: Missed,
     retries: u32,
     late_after_failure: Duration,
+    label: String,
 }
 
 /// One run of a job. The work of [`Job::run`] gets it.
@@ -56,6 +61,7 @@ pub struct JobRun {
     key: SessionKey,
     record_key: String,
     record: StoredRun,
+    is_stop_requested: watch::Sender<bool>,
 }
 
 /// Ends the run when it is dropped, even if tasks of the application still have the [`JobRun`].
@@ -82,6 +88,14 @@ struct DueRun {
     state: JobState,
     slot_ms: u64,
     attempt: u32,
+    cause: RunCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RunCause {
+    Slot,
+    Interruption,
+    Request,
 }
 
 impl Session {
@@ -97,6 +111,7 @@ impl Session {
             missed: Missed::default(),
             retries: 0,
             late_after_failure: Duration::ZERO,
+            label: String::new(),
         }
     }
 }
@@ -120,6 +135,12 @@ impl Job {
         Self { late_after_failure: delay, ..self }
     }
 
+    /// Gives the [metrics](crate::_docs::metrics) of this job the label `job_name` with this value.
+    /// By default it is empty, because a recorder keeps the series of each value for ever.
+    pub fn metrics_label(self, label: &str) -> Self {
+        Self { label: label.to_owned(), ..self }
+    }
+
     /// Like [`run_until`](Self::run_until), without a signal to shut down. It returns only with an error.
     ///
     /// # Errors
@@ -137,10 +158,12 @@ impl Job {
         self.run_until(name, pending::<()>(), work)
     }
 
-    /// Runs `work` for each slot that this process wins. When `shutdown` completes, lets a run finish, and returns. The
+    /// Runs `work` for each slot that this process wins. When `shutdown` completes,
+    /// [asks a run to stop](JobRun::stop_requested), waits for it, and returns. The
     /// [record of the runs](crate::Client::job_status) shows the process as `name`.
     ///
-    /// An error of `work` is recorded and logged, and the job goes on with its next slot. If the session is lost, `work` is
+    /// An error or a panic of `work` is recorded and logged, and the job goes on with its next slot.
+    /// If the session is lost, `work` is
     /// dropped, and the job goes on with a new session. Inside `tokio::spawn`, write `async move` for `work` and capture
     /// no references.
     ///
@@ -167,18 +190,26 @@ impl Job {
             session,
             has_set_schedule: false,
             warned: None,
-            recovery: Recovery::new(&self.name),
+            recovery: Recovery::new(&self.session, &self.name),
             delay: Duration::ZERO,
             unsaved_start: AtomicU64::new(0),
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
+            if let Some(warning) = self.schedule.warning() {
+                tracing::warn!(job = self.name, "{warning}");
+            }
+            let meters = JobMeters::new(&self.label);
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
             while let Some(run) = runner.next_run(shutdown.as_mut()).await? {
                 let began = Instant::now();
-                let working =
-                    async { work(Arc::clone(&run.0)).await.err().map(|it| it.into().to_string()) };
-                match run.0.run(Box::pin(working)).await {
+                let working = async {
+                    let _running = meters.count_start();
+                    work(Arc::clone(&run.0)).await.err().map(|it| Error::of_work(it).to_string())
+                };
+                let ran = run.0.supervise(Box::pin(working), shutdown.as_mut()).await;
+                meters.count_end(began.elapsed(), matches!(ran, Ok(None)), runner.now());
+                match ran {
                     Ok(error) => {
                         runner.finish(&run.0, began.elapsed(), error, shutdown.as_mut()).await?
                     }
@@ -242,19 +273,28 @@ impl Runner<'_> {
                     continue;
                 }
             };
-            let is_idle = copy.below(&keys.running).next().is_none();
-            let Some(schedule) = self.schedule_in(&state).filter(|_| is_idle) else {
+            let is_idle = copy.below(&keys.running).all(|kv| kv.key == keys.suspended);
+            let is_active = copy.get(&keys.suspended).is_none();
+            let is_requested = copy.get(&keys.requested).is_some();
+            let may_start = is_idle && (is_active || is_requested);
+            let Some(schedule) = self.schedule_in(&state).filter(|_| may_start) else {
                 copy.changed().await?;
                 continue;
             };
-            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy) {
-                return Ok(DueRun { copy, state, slot_ms, attempt });
+            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy).filter(|_| is_active) {
+                return Ok(DueRun { copy, state, slot_ms, attempt, cause: RunCause::Interruption });
+            }
+            if is_requested {
+                // The slot is an idempotency key, so it has to differ from those of the schedule.
+                let now = self.now();
+                let slot_ms = now + u64::from(schedule.at_or_before(now) == Some(now));
+                return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Request });
             }
             let slot_ms = select_biased! {
                 changed = copy.changed().fuse() => { changed?; continue }
                 slot_ms = self.until_slot(&schedule, state.done_ms).fuse() => slot_ms?,
             };
-            return Ok(DueRun { copy, state, slot_ms, attempt: 1 });
+            return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Slot });
         }
     }
 
@@ -313,7 +353,7 @@ impl Runner<'_> {
 
     /// The slot and the next attempt of the newest run, if it has no result and may start again.
     fn interrupted_run(&self, copy: &RangeCopy) -> Option<(u64, u32)> {
-        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| kv.mod_revision)?;
+        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
         let run: StoredRun = from_json(newest).ok()?;
         let is_too_late = self.is_too_late(run.slot_ms);
         let has_begun = newest.mod_revision.get() != self.unsaved_start.load(Ordering::Relaxed);
@@ -325,7 +365,7 @@ impl Runner<'_> {
     /// Returns `None` if another process was faster, or the slot has to be skipped by now.
     async fn start(
         &self,
-        DueRun { copy, state, slot_ms, attempt }: DueRun,
+        DueRun { copy, state, slot_ms, attempt, cause }: DueRun,
     ) -> Result<Option<StartedRun>> {
         let (keys, process) = (&self.job.keys, self.process.clone());
         let record = StoredRun {
@@ -339,13 +379,19 @@ impl Runner<'_> {
         let record_keys = (0..RUNS_KEPT).map(|it| format!("{}{it:02}", keys.runs));
         // A missing key gives `None`, which sorts before all revisions.
         let record_key =
-            record_keys.min_by_key(|it| copy.get(it).map(|kv| kv.mod_revision)).unwrap_or_default();
-        let state = JobState { done_ms: state.done_ms.max(slot_ms), ..state };
-        let writes = vec![
+            record_keys.min_by_key(|it| copy.get(it).map(order_of_run)).unwrap_or_default();
+        let used_up = if cause == RunCause::Slot { slot_ms } else { 0 };
+        let state = JobState { done_ms: state.done_ms.max(used_up), ..state };
+        let mut writes = vec![
             Op::put(&keys.state, Codec::Json.encode(&state)?),
             Op::put(&record_key, Codec::Json.encode(&record)?),
         ];
-        let mut conditions = vec![Compare::absent(KeyRange::prefix(&keys.running))];
+        let mut conditions = if cause == RunCause::Request {
+            writes.push(Op::delete(&keys.requested));
+            vec![Compare::absent(&keys.running..&keys.suspended), Compare::exists(&keys.requested)]
+        } else {
+            vec![Compare::absent(KeyRange::prefix(&keys.running))]
+        };
         conditions.extend((!bug(Bug::JobOnlyLocks)).then(|| copy.unchanged(&keys.state)));
         let running = (&keys.running[..], self.process.clone().into());
         let Some(key) = SessionKey::create(&self.session, running, &conditions, writes).await?
@@ -359,10 +405,12 @@ impl Runner<'_> {
         }
         self.unsaved_start.store(0, Ordering::Relaxed);
         // An outage can have delayed the answer.
-        if self.is_too_late(slot_ms) {
+        if cause != RunCause::Request && self.is_too_late(slot_ms) {
             return Ok(None);
         }
-        Ok(Some(StartedRun(Arc::new(JobRun { key: key.watched()?, record_key, record }))))
+        let is_stop_requested = watch::Sender::new(false);
+        let run = JobRun { key: key.watched()?, record_key, record, is_stop_requested };
+        Ok(Some(StartedRun(Arc::new(run))))
     }
 
     /// Records the end of a run, and lets the next one start.
@@ -379,7 +427,7 @@ impl Runner<'_> {
             (_, Missed::SkipAfter(limit)) => self.job.late_after_failure.min(limit / 2),
             _ => self.job.late_after_failure,
         };
-        let error: Option<String> = error.map(|text| text.chars().take(ERROR_CHARS_MAX).collect());
+        let error = error.map(shortened);
         error.iter().for_each(|error| self.warn(&format!("a run has failed: {error}")));
         let record =
             StoredRun { took_ms: Some(took.as_millis() as u64), error, ..run.record.clone() };
@@ -436,6 +484,16 @@ impl Runner<'_> {
     }
 }
 
+/// Cuts the middle out of a long error, because its root cause comes last.
+fn shortened(error: String) -> String {
+    let chars = error.chars().count();
+    if chars <= ERROR_CHARS_MAX {
+        return error;
+    }
+    let end = error.chars().skip(chars - ERROR_CHARS_MAX / 2 + 1);
+    error.chars().take(ERROR_CHARS_MAX / 2).chain(['…']).chain(end).collect()
+}
+
 impl JobRun {
     /// The time for which this run was scheduled. It is the same in all processes, and can serve as an idempotency key.
     #[must_use]
@@ -453,6 +511,40 @@ impl JobRun {
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.key.token()
+    }
+
+    /// Whether the work should return, because its process shuts down or the run is lost. Work that
+    /// returns early should return an error, or the run is recorded as succeeded.
+    #[must_use]
+    pub fn is_stop_requested(&self) -> bool {
+        *self.is_stop_requested.borrow() || !self.key.is_held()
+    }
+
+    /// Completes when the work [should return](Self::is_stop_requested).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn stop_requested(&self) {
+        let mut signal = self.is_stop_requested.subscribe();
+        select(pin!(async { drop(signal.wait_for(|it| *it).await) }), pin!(self.lost())).await;
+    }
+
+    /// Runs `work`, whose result is the text of its error. Fails if the run is lost.
+    async fn supervise(
+        &self,
+        work: impl Future<Output = Option<String>>,
+        mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
+    ) -> Result<Option<String>> {
+        let mut running = pin!(self.run(AssertUnwindSafe(work).catch_unwind()).fuse());
+        let ended = loop {
+            self.is_stop_requested.send_replace(shutdown.is_terminated());
+            select_biased! {
+                () = shutdown => {}
+                ended = running => break ended?,
+            }
+        };
+        Ok(ended.unwrap_or_else(|panic| Some(format!("it has panicked: {}", panic_text(&*panic)))))
     }
 
     guard_methods!("the job");

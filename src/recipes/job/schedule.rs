@@ -71,27 +71,28 @@ impl Schedule {
     /// The expression has five fields, or six with the seconds first, or is a name such as `@daily`. If the clocks skip a
     /// fixed time of day, its slot is right after the gap. If they repeat it, only its first occurrence is a slot.
     ///
+    /// Spellings of Kubernetes, Spring and Quartz keep their meaning: `0/8`, `22-2`, a year of `*`,
+    /// `@every 90m`, and `CRON_TZ=`, which replaces `zone`. If day and weekday are both given, either
+    /// one suffices; `+MON` demands both. An ambiguous expression has a [warning](Self::warning).
+    ///
     /// # Errors
     ///
     /// [`BadOption`](crate::Reason::BadOption) if the expression does not parse or names no date that exists, or if the
     /// zone is unknown.
     #[cfg(feature = "cron")]
     pub fn cron(expression: &str, zone: &str) -> Result<Self> {
-        use croner::parser::{CronParser, FixedTimeRule, Year};
+        use super::cron;
 
         let clean = |text: &str| {
             text.trim_start_matches('\u{feff}').split_whitespace().collect::<Vec<_>>().join(" ")
         };
-        let (expression, zone) = (clean(expression).to_ascii_lowercase(), clean(zone));
-        // With `NoWildcard` a list of hours counts as fixed times too, so that `30 2,14 * * *` does not run twice in autumn.
-        let parser =
-            CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
-        let cron = parser.build().parse(&expression).map_err(|error| {
-            bad_option(format!(
-                "{expression:?} is not a cron expression ({error}): give minute, hour, day, month and weekday, as in \
-                 \"30 2 * * MON-FRI\""
-            ))
-        })?;
+        let typed = clean(expression).to_ascii_lowercase();
+        let (own_zone, typed) = cron::split_zone(&typed);
+        let zone = clean(own_zone.unwrap_or(zone));
+        if let Some(period) = typed.strip_prefix("@every") {
+            return Self::every(cron::parse_period(period).map_err(bad_option)?);
+        }
+        let (expression, cron) = cron::parse(typed).map_err(bad_option)?;
         // The rules are compiled in, so that identical replicas agree on them, also in an image without zone files.
         let rules = jiff::tz::TimeZoneDatabase::bundled().get(&zone).ok();
         let Some((zone, rules)) = rules.and_then(|it| Some((it.iana_name()?.to_owned(), it)))
@@ -110,6 +111,19 @@ impl Schedule {
                 "the schedule {schedule} has no slot: correct its day or month"
             ))),
         }
+    }
+
+    /// If the cron expression is probably meant otherwise: its meaning in words, and how to spell
+    /// the other meaning. A job logs this when it starts.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        #[cfg(feature = "cron")]
+        if let ScheduleText::Cron { expression, .. } = &self.text {
+            let doubt = super::cron::doubt(expression)?;
+            let words = super::cron::in_words(expression)?;
+            return Some(format!("the schedule {expression:?} means {words:?}: {doubt}"));
+        }
+        None
     }
 
     /// The first slot after `time`.
@@ -136,7 +150,7 @@ impl Schedule {
         }
     }
 
-    fn at_or_before(&self, time: u64) -> Option<u64> {
+    pub(super) fn at_or_before(&self, time: u64) -> Option<u64> {
         match &self.slots {
             Slots::Every(period) => Some(time - time % period),
             #[cfg(feature = "cron")]

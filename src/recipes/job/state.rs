@@ -4,13 +4,15 @@
 //! |---|---|
 //! | `state` | a [`JobState`] in JSON. Each start of a run compares and writes it |
 //! | `running/<suffix>` | the name of the process that runs the job now, under the lease of its session |
+//! | `running/suspended` | nothing. Version 0.1.2 takes it for a run, and so starts none either |
+//! | `requested` | nothing. An operator asks for a run, whose start deletes the key |
 //! | `run/<0 to 19>` | a [`StoredRun`] in JSON. A new run replaces the oldest |
 
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
 use crate::error::Result;
 use crate::recipes::range_copy::from_json;
-use crate::types::{KeyRange, KeyValue, LeaseId, recipe_prefix};
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_prefix};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
@@ -23,6 +25,9 @@ pub(super) struct JobKeys {
     pub(super) state: String,
     pub(super) running: String,
     pub(super) runs: String,
+    /// Sorts after all other keys below `running`, whose suffixes are hexadecimal.
+    pub(super) suspended: String,
+    pub(super) requested: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,6 +61,12 @@ pub struct JobStatus {
     pub lease: Option<LeaseId>,
     /// The last 20 runs, the newest first.
     pub runs: Vec<RunRecord>,
+    /// Whether the job is [suspended](Client::suspend_job).
+    pub is_suspended: bool,
+    /// Whether a [requested run](Client::run_job_now) has yet to start.
+    pub is_requested: bool,
+    /// The [warning](super::Schedule::warning) of the schedule.
+    pub warning: Option<String>,
 }
 
 /// One run in a [`JobStatus`].
@@ -84,7 +95,7 @@ pub enum RunOutcome {
     Running,
     /// The work has returned `Ok`.
     Succeeded,
-    /// The work has returned an error, whose text begins with this.
+    /// The work has returned this error, or has panicked. A long text lacks its middle.
     Failed(String),
     /// The process has stopped or lost its session before it could record the end. The work may be done, in part or whole.
     Interrupted,
@@ -94,7 +105,9 @@ impl JobKeys {
     pub(super) fn new(name: &str) -> Self {
         let all = recipe_prefix("job", name);
         let [state, running, runs] = ["state", "running/", "run/"].map(|it| format!("{all}{it}"));
-        Self { all: KeyRange::prefix(all), state, running, runs }
+        let suspended = format!("{running}suspended");
+        let requested = format!("{all}requested");
+        Self { all: KeyRange::prefix(all), state, running, runs, suspended, requested }
     }
 }
 
@@ -112,7 +125,9 @@ impl Client {
     pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
         let keys = JobKeys::new(name.as_ref());
         let (mut entries, _) = self.range(keys.all).read_all().await?;
-        entries.sort_by_key(|kv| Reverse(kv.mod_revision));
+        let is_suspended = entries.iter().any(|kv| kv.key == keys.suspended);
+        entries.retain(|kv| kv.key != keys.suspended);
+        entries.sort_by_cached_key(|kv| Reverse(order_of_run(kv)));
         let Some(state) = entries.iter().find(|kv| kv.key == keys.state) else { return Ok(None) };
         let JobState { schedule, done_ms } = from_json(state)?;
         let running = entries.iter().find(|kv| kv.key.starts_with(keys.running.as_bytes()));
@@ -120,10 +135,18 @@ impl Client {
         Ok(Some(JobStatus {
             schedule: schedule.to_string(),
             next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),
+            is_suspended,
+            is_requested: entries.iter().any(|kv| kv.key == keys.requested),
+            warning: schedule.parse().ok().and_then(|it| it.warning()),
             lease: running.and_then(|kv| kv.lease),
             runs: runs.map(|kv| record(kv, running)).collect::<Result<_>>()?,
         }))
     }
+}
+
+/// Sorts the records, the oldest first. After an import they all have one revision.
+pub(super) fn order_of_run(kv: &KeyValue) -> (Revision, u64) {
+    (kv.mod_revision, from_json(kv).map_or(0, |run: StoredRun| run.started_ms))
 }
 
 fn record(kv: &KeyValue, running: Option<&KeyValue>) -> Result<RunRecord> {

@@ -7,6 +7,7 @@ use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
+use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::loss_of;
 use crate::types::{Compare, KeyValue, LeaseId, Op, OpResult, Revision};
 use bytes::Bytes;
@@ -161,7 +162,9 @@ impl InstanceEntry {
                 Ok(()) => pauses.reset(),
                 Err(error) if self.is_final(&error) => return error,
                 Err(error) => {
-                    tracing::warn!(%error, "an instance of a service could not be registered again yet");
+                    self.session
+                        .client()
+                        .warn("an instance of a service could not be registered again yet", error);
                     self.session.client().sleep(pauses.next()).await;
                 }
             }
@@ -177,7 +180,7 @@ impl InstanceEntry {
             if let Either::Left(_) = select(lost, pin!(health.until_differs(written))).await {
                 return Ok(());
             }
-            let (mut pauses, mut has_warned) = (Backoff::outage(), false);
+            let mut pauses = Backoff::outage();
             loop {
                 // Boxed, so that the task of an idle instance stays small.
                 let error = match Box::pin(self.move_key(holder, health)).await {
@@ -192,9 +195,9 @@ impl InstanceEntry {
                     }
                     _ => {}
                 }
-                if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "the health of an instance of a service could not be written yet");
-                }
+                holder
+                    .client()
+                    .warn("the health of an instance of a service could not be written yet", error);
                 holder.client().sleep(pauses.next()).await;
             }
         }
@@ -270,6 +273,7 @@ impl InstanceEntry {
                     holder.revoke_after(Duration::ZERO);
                 }
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::NoSpace => {
+                    report_retry(holder.client(), &error);
                     held = None;
                     holder.client().sleep(pauses.next()).await;
                 }

@@ -20,7 +20,7 @@ use crate::fault::{Bug, bug};
 use crate::recipes::lost_session::may_pass;
 use crate::recipes::range_copy::{by_key, is_stored, number_after};
 use crate::recipes::range_watch::RangeWatch;
-use crate::recipes::retry::until_answered;
+use crate::recipes::retry::{report_retry, until_answered};
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Changes, Compare, KeyRange, KeyValue, Op, OpResult, Revision};
 use bytes::Bytes;
@@ -120,6 +120,7 @@ impl<'a> ShardClaims<'a> {
                         return Err(Reason::SessionLost.into());
                     }
                     Err(error) if may_pass(&error) || error.may_have_applied() => {
+                        report_retry(self.session().client(), &error);
                         self.session().client().sleep(pauses.next()).await
                     }
                     Err(error) => return Err(error),

@@ -9,6 +9,7 @@ use super::shard::{ClaimedShard, Shard};
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::recipes::lost_session::{Recovery, unless_closed};
+use crate::recipes::meters::{CounterMeter, GaugeMeter, Metric};
 use crate::recipes::range_copy::from_json;
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::{SessionKey, existing};
@@ -32,6 +33,23 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// Work that has returned without a request to stop starts again after this pause, so that it cannot flood the group.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
+const OWNED: Metric =
+    Metric { name: "quorate_shards_owned", meaning: "Shards whose work runs in this process" };
+const STARTS: Metric = Metric {
+    name: "quorate_shard_starts_total",
+    meaning: "Times that this process has started the work for a shard",
+};
+const FAILURES: Metric = Metric {
+    name: "quorate_shard_failures_total",
+    meaning: "Times that the work for a shard has returned an error",
+};
+
+struct ShardMeters {
+    owned: GaugeMeter,
+    starts: CounterMeter,
+    failures: CounterMeter,
+}
+
 /// A set of shards, and the options with which this process takes part. Made by [`Session::shards`]. The
 /// [module](super) has a program.
 #[derive(Clone, Debug)]
@@ -44,6 +62,7 @@ pub struct Shards {
     weight: u32,
     settle_after: Duration,
     stop_within: Duration,
+    label: String,
 }
 
 /// Once the process drains: the result of [`Shards::own_until`].
@@ -55,7 +74,16 @@ impl Session {
     pub fn shards(&self, name: impl AsRef<str>, count: u32) -> Shards {
         let (session, name) = (self.clone(), name.as_ref().to_owned());
         let (keys, settle_after, stop_within) = (ShardKeys::new(&name), SETTLE_AFTER, STOP_WITHIN);
-        Shards { session, name, keys, count, weight: 1, settle_after, stop_within }
+        Shards {
+            session,
+            name,
+            keys,
+            count,
+            weight: 1,
+            settle_after,
+            stop_within,
+            label: String::new(),
+        }
     }
 }
 
@@ -74,6 +102,12 @@ impl Shards {
     /// How long work may go on after it was [asked to stop](Shard::stop_requested). It is then dropped. The default is 10 s.
     pub fn stop_within(self, time: Duration) -> Self {
         Self { stop_within: time, ..self }
+    }
+
+    /// Gives the [metrics](crate::_docs::metrics) of this set the label `shards` with this value.
+    /// By default it is empty, because a recorder keeps the series of each value for ever.
+    pub fn metrics_label(self, label: &str) -> Self {
+        Self { label: label.to_owned(), ..self }
     }
 
     /// Like [`own_until`](Self::own_until), for a process that never drains. It returns only with an error.
@@ -162,7 +196,13 @@ impl Shards {
         work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> Result<()> {
         let mut session = self.session.clone();
-        let mut recovery = Recovery::new(&self.name);
+        let label = Some(("shards", &*self.label));
+        let meters = ShardMeters {
+            owned: GaugeMeter::new(OWNED, label),
+            starts: CounterMeter::new(STARTS, label),
+            failures: CounterMeter::new(FAILURES, label),
+        };
+        let mut recovery = Recovery::new(&self.session, &self.name);
         loop {
             let result = {
                 let ((claimed, mut to_start), (has_ended, ended)) =
@@ -176,7 +216,8 @@ impl Shards {
                     // futures after it would make no progress.
                     select_biased! {
                         shard = to_start.select_next_some() => {
-                            working.push(within_budget(Box::pin(self.supervise(shard, draining, work))));
+                            let supervised = self.supervise(shard, draining, &meters, work);
+                            working.push(within_budget(Box::pin(supervised)));
                         }
                         result = taking_part => break result.flatten(),
                         first = working.select_next_some() => {
@@ -200,10 +241,15 @@ impl Shards {
         &self,
         claimed: ClaimedShard,
         draining: &Draining,
+        meters: &ShardMeters,
         work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> ClaimedShard {
         let (shard, client) = (&claimed.0, self.session.client());
-        let work = async { work(Arc::clone(shard)).await.map_err(Error::of_work) };
+        let work = async {
+            meters.starts.increment();
+            let _owned = meters.owned.raise();
+            work(Arc::clone(shard)).await.map_err(Error::of_work)
+        };
         let overdue = async {
             select(pin!(shard.stop_requested()), pin!(draining.begun())).await;
             shard.request_stop();
@@ -216,7 +262,10 @@ impl Shards {
         let was_asked = shard.is_stop_requested();
         shard.key.set_lost();
         match returned {
-            Some(Err(error)) => draining.begin(Err(error)),
+            Some(Err(error)) => {
+                meters.failures.increment();
+                draining.begin(Err(error));
+            }
             Some(Ok(())) if !was_asked => client.sleep(RESTART_AFTER).await,
             _ => {}
         }

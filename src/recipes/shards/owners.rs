@@ -2,7 +2,7 @@
 
 use super::keys::{COUNT, ProcessValue, ShardKeys, owner_prefix, shard_of};
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::recipes::mirror::Mirror;
 use crate::recipes::range_copy::{from_json, number_after};
 use crate::types::{FencingToken, KeyRange, LeaseId};
@@ -126,6 +126,12 @@ impl ShardOwners {
     #[must_use]
     pub fn is_stale(&self) -> bool {
         self.mirror.is_stale()
+    }
+
+    /// Why the copy gets no more updates, as for [`Mirror::ended`].
+    #[must_use]
+    pub fn ended(&self) -> Option<Error> {
+        self.mirror.ended()
     }
 
     /// Waits until an owner has changed since the last call on this clone.

@@ -131,6 +131,10 @@ impl ShardPlan {
     /// Deals `further` shards one by one by the Sainte-Laguë method, and returns how many each process then has. `start`
     /// gives a process's initial number from the number that it holds. A tie goes to a process that holds such a shard
     /// already, so that no shard moves without need.
+    ///
+    /// A newcomer competes with the holders for its first shard, and the rank decides. Otherwise the
+    /// oldest processes would have all shards of each small set. The newcomer is in the plan
+    /// afterwards, so this does not change which plans are balanced.
     fn quotas(
         &self,
         live: &Weights,
@@ -139,7 +143,8 @@ impl ShardPlan {
     ) -> BTreeMap<u64, usize> {
         let bid = |process: u64, weight: u32, held: usize, quota: usize| {
             let load = ((2 * quota as u64 + 1) << 32) / u64::from(weight);
-            Reverse((load, quota >= held, process, weight, held, quota))
+            let is_preferred = quota < held || (quota == 0 && !self.has_process(process));
+            Reverse((load, (!is_preferred, rank(process)), process, weight, held, quota))
         };
         let first_bids = live.iter().map(|(&process, &weight)| {
             let held = self.shards_of(process).len();
@@ -154,6 +159,11 @@ impl ShardPlan {
         }
         bids.into_iter().map(|Reverse((_, _, process, _, _, quota))| (process, quota)).collect()
     }
+}
+
+/// Orders the processes as if by chance. A process has another id in each set of shards.
+fn rank(process: u64) -> u64 {
+    (0..3).fold(process, |bits, _| (bits ^ (bits >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 #[cfg(test)]

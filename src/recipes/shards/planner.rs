@@ -13,6 +13,7 @@ use crate::client::Codec;
 use crate::error::Result;
 use crate::recipes::lost_session::may_pass;
 use crate::recipes::range_copy::{RangeCopy, from_json};
+use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{KeyRange, KeyValue, Op, Revision};
 use futures::{FutureExt, select_biased};
@@ -100,7 +101,10 @@ impl<'a> Planner<'a> {
                     (self.due, pauses) =
                         ((!is_settled).then_some(self.unsettled.1), Backoff::outage())
                 }
-                Err(error) if may_pass(&error) => client.sleep(pauses.next()).await,
+                Err(error) if may_pass(&error) => {
+                    report_retry(client, &error);
+                    client.sleep(pauses.next()).await;
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -139,11 +139,14 @@ fn response(input: &[u8]) {
 /// Decodes the input as a proposal (a command with its request id, as in the log), and as the outcome of a transaction.
 fn command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
-    let (encoded, decoded) =
-        (api::EncodedProposal::from_bytes(bytes.clone()), Proposal::from_bytes(bytes.clone()));
+    let encoded = api::EncodedProposal::from_bytes(bytes.clone());
+    // Only the encoded form can begin with a caller.
+    let caller = encoded.as_ref().ok().and_then(api::EncodedProposal::caller);
+    let rest = bytes.slice(caller.map_or(0, |it| 1 + it.to_bytes().len())..);
+    let decoded = Proposal::from_bytes(rest.clone());
     assert_eq!(encoded.is_ok(), decoded.is_ok(), "only one form of a proposal is refused");
     if let (Ok(encoded), Ok(proposal)) = (encoded, decoded) {
-        assert_eq!(proposal.to_bytes(), bytes, "the encoded proposal differs: {proposal:?}");
+        assert_eq!(proposal.to_bytes(), rest, "the encoded proposal differs: {proposal:?}");
         let proposals = vec![encoded];
         let _ = api::check(&Request::Propose { proposals, forwarded: false });
     }
@@ -156,6 +159,16 @@ fn command(input: &[u8]) {
 /// as any type.
 fn value(input: &[u8]) {
     values(Codec::Json, input);
+    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Nested {
+        #[serde(default, alias = "b", skip_serializing_if = "Vec::is_empty")]
+        a: Vec<Nested>,
+    }
+    if let Ok(mut value) = Codec::Json.decode::<Nested>(b"key", input) {
+        value.a.reverse();
+        let (merged, _) = Codec::Json.encode_over(&value, input).unwrap_or_default();
+        assert!(merged.is_empty() || Codec::Json.decode(b"key", &merged).ok() == Some(value));
+    }
 }
 
 /// Like `value`, for values that are encoded with bincode.

@@ -127,3 +127,20 @@ fn a_plan_has_its_stored_form_and_fits_into_a_value() {
     (0..3).for_each(|process| fleet.leave(process, false));
     assert!(encode(&fleet.plan).len() < crate::types::limits::VALUE_BYTES_MAX);
 }
+
+#[test]
+fn small_sets_spread_over_processes_that_start_together_or_one_by_one() {
+    for first_started in [1, 4] {
+        let mut load = [0; 4];
+        for set in 0..200 {
+            let count = 1 + set as u32 % 2;
+            let id = |process: usize| process as u64 * 200 + set;
+            let live = |started| (0..started).map(|it| (id(it), 1)).collect::<Weights>();
+            let first = ShardPlan::first(count, &live(first_started));
+            let plan =
+                (first_started..=4).fold(first, |plan, it| plan.next(count, &live(it), true));
+            (0..4).for_each(|it| load[it] += plan.shards_of(id(it)).len());
+        }
+        assert!(load.iter().all(|it| (55..=95).contains(it)), "{load:?}");
+    }
+}

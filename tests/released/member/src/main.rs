@@ -10,6 +10,7 @@
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //! recipes …                                 a member that uses an election and a service: see recipes.rs
+//! work …                                    a member with jobs, shards and more: see work.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
 //!       end                                  ack VERSION REVISION PAUSE_US
@@ -30,6 +31,8 @@ mod recipes;
 mod replica_data;
 #[cfg(feature = "since-0-1-2")]
 mod rollout;
+#[cfg(feature = "since-0-1-2")]
+mod work;
 mod write;
 #[cfg(feature = "since-0-1-2")]
 mod write_replicas;
@@ -65,6 +68,8 @@ async fn main() {
         ["recipes", shared, folder, address, ..] => {
             recipes::run_member(shared, folder, address, &arguments[3..]).await
         }
+        #[cfg(feature = "since-0-1-2")]
+        ["work", _, folder, address, ..] => work::run_member(folder, address, &arguments[3..]).await,
         ["write", folder] => write::write(Path::new(folder)).await,
         #[cfg(feature = "since-0-1-2")]
         ["write-replicas", folder] => write_replicas::write(Path::new(folder)).await,

@@ -1,5 +1,5 @@
-//! Processes of a released version and of the current one share an election and a service. `make upgrade` builds the
-//! programs and runs this.
+//! Processes of a released version and of the current one share the recipes. `make upgrade` builds
+//! the programs and runs this.
 
 #![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
 
@@ -19,9 +19,9 @@ struct Mixed {
 
 impl Mixed {
     /// Starts one member of the old version, and two of the new version.
-    fn start() -> Self {
+    fn start(mode: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mode = ["recipes", folder.path().to_str().unwrap()];
+        let mode = [mode, folder.path().to_str().unwrap()];
         Self { members: form([&old(), NEW, NEW], mode, folder.path()).0, folder }
     }
 
@@ -58,7 +58,7 @@ impl Mixed {
 
 #[test]
 fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
-    let mut it = Mixed::start();
+    let mut it = Mixed::start("recipes");
     it.order(OLD, "stand old 0");
     it.expect_leader("old");
     it.order(LOW, "stand low 1");
@@ -96,7 +96,7 @@ fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
 
 #[test]
 fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
-    let mut it = Mixed::start();
+    let mut it = Mixed::start("recipes");
     it.order(LOW, "register a");
     it.order(HIGH, "register b");
     it.expect_instances("", "a b");
@@ -114,4 +114,49 @@ fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
     it.expect_instances("", "a b");
     it.order(LOW, "leave");
     it.expect_instances("", "b");
+}
+
+#[test]
+fn since_0_1_2_both_versions_share_configurations_queues_shards_and_jobs() {
+    let mut it = Mixed::start("work");
+    for (one, other) in [(OLD, LOW), (LOW, OLD)] {
+        it.order(one, "set 1");
+        it.order(one, "set 1");
+        it.expect(&[other], "get", "1");
+        it.order(other, "undo");
+        it.expect(&[OLD, LOW], "get", "0");
+        it.order(one, "push a");
+        it.order(other, "push b");
+        assert_eq!([other, one].map(|at| it.members[at].ask("take")), ["a", "b"]);
+    }
+
+    let writes = |it: &mut Mixed, prefix: &str| -> u64 {
+        it.members[LOW].ask(&format!("writes {prefix}")).parse().unwrap()
+    };
+    let rests = |it: &mut Mixed, prefix| {
+        let before = writes(it, prefix);
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        (writes(it, prefix) == before).then_some(before).ok_or("it is written")
+    };
+    for member in [LOW, OLD, HIGH] {
+        it.order(member, &format!("own {member}"));
+        wait_for("plans that both versions accept", || rests(&mut it, "quorate/shards/"));
+    }
+    it.expect(&[OLD, LOW], "balanced", "8");
+
+    let until_runs = |it: &mut Mixed, count| {
+        wait_for("runs", || (writes(it, "ran/") >= count).then_some(()).ok_or("too few"));
+    };
+    it.order(OLD, "job");
+    until_runs(&mut it, 1);
+    it.expect(&[LOW], "control suspend", "true");
+    it.expect(&[LOW], "running", "false");
+    it.expect(&[LOW], "control run", "true");
+    let runs = rests(&mut it, "ran/").unwrap();
+    it.order(LOW, "job");
+    until_runs(&mut it, runs + 1);
+    assert_eq!(rests(&mut it, "ran/"), Ok(runs + 1));
+    it.expect(&[LOW], "control resume", "true");
+    until_runs(&mut it, runs + 10);
+    it.expect(&[OLD], "get", "0");
 }

@@ -1,0 +1,156 @@
+//! Checks that the state of recipes stays right when `export` and `import` move it.
+//!
+//! Ids, the ids of tasks and the release of a barrier are revisions of the group that has made
+//! them. A group with a lower revision would give the same ids again, and open the barrier.
+
+use crate::escape;
+use crate::failure::{Exit, Failure};
+use crate::output::Output;
+use futures::TryStreamExt;
+use quorate::{Client, KeyRange, KeyValue};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+
+/// How many recipes a message names.
+const NAMED_MAX: usize = 10;
+
+/// A key of the form `<namespace>quorate/<kind>/<name>/<rest>`.
+pub(crate) struct RecipeKey<'a> {
+    /// All before `rest`.
+    prefix: &'a [u8],
+    pub(crate) kind: &'a str,
+    pub(crate) rest: &'a str,
+}
+
+impl<'a> RecipeKey<'a> {
+    pub(crate) fn of(key: &'a [u8]) -> Option<Self> {
+        (0..key.len()).rev().find_map(|at| {
+            let below = str::from_utf8(key[at..].strip_prefix(b"quorate/")?).ok()?;
+            let (kind, named) = below.split_once('/')?;
+            let (_, rest) = named.split_once('/')?;
+            Some(Self { prefix: &key[..key.len() - rest.len()], kind, rest })
+        })
+    }
+
+    /// Whether the revisions of the writes of this key are ids. The library does not use its value.
+    fn is_sequence(&self) -> bool {
+        matches!((self.kind, self.rest), ("queue", "sequence") | ("ids", "reserved"))
+    }
+
+    fn task_id(&self) -> Option<u64> {
+        let id = self.rest.strip_prefix("task/").or(self.rest.strip_prefix("dead/"))?;
+        id.parse().ok().filter(|_| self.kind == "queue")
+    }
+}
+
+/// The value to export in place of the stored one: the revision of the last id of a sequence.
+pub(crate) fn exported_value(entry: &KeyValue) -> Option<String> {
+    RecipeKey::of(&entry.key).filter(RecipeKey::is_sequence)?;
+    Some(entry.mod_revision.get().max(number(&entry.value).unwrap_or(0)).to_string())
+}
+
+fn number(value: &[u8]) -> Option<u64> {
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+/// What the recipes in a file need of the group, by their prefixes.
+#[derive(Default)]
+pub(crate) struct RecipeNeeds {
+    recipes: BTreeMap<Vec<u8>, Need>,
+    hasher: RandomState,
+}
+
+#[derive(Default)]
+struct Need {
+    /// The group must have reached this revision.
+    revision: u64,
+    /// The export of version 0.1.2 lacks the revision, so the group must have the recipe already.
+    is_revision_unknown: bool,
+    /// Without its history a configuration still works.
+    is_history: bool,
+    /// The hash of each task, by its id.
+    tasks: HashMap<u64, u64>,
+}
+
+impl RecipeNeeds {
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        let Some(key) = RecipeKey::of(key) else { return };
+        let revision = match (key.kind, key.rest) {
+            _ if key.is_sequence() => number(value),
+            ("barrier", "released") => number(value),
+            ("config", revision) => revision.parse().ok(),
+            ("queue", _) => key.task_id(),
+            _ => return,
+        };
+        let need = self.recipes.entry(key.prefix.to_vec()).or_default();
+        need.revision = need.revision.max(revision.unwrap_or(0));
+        need.is_revision_unknown |= key.is_sequence() && revision.is_none();
+        need.is_history = key.kind == "config";
+        need.tasks.extend(key.task_id().map(|id| (id, self.hasher.hash_one(value))));
+    }
+
+    pub(crate) async fn check(&self, client: &Client, out: Output) -> Result<(), Failure> {
+        let mut refused = Vec::new();
+        let mut histories = Vec::new();
+        for (prefix, need) in &self.recipes {
+            let found = match client.range(KeyRange::prefix(prefix)).count_only().await {
+                Err(_) if need.is_history => continue,
+                found => found?,
+            };
+            if found.revision.get() < need.revision
+                || (need.is_revision_unknown && found.count == 0)
+            {
+                let list = if need.is_history { &mut histories } else { &mut refused };
+                list.push(escape::bytes(prefix));
+            } else if !need.tasks.is_empty() {
+                self.refuse_used_ids(client, prefix, need).await?;
+            }
+        }
+        if !refused.is_empty() {
+            let text = format!(
+                "nothing was written, because this group could repeat the ids in {}, which are \
+                 revisions of another group",
+                named(&refused)
+            );
+            return Err(Failure::new(Exit::ConditionFailed, text).hint(
+                "use `backup` and `restore`; or export with this version, and import into a new \
+                 group with --revisions-from-clock; or remove these lines; or give --force",
+            ));
+        }
+        if !histories.is_empty() {
+            out.note(format!(
+                "this group ignores the later revisions of the history in {}: `backup` and \
+                 `restore` keep them",
+                named(&histories)
+            ));
+        }
+        Ok(())
+    }
+
+    async fn refuse_used_ids(
+        &self,
+        client: &Client,
+        queue: &[u8],
+        need: &Need,
+    ) -> Result<(), Failure> {
+        let mut stored = client.range(KeyRange::prefix(queue)).stream();
+        while let Some(entry) = stored.try_next().await? {
+            let imported = RecipeKey::of(&entry.key).and_then(|it| need.tasks.get(&it.task_id()?));
+            if imported.is_some_and(|hash| *hash != self.hasher.hash_one(&entry.value[..])) {
+                let key = escape::bytes(&entry.key);
+                let text = format!("nothing was written, because another task has the id of {key}");
+                return Err(Failure::new(Exit::ConditionFailed, text).hint(
+                    "import when this group's queue is empty, or overwrite it with --force",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn named(prefixes: &[String]) -> String {
+    match prefixes.split_at_checked(NAMED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => prefixes.join(", "),
+    }
+}

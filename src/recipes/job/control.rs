@@ -1,0 +1,65 @@
+//! Lets an operator run a job now, suspend it and resume it. `state.rs` lists the keys.
+
+use super::state::JobKeys;
+use crate::client::Client;
+use crate::error::Result;
+use crate::types::{Compare, Op};
+
+impl Client {
+    /// Asks for one run of the [job](crate::recipes::job) beside its schedule, also while it is
+    /// suspended. Returns `false` if no process has ever used the name.
+    ///
+    /// The run starts when a process offers the job and no other run lasts. Requests until then
+    /// count as one. Its [slot](super::JobRun::slot) is the time of its start. Processes of version
+    /// 0.1.2 leave the request to newer ones.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or refuses the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the call may still take effect.
+    pub async fn run_job_now(&self, name: impl AsRef<str>) -> Result<bool> {
+        let keys = JobKeys::new(name.as_ref());
+        control(self, &keys, Op::put(&keys.requested, "")).await
+    }
+
+    /// Lets no slot of the job start until [`resume_job`](Self::resume_job). A run that has begun
+    /// goes on. Returns `false` if no process has ever used the name.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run_job_now`](Self::run_job_now).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_job_now`.
+    pub async fn suspend_job(&self, name: impl AsRef<str>) -> Result<bool> {
+        let keys = JobKeys::new(name.as_ref());
+        control(self, &keys, Op::put(&keys.suspended, "")).await
+    }
+
+    /// Ends a suspension, whose slots count as [missed](super::Missed). Returns `false` if no
+    /// process has ever used the name.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run_job_now`](Self::run_job_now).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_job_now`.
+    pub async fn resume_job(&self, name: impl AsRef<str>) -> Result<bool> {
+        let keys = JobKeys::new(name.as_ref());
+        control(self, &keys, Op::delete(&keys.suspended)).await
+    }
+}
+
+async fn control(client: &Client, keys: &JobKeys, write: Op) -> Result<bool> {
+    let outcome = client.txn().when(Compare::exists(&keys.state)).then(write).await?;
+    if outcome.succeeded {
+        client.saved(outcome.revision).unless_too_large().await?;
+    }
+    Ok(outcome.succeeded)
+}

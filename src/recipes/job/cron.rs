@@ -1,0 +1,194 @@
+//! Reads the cron expressions of other schedulers. All texts here are in lower case.
+//!
+//! Invariants
+//! - An expression that version 0.1.2 accepts is not changed. A doubt about it is only a warning.
+//! - Any other expression is refused if there is a doubt. Otherwise it is translated into one that
+//!   0.1.2 accepts, because all processes follow the stored expression.
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Year};
+use std::time::Duration;
+
+struct CronField {
+    name: &'static str,
+    first: usize,
+    count: usize,
+    names: &'static [&'static str],
+}
+
+const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+const MONTHS: &[&str] =
+    &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+/// The last field comes first, because an expression can lack the seconds.
+const FIELDS: [CronField; 6] = [
+    CronField { name: "weekday", first: 0, count: 7, names: WEEKDAYS },
+    CronField { name: "month", first: 1, count: 12, names: MONTHS },
+    CronField { name: "day", first: 1, count: 31, names: &[] },
+    CronField { name: "hour", first: 0, count: 24, names: &[] },
+    CronField { name: "minute", first: 0, count: 60, names: &[] },
+    CronField { name: "second", first: 0, count: 60, names: &[] },
+];
+
+/// Returns the zone that the expression begins with, and the rest.
+pub(super) fn split_zone(typed: &str) -> (Option<&str>, &str) {
+    let rest = typed.strip_prefix("cron_tz=").or(typed.strip_prefix("tz="));
+    rest.and_then(|it| it.split_once(' ')).map_or((None, typed), |(zone, rest)| (Some(zone), rest))
+}
+
+pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
+    let period = text.trim().parse::<jiff::SignedDuration>().ok().and_then(|it| it.try_into().ok());
+    period.ok_or_else(|| {
+        format!("{:?} is no period: give h, m and s, as in \"@every 1h30m\"", text.trim())
+    })
+}
+
+/// Also returns the expression to store.
+pub(super) fn parse(typed: &str) -> Result<(String, Cron), String> {
+    // With `NoWildcard` a list of hours counts as fixed times too, so that `30 2,14 * * *` does
+    // not run twice in autumn.
+    let parser = CronParser::builder()
+        .year(Year::Disallowed)
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .build();
+    if let Ok(cron) = parser.parse(typed) {
+        return Ok((typed.to_owned(), cron));
+    }
+    let refuse =
+        |why: &str| format!("{typed:?} is not a cron expression that a job can use: {why}");
+    let mut fields: Vec<_> = typed.split(' ').collect();
+    match fields[..] {
+        [_, _, _, _, _, _, "*"] => fields.truncate(6),
+        [_, _, _, _, _, _, _] => return Err(refuse("remove the year, and check it in the work")),
+        [_, _, _, _, "?", _] | [_, _, "?", _, _, _] => {
+            return Err(refuse("six fields begin with the second: put `0` in front of them"));
+        }
+        _ => {}
+    }
+    if matches!(fields[..], [.., day, _, _] if day.starts_with("l-")) {
+        return Err(refuse("give a range of days such as `25-31`, and check the date in the work"));
+    }
+    let mut translated: Vec<_> = fields.iter().map(ToString::to_string).collect();
+    for (text, field) in translated.iter_mut().rev().zip(&FIELDS) {
+        let item = |it: &str| field.translate(it).unwrap_or_else(|| it.to_owned());
+        *text = text.split(',').map(item).collect::<Vec<_>>().join(",");
+    }
+    let translated = translated.join(" ");
+    let cron = parser.parse(&translated).map_err(|error| {
+        refuse(&format!(
+            "{error} Give minute, hour, day, month and weekday, as in \"30 2 * * MON-FRI\""
+        ))
+    })?;
+    doubt(typed).map_or(Ok((translated, cron)), |doubt| Err(refuse(&doubt)))
+}
+
+/// The meaning in words. croner would describe `*/90` as every 90th minute.
+pub(super) fn in_words(expression: &str) -> Option<String> {
+    let mut fields: Vec<_> = expression.split(' ').map(str::to_owned).collect();
+    for (text, field) in fields.iter_mut().rev().zip(&FIELDS) {
+        if let Some((range, step)) = text.split_once('/')
+            && step.parse().is_ok_and(|step: usize| step > field.count)
+        {
+            *text = range.rsplit_once('-').map_or(range, |it| it.0).replace('*', &field.spell(0));
+        }
+    }
+    Some(CronParser::new().parse(&fields.join(" ")).ok()?.describe())
+}
+
+/// Why a valid expression is probably meant otherwise, and what to write instead.
+pub(super) fn doubt(expression: &str) -> Option<String> {
+    let mut fields: Vec<_> = expression.split(' ').collect();
+    let has_year = fields.len() == 7;
+    fields.truncate(6);
+    let has_seconds = fields.len() == 6;
+    let [.., day, _, weekday] = fields[..] else { return None };
+    for (text, CronField { name, count, .. }) in fields.iter().rev().zip(&FIELDS) {
+        let mut steps = text.split(',').filter_map(|it| it.split_once('/')?.1.parse().ok());
+        if let Some(step) = steps.find(|step: &usize| step > count) {
+            return Some(format!(
+                "the step {step} exceeds the {count} values of the {name}, and acts like a single \
+                 value. For a period, write one like \"@every 90m\""
+            ));
+        }
+    }
+    // Quartz demands a `?` for the day if a weekday is given.
+    if (has_year || (has_seconds && day == "?"))
+        && let Some(quartz) = with_weekday_names(weekday, 1).filter(|it| it != weekday)
+        && let Some(cron) = with_weekday_names(weekday, 0)
+    {
+        return Some(format!(
+            "for the weekdays `{weekday}` write `{quartz}` if they are from Quartz, and `{cron}` \
+             if they are from cron or Spring"
+        ));
+    }
+    let has_open_step = |it: &str| it.contains('/') && !it.contains('-') && it != "*/1";
+    if has_seconds && weekday.split(',').any(has_open_step) {
+        return Some(format!(
+            "the week of Spring ends on Sunday, and that of Quartz on Saturday: write a list \
+             like `mon,wed,fri` for `{weekday}`"
+        ));
+    }
+    let is_given = |field: &str| !matches!(field, "*" | "?");
+    let has_star = day.starts_with('*') || weekday.starts_with('*');
+    let is_either = is_given(day) && is_given(weekday) && !weekday.starts_with('+');
+    (is_either && (has_seconds || has_star)).then(|| {
+        let other = if has_seconds { "Spring" } else { "cron" };
+        format!(
+            "{other} demands both the day and the weekday: write `+{weekday}` for that. For either \
+             one, write five fields, with ranges in place of `*` in these two"
+        )
+    })
+}
+
+/// Replaces the numbers of weekdays by names. `None` if a number is below that of Sunday.
+fn with_weekday_names(field: &str, sunday: u32) -> Option<String> {
+    let mut named = String::new();
+    let mut is_weekday = true;
+    for char in field.chars() {
+        match char.to_digit(10).filter(|_| is_weekday) {
+            Some(number) => named += WEEKDAYS[number.checked_sub(sunday)? as usize % 7],
+            None => named.push(char),
+        }
+        is_weekday = ",-+".contains(char);
+    }
+    Some(named)
+}
+
+impl CronField {
+    /// Rewrites one item of a list. `None` if it needs no change, or is invalid.
+    fn translate(&self, item: &str) -> Option<String> {
+        if let Some(rest) = item.strip_prefix('+') {
+            return Some(format!("+{}", self.translate(rest.trim_start_matches('+'))?));
+        }
+        match (self.name, item) {
+            ("weekday", "l") => return Some("sat".to_owned()),
+            (_, "?") => return Some("*".to_owned()),
+            _ => {}
+        }
+        let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+        let step = step.parse::<usize>().ok().filter(|it| *it > 0)?;
+        if let Some((from, to)) = range.split_once('-') {
+            let from = self.index_of(from)?;
+            let to = self.index_of(to).filter(|to| *to < from)?;
+            let wrapped = (from..=to + self.count).step_by(step).map(|it| self.spell(it));
+            return Some(wrapped.collect::<Vec<_>>().join(","));
+        }
+        let from = if range.is_empty() { 0 } else { self.index_of(range)? };
+        item.contains('/').then(|| match (from, self.name) {
+            // With a range, `0/1` would count as fixed times when the clocks change.
+            (0, "second" | "minute" | "hour") => format!("*/{step}"),
+            _ => format!("{}-{}/{step}", self.spell(from), self.spell(self.count - 1)),
+        })
+    }
+
+    /// Counts from 0. Sunday can also be 7.
+    fn index_of(&self, value: &str) -> Option<usize> {
+        let end = self.count + usize::from(self.name == "weekday");
+        let number = || value.parse::<usize>().ok()?.checked_sub(self.first).filter(|it| *it < end);
+        self.names.iter().position(|it| *it == value).or_else(number)
+    }
+
+    fn spell(&self, index: usize) -> String {
+        let index = index % self.count;
+        self.names.get(index).map_or_else(|| (self.first + index).to_string(), ToString::to_string)
+    }
+}

@@ -1,0 +1,203 @@
+//! Values that another release or an operator has written: unknown fields, and the same bytes.
+
+use crate::kit::*;
+use quorate::{Client, Codec, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::{sleep, timeout};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Old {
+    rate: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Tagged {
+    Plain {
+        rate: u32,
+    },
+    Secure {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<u32>,
+    },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Rich {
+    #[serde(alias = "former")]
+    renamed: Option<Old>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<serde_json::Value>,
+    tagged: Vec<Tagged>,
+    tenants: BTreeMap<String, Old>,
+    #[serde(flatten)]
+    flat: Option<Old>,
+}
+
+fn edited<T: Serialize + DeserializeOwned>(
+    stored: &str,
+    edit: fn(&mut T),
+) -> (String, Vec<String>) {
+    let mut value = Codec::Json.decode(b"", stored.as_bytes()).unwrap();
+    edit(&mut value);
+    let (new, dropped) = Codec::Json.encode_over(&value, stored.as_bytes()).unwrap();
+    (String::from_utf8(new.into()).unwrap(), dropped)
+}
+
+async fn on_a_client(work: impl AsyncFnOnce(Client) -> Result<()>) {
+    warnings("");
+    with_clients(1).await.on(1, work).await.unwrap();
+}
+
+#[test]
+fn unknown_fields_are_found_at_any_depth_and_aliases_and_omitted_fields_are_known() {
+    let stored = r#" {"former": {"rate":1, "a":1}, "omitted":null, "rate":2, "b":[],
+        "tagged":[{"kind":"Plain","rate":1,"key":2}, {"kind":"Secure","key":null}],
+        "tenants":{"sk-123":{"rate":1,"c":{"d":1}}}} "#;
+    let found = Codec::Json.unknown_fields::<Rich>(format!("\u{feff}{stored}").as_bytes());
+    assert_eq!(found, ["former.a", "b", "tagged.0.key", "tenants.*.c"]);
+    assert!(Codec::Json.unknown_fields::<serde_json::Value>(stored.as_bytes()).is_empty());
+
+    let many = format!("[{}]", vec![r#"{"omitted":null,"new":1}"#; 5000].join(","));
+    assert_eq!(Codec::Json.unknown_fields::<Vec<Rich>>(many.as_bytes()).len(), 5000);
+    let deep = format!(r#"{{"rate":1,"x":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
+    assert_eq!(Codec::Json.unknown_fields::<Old>(deep.as_bytes()), ["x"]);
+}
+
+#[test]
+fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
+    let long = r#"{"rate":1,"id":123456789012345678901234567890}"#;
+    assert_eq!(edited(long, |it: &mut Old| it.rate = 2).0, long.replace(":1,", ":2,"));
+
+    let list = r#"[{"rate":2,"b":2},{"rate":1,"a":1}]"#;
+    let of_list = |edit| edited::<Vec<Old>>(list, edit);
+    assert_eq!(of_list(|it| it.reverse()).0, r#"[{"rate":1,"a":1},{"rate":2,"b":2}]"#);
+    assert_eq!(of_list(|it| it[0].rate = 3).0, r#"[{"rate":3,"b":2},{"rate":1,"a":1}]"#);
+    assert_eq!(
+        of_list(|it| _ = it.remove(0)),
+        (r#"[{"rate":1,"a":1}]"#.into(), vec!["0.b".into()])
+    );
+    assert_eq!(edited(list, |_: &mut BTreeSet<Old>| {}).1, ["0.b", "1.a"]);
+
+    let plain = r#"{"kind":"Plain","rate":1,"key":2}"#;
+    let secure = edited(plain, |it| *it = Tagged::Secure { key: None });
+    assert_eq!(secure, (r#"{"kind":"Secure"}"#.into(), vec!["key".into()]));
+}
+
+#[test]
+fn a_syntax_error_names_a_comment_or_a_pasted_character() {
+    for (json, words) in [
+        ("// first\n{}", "comment"),
+        ("{\"rate\":1 # one\n}", "comment"),
+        ("{\"rate\":\u{a0}1}", "space"),
+        ("{\r\n“rate”:1}", "quote"),
+        ("{\"rate\":1}\u{200b}", "invisible"),
+    ] {
+        let error = Codec::Json.decode::<Old>(b"", json.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains(words), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_configuration_names_keeps_or_refuses_unknown_fields() {
+    on_a_client(async |client| {
+        let mut old = client.config_with("api", Old { rate: 1 }).await?;
+        let strict = client.config_with("api", Old { rate: 1 }).deny_unknown_fields().await?;
+        let revision = client.put("api", r#"{"rate":2,"readonly":true}"#).await?;
+        old.changed().await?;
+        assert!(old.set_if(&Old { rate: 3 }, revision).await?);
+        old.set(&Old { rate: 4 }).await?;
+        assert_eq!(client.get("api").await?.unwrap().value, r#"{"rate":4,"readonly":true}"#);
+        assert!(warnings("readonly").iter().any(|it| it.contains("have no effect")));
+        assert!(strict.last_error().unwrap().to_string().contains("readonly"));
+        assert_eq!(strict.get().rate, 1);
+        strict.set(&Old { rate: 5 }).await?;
+        assert!(warnings("readonly").iter().any(|it| it.contains("drops")));
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_map_keeps_unknown_fields_in_updates_and_transactions_and_warns_before_a_put() {
+    on_a_client(async |client| {
+        let map = client.map::<Old>("m/");
+        client.put("m/a", r#"{"rate":1,"of_next_release":1}"#).await?;
+        map.update("a", |_| Some(Old { rate: 2 })).await?;
+        let raise = client.transact(async |tx| {
+            let rate = map.get_in(tx, "a").await?.unwrap().rate;
+            map.put_in(tx, "a", &Old { rate })?;
+            map.put_in(tx, "a", &Old { rate: rate + 1 })
+        });
+        raise.await?;
+        assert_eq!(client.get("m/a").await?.unwrap().value, r#"{"rate":3,"of_next_release":1}"#);
+        map.get("a").await?;
+        map.entries().await?;
+        assert_eq!(warnings("of_next_release").len(), 1);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_same_bytes_cause_no_reload_no_copy_and_no_conflict() {
+    on_a_client(async |client| {
+        let mut limit = client.config_with("limit", 100u32).await?;
+        let first = limit.set(&1).await?;
+        limit.changed().await?;
+        let mut derived = limit.map(|it| u8::try_from(*it)).await?;
+        assert_eq!(limit.set(&1).await?, first);
+        for _ in 0..25 {
+            client.put("limit", "1").await?;
+        }
+        limit.rollback(limit.rollback(first).await?).await?;
+        let _restarted = client.config_with("limit", 100u32).await?;
+        timeout(3 * SECOND, limit.changed()).await.unwrap_err();
+        timeout(SECOND, derived.changed()).await.unwrap_err();
+        let copies = async || client.range(quorate::KeyRange::prefix("quorate/config/")).await;
+        assert_eq!(copies().await?.count, 2);
+        assert!(limit.set_if(&2, first).await?);
+        limit.set(&1).await?;
+        assert!(!limit.set_if(&3, first).await?, "the value was another one in between");
+        assert!(limit.history().await?.iter().map(|it| it.value).eq([1, 2, 1, 100]));
+
+        client.delete("limit").await?;
+        client.put("limit", "1").await?;
+        sleep(3 * SECOND).await;
+        client.put("limit", "bad").await?;
+        compact(client.clone()).await;
+        assert_eq!(*client.config_with("limit", 100u32).await?.get(), 1);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_process_reads_its_own_write_and_a_late_event_does_not_undo_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+    // The check of this value holds the watch back until the gate is dropped.
+    let (gate, wait) = std::sync::mpsc::channel::<()>();
+    let wait = std::sync::Mutex::new(wait);
+    let (checked, mut has_checked) = tokio::sync::watch::channel(0);
+    let check = move |value: &u32| {
+        checked.send_replace(*value);
+        if *value >= 100 {
+            _ = wait.lock().unwrap().recv();
+        }
+        Ok::<_, String>(())
+    };
+    let limit = node.client().config_with("limit", 0).keep(0).validate(check).await.unwrap();
+    for late in ["100", "101"] {
+        node.client().put("limit", late).await.unwrap();
+    }
+    let revision = limit.set(&1).await.unwrap();
+    assert_eq!(*limit.get(), 1);
+    assert!(limit.set_if(&2, revision).await.unwrap());
+    gate.send(()).unwrap();
+    has_checked.wait_for(|it| *it == 101).await.unwrap();
+    assert_eq!(*limit.get(), 2);
+}

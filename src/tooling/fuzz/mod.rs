@@ -141,7 +141,7 @@ fn command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let encoded = api::EncodedProposal::from_bytes(bytes.clone());
     // Only the encoded form can begin with a caller.
-    let caller = encoded.as_ref().ok().and_then(api::EncodedProposal::caller);
+    let caller = encoded.as_ref().ok().and_then(|it| it.caller);
     let rest = bytes.slice(caller.map_or(0, |it| 1 + it.to_bytes().len())..);
     let decoded = Proposal::from_bytes(rest.clone());
     assert_eq!(encoded.is_ok(), decoded.is_ok(), "only one form of a proposal is refused");

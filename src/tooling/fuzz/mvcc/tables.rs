@@ -63,7 +63,11 @@ fn round_trips(table: Table, key: &[u8], row: &[u8]) {
         Table::Dedup => reencoded::<ClientRow>(key, row),
         Table::History | Table::Attachments => Vec::new(),
     };
-    assert_eq!(written, row);
+    // The version byte only shuts older readers out. The content says which fields the row has.
+    assert_eq!(
+        content(table, key, &written).unwrap_or(&written),
+        content(table, key, row).unwrap_or(row)
+    );
 }
 
 fn reencoded<R: TableRow>(key: &[u8], row: &[u8]) -> Vec<u8> {

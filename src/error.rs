@@ -187,6 +187,9 @@ impl fmt::Display for Error {
             (_, Some(source)) => write!(f, "{message}: {source}")?,
             (_, None) => message.fmt(f)?,
         }
+        if self.0.reason == Reason::SessionLost {
+            f.write_str("; stop the work under it, and begin again with a new session")?;
+        }
         if self.0.may_have_applied {
             f.write_str("; the write may have been applied")?;
         }

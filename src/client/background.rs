@@ -31,7 +31,7 @@ impl Client {
     /// A recipe that retries without end calls this after each failure.
     pub fn warn(&self, message: &'static str, detail: impl std::fmt::Display) {
         if self.ended().is_none() {
-            self.sender().warn(message, &detail);
+            self.sender().runtime().warnings().warn(message, &detail);
         }
     }
 

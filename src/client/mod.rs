@@ -65,6 +65,7 @@ mod session;
 mod transact;
 mod value;
 mod versions;
+mod warnings;
 mod watch;
 mod writes;
 

@@ -34,6 +34,7 @@
 //!   that a thread of the parent held during the fork. They would also remove the parent's sockets from the epoll
 //!   instance that both processes share.
 
+use super::warnings::LastWarnings;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
 use crate::backoff::random;
 use crate::erased::{Tasks, boxed};
@@ -72,6 +73,7 @@ struct SharedRuntime {
     /// Not set for a remote client, and in a simulation.
     timer: OnceLock<RuntimeHandle>,
     blocking_calls: Arc<Semaphore>,
+    warnings: LastWarnings,
     process: ProcessId,
     ended: EndFlag,
     /// Set when a node shuts down. If the runtime has ended and this flag is not set, then the application has ended
@@ -249,6 +251,7 @@ impl RuntimeHandle {
             tokio,
             timer: OnceLock::new(),
             blocking_calls: Arc::new(Semaphore::new(BLOCKING_CALLS_MAX)),
+            warnings: LastWarnings::default(),
             process,
             ended,
             was_shut_down,
@@ -265,6 +268,10 @@ impl RuntimeHandle {
             self.0.timer.get_or_init(|| Self::with_leases(timer, None, None));
         }
         self
+    }
+
+    pub(super) fn warnings(&self) -> &LastWarnings {
+        &self.0.warnings
     }
 
     /// Waits until a further blocking call of the application may run.

@@ -27,7 +27,6 @@ mod batches;
 mod builders;
 mod queries;
 mod shared_leases;
-mod warnings;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
@@ -118,7 +117,6 @@ pub(crate) struct SharedWrites {
     request_ids: RequestIds,
     batcher: Option<Batcher<RequestSender>>,
     leases: SharedLeases,
-    warnings: warnings::LastWarnings,
 }
 
 impl SharedWrites {

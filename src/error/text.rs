@@ -79,8 +79,7 @@ impl fmt::Display for Reason {
                 write!(f, "the revision has not happened yet: the group is at {current}")
             }
             Self::SessionLost => {
-                f.write_str("the session is lost: its lease could not be kept alive; stop the work under it, \
-                 and open a new session")
+                f.write_str("the session is lost: its lease could not be kept alive")
             }
             Self::NoSpace => f.write_str(
                 "the group's quota is used up, or its leader's disk: delete keys, compact history, or give it more",

@@ -22,7 +22,7 @@ async fn each_guard_is_taken_without_a_wait_runs_work_that_fails_and_knows_of_it
                     assert_eq!(error.to_string(), "report: disk");
                     client.lease_revoke($session.lease_id()).await?;
                     let error = guard.try_run(pending::<Result<()>>()).await.unwrap_err();
-                    assert!(error.to_string().contains("open a new session"), "{error}");
+                    assert!(error.to_string().contains("with a new session"), "{error}");
                     assert!(!guard.is_held());
                     Result::<()>::Ok(())
                 };

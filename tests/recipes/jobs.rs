@@ -224,7 +224,10 @@ async fn a_failure_is_recorded_and_a_shutdown_lets_the_run_finish() {
     };
     finish(&service.group, begin(&service.group, 1, run).await).await.unwrap();
     let outcomes = Vec::from_iter(service.status().await.runs.into_iter().map(|it| it.outcome));
-    assert_eq!(outcomes, [RunOutcome::Succeeded, RunOutcome::Failed("é".repeat(500))]);
+    assert_eq!(
+        outcomes,
+        [RunOutcome::Succeeded, RunOutcome::Failed("é".repeat(250) + "…" + &"é".repeat(249))]
+    );
 }
 
 #[tokio::test]

@@ -434,7 +434,7 @@ fn a_syntax_error_is_reported_with_its_line_and_column() {
         ("", "it is empty; expected JSON"),
         (" \r\n", "it is empty; expected JSON"),
         ("rate: 1\n", "it is not JSON: expected value at line 1 column 1"),
-        ("{\n  \"rate\": 1, // per second\n}", "key must be a string at line 2 column 14"),
+        ("{\n  \"rate\": 1, // per second\n}", "remove the comment at line 2 column 14"),
         ("{\"rate\": 1,}", "a comma follows the last item at line 1 column 12"),
         ("{\"rate\": 1", "it ends before the value is complete at line 1 column 10"),
         ("{\"rate\": 1}{\"rate\": 1}", "something follows"),

@@ -476,7 +476,8 @@ impl MultiplexerLoop {
                 self.handle_lost_answer(call).inspect_err(|pause| {
                     // The pause grows to this length only if several attempts have failed.
                     if *pause >= Duration::from_secs(1) {
-                        self.sender.warn("watches are stale, and wait for the group", &error);
+                        let warnings = self.sender.runtime().warnings();
+                        warnings.warn("watches are stale, and wait for the group", &error);
                     }
                 })
             }

@@ -50,6 +50,9 @@ const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
 /// The heap limit for structs that serde decodes. It allows 2 MiB, because a false length in the input can make the
 /// decoder reserve 1 MiB for a list, and another 1 MiB for an item of that list.
 const COLD: Heap = Heap { for_each_byte: 64, constant: 2 * MIB + 64 * KIB };
+/// The heap limit for values in bincode. `codec::decode_value` lets a false length reserve up to
+/// 1,024 times the input, because it has only three limits to choose from.
+const BINCODE_VALUES: Heap = Heap { for_each_byte: KIB + COLD.for_each_byte, ..COLD };
 /// The heap limit for targets that load a state or a log. It can be small, because the rows of a state are in LMDB's
 /// pages and do not count. The heap holds only responses and a part of the snapshot or backup that is being loaded.
 const STATE: Heap = Heap { for_each_byte: 64, constant: 256 * KIB };
@@ -67,7 +70,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "response", run: response, heap: ANSWERS },
     Target { name: "command", run: command, heap: RECORDS },
     Target { name: "value", run: value, heap: RECORDS },
-    Target { name: "value_bincode", run: value_bincode, heap: COLD },
+    Target { name: "value_bincode", run: value_bincode, heap: BINCODE_VALUES },
     Target { name: "entry", run: member::fuzz::entry, heap: RECORDS },
     Target { name: "peer_call", run: member::fuzz::peer_call, heap: RECORDS },
     Target { name: "founding", run: member::fuzz::founding, heap: COLD },

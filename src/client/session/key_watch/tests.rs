@@ -45,7 +45,7 @@ async fn a_deleted_key_ends_its_lock_or_leadership_but_not_other_locks_of_the_se
         let both = async { tokio::join!(lock.run(pending::<()>()), leadership.lost()).0 };
         let error = timeout(PROMISED, both).await.unwrap().unwrap_err();
         assert_eq!(
-            error.to_string(),
+            error.to_string().split_once("; stop the work").unwrap().0,
             format!("the key {} was deleted, or its lease has ended", keys[1])
         );
         assert_eq!(*lock.release().await.unwrap_err().reason(), Reason::SessionLost);

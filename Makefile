@@ -10,11 +10,12 @@ TIMED ?=
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release
+	cluster shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
+	book commands picture release-check workflow
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-anchors -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
-	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit
+	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit -p ticker
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
@@ -42,6 +43,30 @@ verify:
 help:
 	@awk '/^## / { text = substr($$0, 4) } /^[a-z-]+:/ { sub(/:.*/, ""); printf "%-21s %s\n", $$0, text; text = "" }' Makefile
 
+## Run all that a release needs and CI leaves out, or only STEPS; goes on where it has stopped
+release-check:
+	@.ci/release-check $(STEPS)
+
+print-%:
+	@echo $($*)
+
+## Build the manual into target/book, and check its links (needs mdBook)
+book:
+	.ci/book
+
+## Write docs/commands.md from the help of the command line
+commands:
+	WRITE_PAGE=1 cargo test --locked $(OTHER_CRATES) --bin quorate the_reference
+
+## Draw docs/takeover.svg from a run of the tutorial's service
+picture:
+	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	python3 -B examples/tutorial/picture.py $(or $(CARGO_TARGET_DIR),target)/debug/ticker docs/takeover.svg
+
+## Check the workflow for GitHub (needs actionlint)
+workflow:
+	actionlint
+
 ## Run the library's tests, with more cases for the expensive ones, and a new seed for property tests
 thorough:
 	THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
@@ -55,7 +80,7 @@ shards:
 	cargo test --locked --profile sim --features sim --test recipes -- --ignored --nocapture ten_thousand_shards
 	cargo test --locked --test recipes -- --nocapture shards_of_each_killed
 
-## Build and run a small service that depends on the packaged crate, and on its git repository
+## Install the library, the adapters and both programs from packages and from git, and follow the tutorial
 package:
 	.ci/package
 	tests/first-program
@@ -155,17 +180,11 @@ sim-build:
 # These runs turn off openraft's validation of its state at each access, which would take an eighth of their time.
 LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
 	--config profile.sim.package.validit.debug-assertions=false --features sim --test sim -- --nocapture --exact seeds
+LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
+	recipes:5000 replicas:10000 anchor:10000
 ## Simulate thousands of seeds of each scenario, as required before a release
 sim-long:
-	SEEDS=1000 $(LONG)
-	SEEDS=10000 SCENARIO=takeover $(LONG)
-	SEEDS=2000 SCENARIO=exits $(LONG)
-	SEEDS=5000 SCENARIO=versions $(LONG)
-	SEEDS=5000 SCENARIO=auth $(LONG)
-	SEEDS=2000 SCENARIO=transact $(LONG)
-	SEEDS=5000 SCENARIO=recipes $(LONG)
-	SEEDS=10000 SCENARIO=replicas $(LONG)
-	SEEDS=10000 SCENARIO=anchor $(LONG)
+	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG); done
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.
 TTL ?= 5
@@ -212,7 +231,7 @@ replicas:
 cluster:
 	tests/cluster/cluster check
 	python3 -B tests/cluster/judge_test.py
-	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service -p quorate-anchors --features kubernetes)
+	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service -p quorate-anchors -p ticker --features kubernetes)
 	tests/cluster/run $(SCENARIOS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.

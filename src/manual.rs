@@ -30,6 +30,7 @@ documents! {
     backup: "docs/backup.md",
     building: "docs/building.md",
     cli: "docs/cli.md",
+    commands: "docs/commands.md",
     configuration: "docs/configuration.md",
     discovery: "docs/discovery.md",
     etcd: "docs/etcd.md",
@@ -54,6 +55,7 @@ documents! {
     test_your_service: "docs/test-your-service.md",
     testing: "docs/testing.md",
     tls: "docs/tls.md",
+    tutorial: "docs/tutorial.md",
     ui: "docs/ui.md",
     upgrading: "docs/upgrading.md",
 }

@@ -46,6 +46,40 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
+    /// The help of a command and of all below it. Only the first one has the common options.
+    fn sections(command: &Command, path: &str) -> String {
+        let is_first = path == "quorate";
+        let shown = command.clone().mut_args(|arg| {
+            let is_common = arg.get_help_heading() == Some("Connection")
+                || matches!(arg.get_long(), Some("json" | "write-out" | "help"));
+            let is_hidden = arg.is_hide_set() || (is_common && !is_first);
+            arg.hide(is_hidden).hide_env_values(true)
+        });
+        let help = shown.term_width(0).render_help().to_string();
+        let help: String =
+            help.trim_end().lines().map(|it| format!("{}\n", it.trim_end())).collect();
+        let below =
+            command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help");
+        let below: String =
+            below.map(|it| sections(it, &format!("{path} {}", it.get_name()))).collect();
+        assert!(help.contains(&format!("Examples:\n  {path}")), "no example in: {help}");
+        format!("\n## {path}\n\n```text\n{help}```\n{below}")
+    }
+
+    #[test]
+    fn the_reference_has_the_help_of_each_command() {
+        let mut command = with_examples(crate::Arguments::command(), "");
+        command.build();
+        let head =
+            "# All commands\n\n`make commands` writes this page from the help of `quorate`.\n";
+        let page = head.to_owned() + &sections(&command, "quorate");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+        if std::env::var_os("WRITE_PAGE").is_some() {
+            std::fs::write(path, &page).unwrap();
+        }
+        assert!(std::fs::read_to_string(path).unwrap() == page, "run `make commands`");
+    }
+
     #[test]
     fn each_example_is_accepted() {
         for example in EXAMPLES.lines() {

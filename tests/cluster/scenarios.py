@@ -14,6 +14,7 @@ from functools import partial
 
 import node_faults
 import secrecy
+import tutorial
 from commands import Failure, cluster, run
 from manifest import Manifest
 from pods import SERVICE
@@ -21,7 +22,8 @@ from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL, SAVED
 
 # The long ones come first, so that the jobs end at about the same time.
 DEFAULT = """new-secret first-secret stranger crash-all dropped-packets crash-at-once scale-8-1-3
-    spread delete-all rollout+noprobe adopt wrong-tag rollout start+nopublish drain-2""".split()
+    tutorial spread delete-all rollout+noprobe adopt wrong-tag rollout
+    start+nopublish drain-2""".split()
 TIMED = "rollout"
 ROLLOUT_SECONDS_MAX = 25
 MISSING_IMAGE = "localhost:5000/missing:1"
@@ -127,6 +129,7 @@ def scale(trial, counts):
             trial.wait_for_steady_state()
 
 
+SCENARIOS["tutorial"] = Scenario(tutorial.follow)
 SCENARIOS["new-secret"] = Scenario(secrecy.new_secret)
 SCENARIOS["first-secret"] = Scenario(secrecy.first_secret)
 SCENARIOS["stranger"] = Scenario(secrecy.stranger)

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub fn setup(seed: u64) -> Setup {
     match std::env::var("SCENARIO").unwrap_or_default().trim() {
-        "" => general(seed, &[1, 2, 3, 3, 3, 4, 5, 5, 7]),
+        "" | "general" => general(seed, &[1, 2, 3, 3, 3, 4, 5, 5, 7]),
         "versions" => versions(seed),
         "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
         "takeover" => takeover(seed),

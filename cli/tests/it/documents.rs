@@ -10,6 +10,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn page_names_only_flags_and_variables_that_exist() {
     let mut all = include_str!("../../../docs/commands.md").to_owned();
     all += include_str!("../../src/exclusive/keeper.rs");
+    all += include_str!("../../../docs/options.md");
     // The help leaves out these aliases, which spellings.rs tries.
     all += " --rev --count-only --command-timeout";
     let is_name = |it: &&str| {

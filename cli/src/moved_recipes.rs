@@ -1,7 +1,7 @@
 //! Checks that the state of recipes stays right when `export` and `import` move it.
 //!
-//! Ids, the ids of tasks and the release of a barrier are revisions of the group that has made
-//! them. A group with a lower revision would give the same ids again, and open the barrier.
+//! `Client::ids` and queues make their ids from revisions, so a group with a lower revision would
+//! repeat them. A barrier stores the revision up to which parties pass, and so would admit all.
 
 use crate::escape;
 use crate::failure::{Exit, Failure};

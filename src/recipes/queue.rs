@@ -64,7 +64,7 @@ use std::time::Duration;
 const DELIVERIES_MAX: u32 = 5;
 /// A worker that has lost races for the oldest task chooses at random among up to this many tasks.
 const CHOICE_MAX: u32 = 256;
-/// The keys of tasks in one read.
+/// One read lists at most this many tasks.
 const PAGE_MAX: u32 = 4096;
 /// Each search reads the keys of the tasks that the worker cannot decode. So an idle worker pauses
 /// between two searches: a millisecond for each of these tasks, and at most this time.

@@ -43,6 +43,7 @@ async fn saved_changes_outlive_all_replicas_and_the_loss_of_others_is_reported()
     let next = group.add_replica(serve).await.unwrap();
     let read = group.on(next, async |client| {
         assert_eq!(*client.config("limit", 1).await?.get(), 250);
+        client.config("limit", 1).await?.set(&250).await?;
         assert_eq!(client.get("large").await?.unwrap().value, large);
         assert_eq!(client.get("unsaved").await?, None);
         let lost = client.anchor_status().await?.unwrap().lost.unwrap();

@@ -75,7 +75,10 @@ fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
     let list = r#"[{"rate":2,"b":2},{"rate":1,"a":1}]"#;
     let of_list = |edit| edited::<Vec<Old>>(list, edit);
     assert_eq!(of_list(|it| it.reverse()).0, r#"[{"rate":1,"a":1},{"rate":2,"b":2}]"#);
-    assert_eq!(of_list(|it| it[0].rate = 3).0, r#"[{"rate":3,"b":2},{"rate":1,"a":1}]"#);
+    assert_eq!(
+        of_list(|it| it[0] = Old { rate: 3 }),
+        (r#"[{"rate":3},{"rate":1,"a":1}]"#.into(), vec!["0.b".into()])
+    );
     assert_eq!(
         of_list(|it| _ = it.remove(0)),
         (r#"[{"rate":1,"a":1}]"#.into(), vec!["0.b".into()])
@@ -200,4 +203,15 @@ async fn a_process_reads_its_own_write_and_a_late_event_does_not_undo_it() {
     gate.send(()).unwrap();
     has_checked.wait_for(|it| *it == 101).await.unwrap();
     assert_eq!(*limit.get(), 2);
+}
+
+#[tokio::test]
+async fn concurrent_writes_of_the_same_bytes_do_not_conflict() {
+    on_a_client(async |client| {
+        let limit = client.config("limit", 1).await?;
+        let seen = limit.revision();
+        assert_eq!(tokio::try_join!(limit.set_if(&1, seen), limit.set_if(&1, seen))?, (true, true));
+        Ok(())
+    })
+    .await;
 }

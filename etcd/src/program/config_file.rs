@@ -22,7 +22,7 @@ impl ConfigFile {
     pub(crate) fn read(path: &str) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
         let text = decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
-        // The parser takes such a space for a letter, and so names another cause.
+        // The parser takes a no-break space for a letter, so its error does not mention it.
         Self::parse(&text).map_err(|error| {
             match text.lines().position(|it| it.contains('\u{a0}')) {
                 Some(index) => format!("{error}; line {} has a no-break space", index + 1),

@@ -196,32 +196,17 @@ fn size(json: &str) -> usize {
     json.bytes().filter(|it| b",[{".contains(it)).count()
 }
 
-/// For each item of the old list, the equal item of the new list. If the length is unchanged, an
-/// item without an equal one counts as edited in its place.
+/// For each item of the old list, the equal item of the new list. An edited item has none: it
+/// cannot be told from a replacement, which must not get the unknown fields.
 fn matching_items<'s, 'a>(
     old: &'s BTreeMap<JsonStep, &str>,
     new: &BTreeMap<JsonStep, &'a str>,
 ) -> BTreeMap<&'s JsonStep, &'a str> {
-    let is_changed = |step: &JsonStep| old.get(step) != new.get(step);
-    let mut moved = BTreeMap::<&str, VecDeque<_>>::new();
-    for (step, item) in new.iter().filter(|it| is_changed(it.0)) {
-        moved.entry(item).or_default().push_back(step);
+    let mut unmatched = BTreeMap::<&str, Vec<_>>::new();
+    for item in new.values().rev() {
+        unmatched.entry(item).or_default().push(*item);
     }
-    let mut unmatched: BTreeMap<_, _> = new.iter().collect();
-    let mut matched = BTreeMap::new();
-    for (step, item) in old {
-        let equal = match is_changed(step) {
-            true => moved.get_mut(item).and_then(VecDeque::pop_front),
-            false => Some(step),
-        };
-        matched.extend(equal.and_then(|it| unmatched.remove(it)).map(|it| (step, *it)));
-    }
-    for step in old.keys().filter(|_| old.len() == new.len()) {
-        if let Some(edited) = unmatched.get(step) {
-            matched.entry(step).or_insert(edited);
-        }
-    }
-    matched
+    old.iter().filter_map(|(step, item)| Some((step, unmatched.get_mut(item)?.pop()?))).collect()
 }
 
 /// Whether two items agree in their simple fields. The round trip of a set changes the order.

@@ -303,7 +303,7 @@ impl<T: Serialize> Config<T> {
     /// a newer one. Other processes see it a moment later.
     ///
     /// Stored fields that `T` does not know [are kept](crate::Codec::encode_over). If the same bytes
-    /// are stored already, nothing is written, and the result is their revision.
+    /// are stored already, it normally writes nothing, and returns their revision.
     ///
     /// # Errors
     ///
@@ -335,12 +335,14 @@ impl<T: Serialize> Config<T> {
             let old = client.get(key).await?;
             let stored = self.encode_over(value, old.as_ref())?;
             let seen = revision_of(old.as_ref());
-            let written = match &old {
-                Some(old) if old.value == stored && old.lease.is_none() => Some(seen),
-                _ if conflicts < CONFLICTS_MAX => {
-                    client.update_if(key, seen, stored.clone()).await?
-                }
-                _ => Some(client.put(key, stored.clone()).await?),
+            let is_stored = old.as_ref().is_some_and(|it| it.value == stored && it.lease.is_none());
+            // After a recovery, an anchor cannot confirm a write of the earlier group.
+            let written = if is_stored && client.saved(seen).unless_too_large().await.is_ok() {
+                Some(seen)
+            } else if conflicts < CONFLICTS_MAX {
+                client.update_if(key, seen, stored.clone()).await?
+            } else {
+                Some(client.put(key, stored.clone()).await?)
             };
             if let Some(written) = written {
                 return self.finish_write(old, written, &stored, decoded).await;
@@ -384,18 +386,20 @@ impl<T: Serialize> Config<T> {
     {
         let (client, key) = (&self.local.client, &self.rules.key);
         let (_, decoded) = self.rules.to_stored(value)?;
-        let old = client.get(key).await?;
-        let seen = revision_of(old.as_ref());
-        if seen != revision && !self.is_rewrite_of(revision, old.as_ref()).await? {
-            if let Some(old) = old.filter(|_| self.last_error().is_some()) {
-                self.rules.decode_good(&old.value)?;
+        loop {
+            let old = client.get(key).await?;
+            let seen = revision_of(old.as_ref());
+            if seen != revision && !self.is_rewrite_of(revision, old.as_ref()).await? {
+                if let Some(old) = old.filter(|_| self.last_error().is_some()) {
+                    self.rules.decode_good(&old.value)?;
+                }
+                return Ok(false);
             }
-            return Ok(false);
-        }
-        let stored = self.encode_over(value, old.as_ref())?;
-        match client.update_if(key, seen, stored.clone()).await? {
-            Some(written) => self.finish_write(old, written, &stored, decoded).await.map(|_| true),
-            None => Ok(false),
+            let stored = self.encode_over(value, old.as_ref())?;
+            // If this fails, the other write may have stored the same bytes, so read again.
+            if let Some(written) = client.update_if(key, seen, stored.clone()).await? {
+                return self.finish_write(old, written, &stored, decoded).await.map(|_| true);
+            }
         }
     }
 }

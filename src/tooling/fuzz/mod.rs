@@ -143,7 +143,7 @@ fn response(input: &[u8]) {
 fn command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let encoded = api::EncodedProposal::from_bytes(bytes.clone());
-    // Only the encoded form can begin with a caller.
+    // `EncodedProposal` also accepts a prefix that names the user. `Proposal` does not.
     let caller = encoded.as_ref().ok().and_then(|it| it.caller);
     let rest = bytes.slice(caller.map_or(0, |it| 1 + it.to_bytes().len())..);
     let decoded = Proposal::from_bytes(rest.clone());

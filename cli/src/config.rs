@@ -186,7 +186,7 @@ async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure>
             object
         });
         let versions: Vec<Value> = each.collect();
-        return out.json(&json!({ "current_revision": current, "versions": versions }));
+        return out.json(&json!({ "current_revision": in_use.or(current), "versions": versions }));
     }
     let mut table = Table::new(&["REVISION", "CURRENT", "VALUE"]);
     for (revision, value) in versions {

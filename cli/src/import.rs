@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// A file as `export` prints it; - is the standard input
     #[arg(default_value = "-", value_parser = paths::file())]
     file: PathBuf,
-    /// Only check the file. This needs no group
+    /// Only check the form of the file. This needs no group
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Also import queues, ids and barriers whose ids this group could repeat

@@ -92,11 +92,13 @@ impl RecipeNeeds {
     pub(crate) async fn check(&self, client: &Client, out: Output) -> Result<(), Failure> {
         let mut refused = Vec::new();
         let mut histories = Vec::new();
+        let mut unchecked = Vec::new();
         for (prefix, need) in &self.recipes {
             let found = match client.range(KeyRange::prefix(prefix)).count_only().await {
                 Err(_) if need.is_history => continue,
                 found => found?,
             };
+            unchecked.extend(need.is_revision_unknown.then(|| escape::bytes(prefix)));
             if found.revision.get() < need.revision
                 || (need.is_revision_unknown && found.count == 0)
             {
@@ -115,6 +117,13 @@ impl RecipeNeeds {
             return Err(Failure::new(Exit::ConditionFailed, text).hint(
                 "use `backup` and `restore`; or export with this version, and import into a new \
                  group with --revisions-from-clock; or remove these lines; or give --force",
+            ));
+        }
+        if !unchecked.is_empty() {
+            out.note(format!(
+                "the file lacks the last ids of {}, so they can repeat if it is from another \
+                 group: export it with this version then",
+                named(&unchecked)
             ));
         }
         if !histories.is_empty() {

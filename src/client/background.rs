@@ -28,10 +28,11 @@ pub struct Task {
 
 impl Client {
     /// Logs a warning, unless this client or its node has logged `message` in the last minute.
-    /// A recipe that retries without end calls this after each failure.
+    /// A recipe that retries without end calls this after each failure. Another thread writes the
+    /// line, so a blocked subscriber does not block the caller.
     pub fn warn(&self, message: &'static str, detail: impl std::fmt::Display) {
         if self.ended().is_none() {
-            self.sender().runtime().warnings().warn(message, &detail);
+            self.sender().runtime().warnings().warn_in_background(message, &detail);
         }
     }
 

@@ -353,10 +353,13 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
 
 impl<T: Serialize + DeserializeOwned> Map<T> {
     /// `put` does not read the stored value, so the read before it has to warn.
-    fn report_unknown_fields(&self, entries: &[KeyValue]) {
+    pub(super) fn report_unknown_fields(&self, entries: &[KeyValue]) {
+        let message = "an entry has unknown fields, which `put` drops and `update` keeps";
+        if !self.client.sender().runtime().warnings().is_due(message, &self.prefix) {
+            return;
+        }
         let mut each = entries.iter().map(|kv| (kv, self.codec.unknown_fields::<T>(&kv.value)));
         if let Some((kv, fields)) = each.find(|(_, fields)| !fields.is_empty()) {
-            let message = "an entry has unknown fields, which `put` drops and `update` keeps";
             self.warn_of_fields(message, &kv.key, &fields);
         }
     }
@@ -370,8 +373,8 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     }
 
     fn warn_of_fields(&self, message: &'static str, key: &[u8], fields: &[String]) {
-        self.client
-            .warn(message, format_args!("{}: {:.500}", key.escape_ascii(), fields.join(", ")));
+        let detail = format!("{}: {:.500}", key.escape_ascii(), fields.join(", "));
+        self.client.sender().runtime().warnings().warn_about(message, &self.prefix, &detail);
     }
 }
 

@@ -151,6 +151,9 @@ impl Codec {
     /// The paths of the fields in `stored` that `T` ignores, such as `limits.burts`. There are none
     /// with bincode, and if `stored` is no `T`. Keys of maps above a field can appear as `*`.
     ///
+    /// To tell whether `T` reads a field that it does not write, this decodes `stored` with a value
+    /// of the wrong type in that field. A hand-written `Deserialize` should return an error then.
+    ///
     /// ```
     /// #[derive(serde::Serialize, serde::Deserialize)]
     /// struct Limits {
@@ -173,7 +176,7 @@ impl Codec {
 
     /// Encodes a value that replaces `stored`, and keeps the [unknown fields](Self::unknown_fields)
     /// of `stored`. Also returns the paths of those that are dropped, for example because `value`
-    /// no longer has the object around them.
+    /// no longer has the object around them, or `stored` is no `T`.
     ///
     /// # Errors
     ///
@@ -185,7 +188,11 @@ impl Codec {
     ) -> Result<(Bytes, Vec<String>)> {
         let new = self.encode_readable(value)?;
         let merge = |stored: String| {
-            Some(UnknownFields::find(&stored, &round_trip::<T>)?.add_to(str::from_utf8(&new).ok()?))
+            let new = str::from_utf8(&new).ok()?;
+            Some(match UnknownFields::find(&stored, &round_trip::<T>) {
+                Some(unknown) => unknown.add_to(new),
+                None => (None, unknown::removed_fields(&stored, new)),
+            })
         };
         let (merged, dropped) = self.json_text(stored).and_then(merge).unwrap_or_default();
         Ok((merged.map_or(new, Bytes::from), dropped))

@@ -4,22 +4,77 @@ use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Mutex;
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::Instant;
+use tracing::dispatcher;
 
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// Within `WARN_EVERY`, a message is logged for at most this many subjects, such as maps.
+const SUBJECTS_MAX: usize = 16;
 
-/// When each message was last logged.
 #[derive(Debug, Default)]
-pub(super) struct LastWarnings(Mutex<BTreeMap<&'static str, Instant>>);
+pub(super) struct LastWarnings(Mutex<BTreeMap<&'static str, RecentLines>>);
+
+/// The lines of one message.
+#[derive(Debug, Default)]
+struct RecentLines {
+    subjects: Vec<(Vec<u8>, Instant)>,
+    /// The thread of the last line that was logged in the background.
+    thread: Option<JoinHandle<()>>,
+}
+
+impl RecentLines {
+    fn is_due(&mut self, subject: &[u8]) -> bool {
+        self.subjects.retain(|(_, at)| at.elapsed() < WARN_EVERY);
+        self.subjects.len() < SUBJECTS_MAX
+            && self.subjects.iter().all(|(other, _)| other != subject)
+            && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+}
 
 impl LastWarnings {
-    pub(super) fn warn(&self, message: &'static str, detail: &dyn Display) {
-        let mut logged = self.0.lock().ignore_poison();
-        if logged.get(message).is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            logged.insert(message, Instant::now());
-            drop(logged);
-            tracing::warn!(target: "quorate::client", %detail, "{message}");
+    pub(super) fn is_due(&self, message: &'static str, subject: &[u8]) -> bool {
+        self.0.lock().ignore_poison().entry(message).or_default().is_due(subject)
+    }
+
+    /// Counts a line if one is due.
+    fn admit(&self, message: &'static str, subject: &[u8]) -> bool {
+        let mut all = self.0.lock().ignore_poison();
+        let recent = all.entry(message).or_default();
+        let is_due = recent.is_due(subject);
+        recent.subjects.extend(is_due.then(|| (subject.to_vec(), Instant::now())));
+        is_due
+    }
+
+    /// Logs in this thread, so that a program that exits next does not lose the line.
+    pub(super) fn warn_about(&self, message: &'static str, subject: &[u8], detail: &dyn Display) {
+        if self.admit(message, subject) {
+            log(message, detail);
         }
     }
+
+    /// Logs in another thread. During an outage this thread has to drop work at the deadline of
+    /// its session, which a blocked subscriber would prevent.
+    pub(super) fn warn_in_background(&self, message: &'static str, detail: &dyn Display) {
+        if crate::world::is_simulated() {
+            return self.warn_about(message, b"", detail);
+        }
+        if !self.admit(message, b"") {
+            return;
+        }
+        let detail = detail.to_string();
+        let subscriber = dispatcher::get_default(Clone::clone);
+        let span = tracing::Span::current();
+        let work = move || {
+            dispatcher::with_default(&subscriber, || span.in_scope(|| log(message, &detail)))
+        };
+        // If the system refuses the thread, a later retry logs the line.
+        let thread = std::thread::Builder::new().name("quorate-warn".to_owned()).spawn(work).ok();
+        self.0.lock().ignore_poison().entry(message).or_default().thread = thread;
+    }
+}
+
+fn log(message: &str, detail: &dyn Display) {
+    tracing::warn!(target: "quorate::client", %detail, "{message}");
 }

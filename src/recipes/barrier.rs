@@ -76,12 +76,12 @@ impl Barrier {
         self.arrive(name.into(), true).await.map(drop)
     }
 
-    /// Passes the barrier if this party is the last one that is missing. Otherwise returns `false`.
-    /// The call is itself a party for a moment, so a concurrent arrival can count it.
+    /// Passes the barrier if this party is the last one that is missing. Otherwise returns `false`,
+    /// and the party is not counted.
     ///
     /// # Errors
     ///
-    /// As for [`wait`](Self::wait).
+    /// As for [`wait`](Self::wait), and the error of the group if it does not answer in time.
     ///
     /// # Cancel safety
     ///
@@ -95,12 +95,31 @@ impl Barrier {
         let is_released = self.until_released(&own, may_wait).await?;
         // The last party deletes `released`. Errors do not matter here: the client deletes the party's key in the
         // background, and a `released` that stays is below the revisions of all later parties.
-        if own.release().await.is_ok() {
+        if !is_released || own.release().await.is_ok() {
             let is_unused = Compare::absent(KeyRange::prefix(&self.parties.prefix));
             let txn = self.parties.session.client().txn().when(is_unused);
             drop(txn.then(Op::delete(&self.released)).await);
         }
         Ok(is_released)
+    }
+
+    /// Deletes the party's key, unless `released` has changed since `copy`. Writes `released` again,
+    /// so that a release fails if it has counted this party.
+    async fn withdraw(&self, own: &SessionKey, copy: &RangeCopy, released: u64) -> Result<bool> {
+        let txn = self
+            .parties
+            .session
+            .client()
+            .txn()
+            .when(own.held())
+            .when(copy.unchanged(&self.released));
+        let txn =
+            txn.then(Op::delete(own.key())).then(Op::put(&self.released, released.to_string()));
+        let is_withdrawn = txn.await?.succeeded;
+        if is_withdrawn {
+            own.set_removed();
+        }
+        Ok(is_withdrawn)
     }
 
     async fn until_released(&self, own: &SessionKey, may_wait: bool) -> Result<bool> {
@@ -118,10 +137,13 @@ impl Barrier {
             let mut names = BTreeSet::new();
             waiting.retain(|kv| names.insert(kv.value.clone()));
             let Some(last) = waiting.get(*size as usize - 1).map(|kv| kv.create_revision) else {
-                if !may_wait {
+                if may_wait {
+                    copy.changed().await?;
+                } else if self.withdraw(own, &copy, released).await? {
                     return Ok(false);
+                } else {
+                    copy = RangeCopy::read(session, self.keys.clone()).await?;
                 }
-                copy.changed().await?;
                 continue;
             };
             // Each waiter tries this write, because any other waiter may have died.

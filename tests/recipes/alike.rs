@@ -56,6 +56,22 @@ async fn only_the_last_party_passes_a_barrier_without_a_wait() {
 }
 
 #[tokio::test]
+async fn a_party_that_does_not_wait_is_counted_only_if_it_passes() {
+    let group = with_clients(1).await;
+    let session = session(&group, 1, TTL).await;
+    for delay in 0..30 {
+        let barrier = session.barrier(delay.to_string(), 2);
+        let late = async {
+            tokio::time::sleep(SECOND / 1000 * delay).await;
+            tokio::time::timeout(SECOND, barrier.wait("late")).await.is_ok()
+        };
+        let (early, late) =
+            group.on(1, async |_| tokio::join!(barrier.try_wait("early"), late)).await;
+        assert_eq!(early.unwrap(), late, "{delay} ms");
+    }
+}
+
+#[tokio::test]
 async fn views_report_changes_and_their_end_and_need_no_session() {
     let group = with_clients(1).await;
     let mut view = group.on(0, async |it| it.election_view("a").await).await.unwrap();

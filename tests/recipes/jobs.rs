@@ -411,3 +411,18 @@ async fn a_suspended_job_runs_only_on_request_and_its_slots_count_as_missed() {
     service.group.on(0, async |it| it.resume_job("bill").await).await.unwrap();
     assert_eq!(service.run(2).await.1.slot(), noon() + HOUR);
 }
+
+#[tokio::test]
+async fn a_request_does_not_displace_the_interrupted_run_of_a_suspended_job() {
+    let service = Service::at(noon()).await;
+    service.start(&[1, 2], &every(HOUR), MINUTE, |it| it.retry_interrupted(1)).await;
+    service.jump_to(noon() + HOUR).await;
+    service.run(0).await;
+    let lease = service.status().await.lease.unwrap();
+    service.group.on(0, async |it| it.suspend_job("bill").await).await.unwrap();
+    service.group.on(0, async |it| it.lease_revoke(lease).await).await.unwrap();
+    service.group.on(0, async |it| it.run_job_now("bill").await).await.unwrap();
+    let (_, run) = service.run(1).await;
+    assert_eq!((run.slot(), run.attempt()), (noon() + HOUR, 2));
+    assert!(service.status().await.is_requested);
+}

@@ -85,6 +85,9 @@ fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
     );
     assert_eq!(edited(list, |_: &mut BTreeSet<Old>| {}).1, ["0.b", "1.a"]);
 
+    let undecodable = br#"{"rate":"fast","burst":1}"#;
+    assert_eq!(Codec::Json.encode_over(&Old { rate: 1 }, undecodable).unwrap().1, ["burst"]);
+
     let plain = r#"{"kind":"Plain","rate":1,"key":2}"#;
     let secure = edited(plain, |it| *it = Tagged::Secure { key: None });
     assert_eq!(secure, (r#"{"kind":"Secure"}"#.into(), vec!["key".into()]));
@@ -140,6 +143,9 @@ async fn a_map_keeps_unknown_fields_in_updates_and_transactions_and_warns_before
         map.get("a").await?;
         map.entries().await?;
         assert_eq!(warnings("of_next_release").len(), 1);
+        client.put("other/a", r#"{"rate":1,"of_next_release":1}"#).await?;
+        client.transact(async |tx| client.map::<Old>("other/").entries_in(tx).await).await?;
+        assert_eq!(warnings("of_next_release").len(), 2);
         Ok(())
     })
     .await;
@@ -160,6 +166,7 @@ async fn the_same_bytes_cause_no_reload_no_copy_and_no_conflict() {
         let _restarted = client.config_with("limit", 100u32).await?;
         timeout(3 * SECOND, limit.changed()).await.unwrap_err();
         timeout(SECOND, derived.changed()).await.unwrap_err();
+        assert_eq!(derived.revision(), limit.revision());
         let copies = async || client.range(quorate::KeyRange::prefix("quorate/config/")).await;
         assert_eq!(copies().await?.count, 2);
         assert!(limit.set_if(&2, first).await?);
@@ -211,6 +218,25 @@ async fn concurrent_writes_of_the_same_bytes_do_not_conflict() {
         let limit = client.config("limit", 1).await?;
         let seen = limit.revision();
         assert_eq!(tokio::try_join!(limit.set_if(&1, seen), limit.set_if(&1, seen))?, (true, true));
+        compact(client.clone()).await;
+        assert!(limit.set_if(&2, seen).await?);
+        compact(client.clone()).await;
+        assert!(!limit.set_if(&3, seen).await?);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_write_of_the_same_bytes_repeats_a_build_that_has_failed() {
+    on_a_client(async |client| {
+        let results = std::sync::Mutex::new(vec![Ok(2), Err("the file is missing"), Ok(1)]);
+        let build = move |_: &u32| results.lock().unwrap().pop().unwrap();
+        let mut derived = client.config("file", 1).await?.map(build).await?;
+        client.put("file", "2").await?;
+        timeout(SECOND, derived.changed()).await.unwrap_err();
+        client.put("file", "2").await?;
+        assert_eq!(*derived.changed().await?, 2);
         Ok(())
     })
     .await;

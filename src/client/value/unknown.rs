@@ -78,8 +78,9 @@ impl<'a> UnknownFields<'a> {
         Some(Self { stored, known, round_trip, paths, undecided })
     }
 
+    /// Includes the undecided suspects, so that no unknown field goes unnamed.
     pub(super) fn into_paths(self) -> Vec<String> {
-        self.paths.into_values().collect()
+        self.paths.into_values().chain(self.undecided).collect()
     }
 
     /// Returns `new` with the unknown fields, if it gets any, and the paths of those that it lacks.
@@ -96,7 +97,7 @@ impl<'a> UnknownFields<'a> {
         for added in additions.iter().filter(|_| merged.is_some()) {
             self.paths.remove(&position(self.stored, added.value));
         }
-        (merged, self.paths.into_values().chain(self.undecided).collect())
+        (merged, self.into_paths())
     }
 
     /// The three texts are the same part of the stored value, its round trip, and the new value.
@@ -156,6 +157,11 @@ fn parts(json: &str) -> BTreeMap<JsonStep, &str> {
     } else {
         BTreeMap::new()
     }
+}
+
+/// The paths of the fields that a write of `new` removes from `stored`.
+pub(super) fn removed_fields(stored: &str, new: &str) -> Vec<String> {
+    suspects(stored, new, "").iter().map(Suspect::path).collect()
 }
 
 /// The outermost fields of `stored` that `known` lacks.

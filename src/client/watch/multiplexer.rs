@@ -477,7 +477,10 @@ impl MultiplexerLoop {
                     // The pause grows to this length only if several attempts have failed.
                     if *pause >= Duration::from_secs(1) {
                         let warnings = self.sender.runtime().warnings();
-                        warnings.warn("watches are stale, and wait for the group", &error);
+                        warnings.warn_in_background(
+                            "watches are stale, and wait for the group",
+                            &error,
+                        );
                     }
                 })
             }

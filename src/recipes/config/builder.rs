@@ -402,11 +402,12 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         let Err(error) = decoded.map(|value| self.adopt(entry, value, read_at, updater)) else {
             return Ok(());
         };
-        let accept = |stored: &[u8]| self.rules.decode_good(stored);
+        let accept = |stored: &[u8]| self.rules.decode_stored(stored);
         if let Some(good) = self.history.newest_before(entry, accept).await? {
             self.history.remember(good.revision, entry.create_revision, &good.stored);
-            let origin = ValueOrigin::of_write(good.revision, &good.stored, read_at);
-            updater.take_effect(Arc::new(good.value), origin);
+            let earlier =
+                KeyValue { mod_revision: good.revision, value: good.stored, ..entry.clone() };
+            self.put_into_effect(&earlier, good.value, read_at, updater);
         }
         updater.report_refusal(error, read_at);
         Ok(())

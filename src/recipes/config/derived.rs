@@ -5,6 +5,7 @@ use super::local::{LocalValue, ValueOrigin, ValueUpdater};
 use super::rules::guarded;
 use crate::error::{Error, Reason, Result};
 use crate::types::Revision;
+use futures::{FutureExt, select_biased};
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
@@ -62,7 +63,9 @@ impl<T: Send + Sync + 'static> Config<T> {
         };
         // Clone before the read. In the other order, a change between the two steps would not be reported.
         let mut source = self.local.clone();
+        let mut writes = source.writes();
         let (value, mut seen) = source.current();
+        let mut built_from = Arc::downgrade(&value);
         let meters = self.meters.of_derived();
         let mut updater = match build(&value) {
             Ok(derived) => ValueUpdater::new(derived, seen, meters),
@@ -84,11 +87,21 @@ impl<T: Send + Sync + 'static> Config<T> {
         let local = LocalValue::updated_by(&self.local.client, updater, async move |updater| {
             let updates = async {
                 loop {
-                    if let Err(error) = source.changed().await {
+                    let woken = select_biased! {
+                        changed = source.changed().fuse() => changed.map(drop),
+                        _ = writes.changed().fuse() => Ok(()),
+                    };
+                    if let Err(error) = woken {
                         return error;
                     }
                     let (value, revision) = source.current();
                     if std::mem::replace(&mut seen, revision) == revision {
+                        continue;
+                    }
+                    let before = std::mem::replace(&mut built_from, Arc::downgrade(&value));
+                    // A write of the same bytes only repeats a build that has failed.
+                    if before.ptr_eq(&built_from) && !updater.is_refusing() {
+                        updater.set_revision(revision);
                         continue;
                     }
                     let build = Arc::clone(&build);

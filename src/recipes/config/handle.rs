@@ -4,7 +4,7 @@ use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
 use crate::backoff::Backoff;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -280,6 +280,9 @@ impl<T> Config<T> {
                     written = before.mod_revision
                 }
                 Err(error) if error.is_retryable() => return Err(error),
+                Err(error) if error.kind() == ErrorKind::Compacted => {
+                    return Ok(self.local.has_used_since(revision, &entry.value));
+                }
                 _ => return Ok(false),
             }
         }

@@ -65,6 +65,10 @@ struct State<T> {
     value: Arc<T>,
     /// The revision at which the value was written; 0 for the application's default.
     revision: Revision,
+    /// The revision at which this process first saw these bytes.
+    changed_at: Revision,
+    /// Signals each write, also one of the same bytes.
+    writes: watch::Sender<()>,
     /// The stored form of the value. `None` for the default, and for a derived value.
     stored: Option<Bytes>,
     /// The newest revision of the group at which this process knows the key. A write of this
@@ -108,6 +112,8 @@ impl<T> ValueUpdater<T> {
         let state = State {
             value,
             revision,
+            changed_at: revision,
+            writes: watch::Sender::new(()),
             stored: None,
             known_at: 0.into(),
             last_error: None,
@@ -140,9 +146,16 @@ impl<T> ValueUpdater<T> {
             state.refusing = None;
             if is_change {
                 state.value = value;
+                state.changed_at = origin.revision;
             }
+            state.writes.send_replace(());
             is_change
         })
+    }
+
+    /// Keeps the value under a new revision, and wakes no caller of `changed`.
+    pub(super) fn set_revision(&self, revision: Revision) {
+        self.change_silently(|state| state.revision = revision);
     }
 
     /// Reports a value that has no effect.
@@ -272,6 +285,17 @@ impl<T> LocalValue<T> {
 
     pub(super) fn revision(&self) -> Revision {
         self.state.borrow().revision
+    }
+
+    /// Whether this process has used the bytes `stored` ever since `revision`.
+    pub(super) fn has_used_since(&self, revision: Revision, stored: &Bytes) -> bool {
+        let state = self.state.borrow();
+        (state.changed_at..=state.revision).contains(&revision)
+            && state.stored.as_ref() == Some(stored)
+    }
+
+    pub(super) fn writes(&self) -> watch::Receiver<()> {
+        self.state.borrow().writes.subscribe()
     }
 
     pub(super) fn last_error(&self) -> Option<Error> {

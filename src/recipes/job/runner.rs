@@ -281,7 +281,7 @@ impl Runner<'_> {
                 copy.changed().await?;
                 continue;
             };
-            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy).filter(|_| is_active) {
+            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy) {
                 return Ok(DueRun { copy, state, slot_ms, attempt, cause: RunCause::Interruption });
             }
             if is_requested {
@@ -386,8 +386,8 @@ impl Runner<'_> {
             Op::put(&keys.state, Codec::Json.encode(&state)?),
             Op::put(&record_key, Codec::Json.encode(&record)?),
         ];
-        let mut conditions = if cause == RunCause::Request {
-            writes.push(Op::delete(&keys.requested));
+        writes.extend((cause == RunCause::Request).then(|| Op::delete(&keys.requested)));
+        let mut conditions = if copy.get(&keys.requested).is_some() {
             vec![Compare::absent(&keys.running..&keys.suspended), Compare::exists(&keys.requested)]
         } else {
             vec![Compare::absent(KeyRange::prefix(&keys.running))]

@@ -180,7 +180,11 @@ impl fmt::Debug for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let message: &dyn fmt::Display = self.0.text.as_ref().map_or(&self.0.reason, |it| it);
+        let message: &dyn fmt::Display = match (&self.0.text, &self.0.reason) {
+            (Some(own), _) => own,
+            (None, Reason::SessionLost) => &text::SESSION_LOST,
+            (None, reason) => reason,
+        };
         match (&self.0.reason, self.0.source.as_ref().map(|it| with_causes(&**it))) {
             // Omit the message of these two reasons, because the source gives the real cause.
             (Reason::Closed | Reason::WorkFailed, Some(source)) => write!(f, "{source}")?,
@@ -188,7 +192,7 @@ impl fmt::Display for Error {
             (_, None) => message.fmt(f)?,
         }
         if self.0.reason == Reason::SessionLost {
-            f.write_str("; stop the work under it, and begin again with a new session")?;
+            f.write_str(text::AFTER_SESSION_LOST)?;
         }
         if self.0.may_have_applied {
             f.write_str("; the write may have been applied")?;

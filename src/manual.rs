@@ -1,4 +1,5 @@
-//! The manual: one module for each document of the repository. The [README](crate::_docs::readme) lists them by topic.
+//! The manual: one module for each document of the repository. Begin with the
+//! [README](crate::_docs::readme).
 
 // Only rustdoc compiles this file. It also runs the programs in the documents as doctests.
 //
@@ -32,30 +33,27 @@ documents! {
     cli: "docs/cli.md",
     commands: "docs/commands.md",
     configuration: "docs/configuration.md",
+    deployment: "docs/deployment.md",
     discovery: "docs/discovery.md",
-    etcd: "docs/etcd.md",
-    etcd_model: "docs/etcd-model.md",
-    getting_started: "docs/getting-started.md",
+    election: "docs/election.md",
     guarantees: "docs/guarantees.md",
     health: "docs/health.md",
     jobs: "docs/jobs.md",
     kubernetes: "docs/kubernetes.md",
     limits: "docs/limits.md",
-    logging: "docs/logging.md",
+    locks: "docs/locks.md",
     metrics: "docs/metrics.md",
     operations: "docs/operations.md",
     options: "docs/options.md",
     recipes: "docs/recipes.md",
-    recovery: "docs/recovery.md",
     replicas: "docs/replicas.md",
     service: "docs/service.md",
     shards: "docs/shards.md",
     speed: "docs/speed.md",
     storage: "docs/storage.md",
     test_your_service: "docs/test-your-service.md",
-    testing: "docs/testing.md",
     tls: "docs/tls.md",
+    troubleshooting: "docs/troubleshooting.md",
     tutorial: "docs/tutorial.md",
-    ui: "docs/ui.md",
     upgrading: "docs/upgrading.md",
 }

@@ -9,7 +9,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Server`] has the options, such as TLS. `docs/etcd.md` in the repository lists the calls, and how the answers
+//! [`Server`] has the options, such as TLS. `etcd/MANUAL.md` in the repository lists the calls, and how the answers
 //! differ from etcd's.
 //!
 //! ```text

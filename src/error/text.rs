@@ -6,6 +6,11 @@ use crate::types::limits::TXN_DEPTH_MAX;
 use std::fmt;
 use std::time::Duration;
 
+pub(super) const SESSION_LOST: &str = "the session is lost: its lease could not be kept alive";
+/// An `Error` puts its cause between the two parts.
+pub(super) const AFTER_SESSION_LOST: &str =
+    "; stop the work under it, and begin again with a new session";
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -78,9 +83,7 @@ impl fmt::Display for Reason {
             Self::FutureRevision { current } => {
                 write!(f, "the revision has not happened yet: the group is at {current}")
             }
-            Self::SessionLost => {
-                f.write_str("the session is lost: its lease could not be kept alive")
-            }
+            Self::SessionLost => write!(f, "{SESSION_LOST}{AFTER_SESSION_LOST}"),
             Self::NoSpace => f.write_str(
                 "the group's quota is used up, or its leader's disk: delete keys, compact history, or give it more",
             ),

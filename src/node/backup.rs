@@ -184,7 +184,7 @@ impl Backup {
     /// ```
     pub const REVISION_BUMP: u64 = 1_000_000_000;
 
-    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::recovery) of a
+    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::backup) of a
     /// group that has lost its majority for good. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///

@@ -1,4 +1,4 @@
-//! The documented recovery of a group that has lost its majority permanently: `docs/recovery.md`.
+//! The documented recovery of a group that has lost its majority permanently: `docs/backup.md`.
 
 use crate::bad_input::builder;
 use crate::folder_backup::recover;

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/etcd.md`, with `etcdctl` against a group of three.
+//! Runs the commands of `etcd/MANUAL.md`, with `etcdctl` against a group of three.
 //!
 //! In a `console` block, a line that begins with `$ ` is a command. The lines below it have to be in its output, in that
 //! order, and `…` stands for any text. The first block starts the group.
@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-const PAGE: &str = include_str!("../../../docs/etcd.md");
+const PAGE: &str = include_str!("../../MANUAL.md");
 const PORTS: [&str; 6] = ["12379", "22379", "32379", "12380", "22380", "32380"];
 const MARK: &str = "=== next command";
 /// This command runs for a minute, so it has a test and a group of its own.

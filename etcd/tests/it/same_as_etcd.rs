@@ -1,7 +1,7 @@
 //! Sends the same random requests to etcd and to quorate, and compares the answers, with the codes and texts of errors.
 //! `SEED` repeats a run, and `REQUESTS` sets its length. `ETCD_BIN` names another etcd than the one in `PATH`.
 //!
-//! Where the two may differ, the test avoids the request or removes the field. `docs/etcd.md` has each such case in the table
+//! Where the two may differ, the test avoids the request or removes the field. `etcd/MANUAL.md` has each such case in the table
 //! "Answers that differ".
 
 use crate::kit::{Etcd, PROGRAM, Process, bytes, operation};

@@ -2,7 +2,7 @@
 //!
 //! [`Client::auth`](crate::Client::auth) manages the [`Policy`]. A remote client is known by its certificate, or logs
 //! in with [`Credentials`]. The client in a member's own process may do everything. The manual has
-//! [the steps from an open group to a protected one](crate::_docs::auth), and the right that each call needs.
+//! [the steps from an open group to a protected one](crate::_docs::auth).
 //!
 //! ```
 //! # #[tokio::main]

@@ -20,7 +20,7 @@
 //!
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
 //!
-//! The [README](_docs::readme) has a first program, and lists all pages of the manual. Continue with
+//! The [README](_docs::readme) has a first program. Continue with the [tutorial](_docs::tutorial),
 //! [A service](_docs::service) and the [guide to the API](_docs::api). [Building](_docs::building) lists
 //! the cargo features.
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

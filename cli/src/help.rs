@@ -55,7 +55,11 @@ mod tests {
             let is_hidden = arg.is_hide_set() || (is_common && !is_first);
             arg.hide(is_hidden).hide_env_values(true)
         });
-        let help = shown.term_width(0).render_help().to_string();
+        let help = shown
+            .about(command.get_long_about().or(command.get_about()).unwrap().clone())
+            .term_width(0)
+            .render_help()
+            .to_string();
         let help: String =
             help.trim_end().lines().map(|it| format!("{}\n", it.trim_end())).collect();
         let below =

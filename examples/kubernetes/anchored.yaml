@@ -57,7 +57,7 @@ spec:
       labels:
         app.kubernetes.io/name: counter
     spec:
-      terminationGracePeriodSeconds: 40 # a voter waits for a successor for up to 20 s
+      terminationGracePeriodSeconds: 40 # a replica takes up to 20 s to leave
       serviceAccountName: counter
       enableServiceLinks: false # a service named quorate-something would add variables that begin with QUORATE_
       securityContext:

@@ -1,4 +1,4 @@
-# Scrapes three members on this machine: see docs/getting-started.md.
+# Scrapes three processes of examples/service on this machine. HTTP_LISTEN gives each its port.
 global: { scrape_interval: 1s, evaluation_interval: 1s }
 rule_files: [alerts.yml]
 scrape_configs:

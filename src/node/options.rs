@@ -70,7 +70,8 @@ pub struct NodeOptions {
     pub listen: Option<String>,
     /// The address at which other members reach the node: [`NodeBuilder::advertise`].
     pub advertise: Option<String>,
-    /// Starts a group of one: [`NodeBuilder::solo`]. Exactly one of `solo`, `form`, `join` and `peers` is required.
+    /// Starts a group of one: [`NodeBuilder::solo`].
+    /// Exactly one of `solo`, `form`, `join` and `peers` is required, or else `anchor`.
     pub solo: bool,
     /// The addresses of all founders: [`NodeBuilder::form`].
     pub form: Vec<String>,

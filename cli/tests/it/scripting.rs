@@ -137,7 +137,9 @@ fn watch_runs_its_command_for_each_change_until_that_fails() {
     assert_eq!(watch(&["sh", "-c", after_signal]).stdout, "200000\n");
 
     let page = include_str!("../../../docs/cli.md");
-    let example = page.lines().find_map(|it| it.strip_prefix("quorate watch config/proxy -- "));
+    let example = page
+        .lines()
+        .find_map(|it| it.strip_prefix("quorate watch config/proxy --with-existing -- "));
     let script = format!("{} && [ $QUORATE_WATCH_TYPE = put ]", example.unwrap());
     let mut documented = command(&group, &format!("watch a1 --from {first} -- sh -c"));
     Running::start(documented.arg(script).current_dir(group.path(""))).finish().exits(1, "--from");

@@ -1,5 +1,5 @@
 //! A small service to copy: it starts from its environment, answers probes, exports metrics, and stops cleanly.
-//! `docs/getting-started.md` runs it on one machine, and `docs/kubernetes.md` in containers.
+//! `docs/kubernetes.md` runs it in containers.
 //!
 //! | variable | meaning |
 //! |---|---|

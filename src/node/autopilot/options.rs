@@ -206,7 +206,7 @@ impl Autopilot {
     }
 
     /// How long a shutdown waits for another replica to take over the data and the vote: 20 s by default. The last
-    /// replica always waits that long. Choose a time in which a new replica can start and copy the data, and let the
+    /// replica can wait that long. Choose a time in which a new replica can start and copy the data, and let the
     /// supervisor wait longer before it kills the process.
     pub fn leave_within(mut self, time: Duration) -> Self {
         self.leave_within = time;

@@ -434,7 +434,7 @@ impl Session {
     /// Opens a session with the same time to live, which replaces this one after its loss. Waits while the group is
     /// unavailable or has no space. Closing this session also ends the new session, but not sessions reopened from the
     /// new session. So after each loss, call `reopen` on the original session. Stop the work under
-    /// the new session before you close this one.
+    /// the new session before you close this one, because its locks pass on at once.
     ///
     /// # Errors
     ///

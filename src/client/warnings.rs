@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::dispatcher;
+use tracing::subscriber::NoSubscriber;
 
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Within `WARN_EVERY`, a message is logged for at most this many subjects, such as maps.
@@ -54,8 +55,8 @@ impl LastWarnings {
         }
     }
 
-    /// Logs in another thread. During an outage this thread has to drop work at the deadline of
-    /// its session, which a blocked subscriber would prevent.
+    /// Logs in a new thread. The caller's thread may also run the application's work under a lock.
+    /// If a subscriber blocked that thread, the work would not be dropped when the lock is lost.
     pub(super) fn warn_in_background(&self, message: &'static str, detail: &dyn Display) {
         if crate::world::is_simulated() {
             return self.warn_about(message, b"", detail);
@@ -67,7 +68,10 @@ impl LastWarnings {
         let subscriber = dispatcher::get_default(Clone::clone);
         let span = tracing::Span::current();
         let work = move || {
-            dispatcher::with_default(&subscriber, || span.in_scope(|| log(message, &detail)))
+            // Once any subscriber was set, `tracing` no longer forwards events to the `log` crate.
+            let _default =
+                (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+            span.in_scope(|| log(message, &detail));
         };
         // If the system refuses the thread, a later retry logs the line.
         let thread = std::thread::Builder::new().name("quorate-warn".to_owned()).spawn(work).ok();

@@ -3,9 +3,8 @@
 //! With the feature `metrics`, each meter is a handle of the recorder that is installed when the meter is made. Without
 //! the feature the methods are empty, so the recipes need no `cfg`. `docs/metrics.md` lists the names and meanings.
 //!
-//! Invariant: the value of a label is a text that the application has chosen for this purpose. The name of a
-//! lock, an election or a configuration is not the default. An application may have one for each order or tenant, and a
-//! recorder keeps each series for ever.
+//! Invariant: a label is empty unless the application or its `App` sets it. A recipe does not use
+//! its own name: there may be a lock for each order, and a recorder keeps each series for ever.
 
 #![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_variables, clippy::unused_self))]
 

@@ -155,6 +155,19 @@ async fn a_remote_client_logs_a_loss_only_after_the_work_has_stopped() {
     }
 }
 
+/// Otherwise `tracing` would stop forwarding the application's events to the `log` crate.
+#[tokio::test]
+async fn the_warnings_of_an_outage_set_no_subscriber() {
+    if is_alone("blocked::the_warnings_of_an_outage_set_no_subscriber") {
+        let (_folder, node, client) = node_and_remote_client().await;
+        let session = client.session(TTL).await.unwrap();
+        client.warn("the group stops now", "");
+        drop(node);
+        session.lost().await;
+        assert!(!tracing::dispatcher::has_been_set());
+    }
+}
+
 #[tokio::test]
 async fn work_of_a_remote_client_stops_while_the_callbacks_of_a_config_are_blocked() {
     let (_folder, node, client) = node_and_remote_client().await;

@@ -4,7 +4,7 @@ use crate::kit::*;
 use quorate::{Client, Codec, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use tokio::time::{sleep, timeout};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -84,6 +84,14 @@ fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
         (r#"[{"rate":1,"a":1}]"#.into(), vec!["0.b".into()])
     );
     assert_eq!(edited(list, |_: &mut BTreeSet<Old>| {}).1, ["0.b", "1.a"]);
+
+    let twins = r#"[{"rate":1,"id":1},{"rate":1,"id":2}]"#;
+    assert_eq!(
+        edited::<Vec<Old>>(twins, |it| it[0].rate = 2).0,
+        r#"[{"rate":2},{"rate":1,"id":2}]"#
+    );
+    let shuffled = r#"[[{"rate":1,"id":1},[1,2,3,4,5,6,7,8,9]]]"#;
+    assert!(edited::<Vec<(Old, HashSet<u8>)>>(shuffled, |_| {}).0.contains("id"));
 
     let undecodable = br#"{"rate":"fast","burst":1}"#;
     assert_eq!(Codec::Json.encode_over(&Old { rate: 1 }, undecodable).unwrap().1, ["burst"]);

@@ -9,7 +9,7 @@
 //! Each value is a slice of the JSON text. So long numbers and the order of fields stay unchanged.
 
 use serde_json::value::RawValue;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Hardly any type accepts this value.
 const PROBE: &str = r#"[{"?":[0.5,"?"]},true,"?",[[]]]"#;
@@ -208,11 +208,37 @@ fn matching_items<'s, 'a>(
     old: &'s BTreeMap<JsonStep, &str>,
     new: &BTreeMap<JsonStep, &'a str>,
 ) -> BTreeMap<&'s JsonStep, &'a str> {
-    let mut unmatched = BTreeMap::<&str, Vec<_>>::new();
-    for item in new.values().rev() {
-        unmatched.entry(item).or_default().push(*item);
+    let mut matched = BTreeMap::new();
+    let mut taken = BTreeSet::new();
+    // Prefer the same text, and among equal items the one at the same index.
+    for form in [str::to_owned, unordered] {
+        for keeps_index in [true, false] {
+            let mut free = BTreeMap::<_, Vec<_>>::new();
+            for (step, item) in new.iter().rev().filter(|(step, _)| !taken.contains(step)) {
+                free.entry((keeps_index.then_some(step), form(item))).or_default().push(step);
+            }
+            for (step, item) in old {
+                if !matched.contains_key(step)
+                    && let Some(equal) = free.get_mut(&(keeps_index.then_some(step), form(item)))
+                    && let Some(successor) = equal.pop()
+                {
+                    taken.insert(successor);
+                    matched.insert(step, new[successor]);
+                }
+            }
+        }
     }
-    old.iter().filter_map(|(step, item)| Some((step, unmatched.get_mut(item)?.pop()?))).collect()
+    matched
+}
+
+/// A text that ignores the order of fields and items, which is random in a `HashMap` or `HashSet`.
+fn unordered(json: &str) -> String {
+    let mut texts = Vec::from_iter(parts(json).into_iter().map(|(step, value)| match step {
+        JsonStep::Field(name) => format!("{name:?}:{}", unordered(value)),
+        JsonStep::Item(_) => unordered(value),
+    }));
+    texts.sort();
+    if texts.is_empty() { json.to_owned() } else { format!("({})", texts.join(",")) }
 }
 
 /// Whether two items agree in their simple fields. The round trip of a set changes the order.

@@ -306,7 +306,8 @@ impl<T: Serialize> Config<T> {
     /// a newer one. Other processes see it a moment later.
     ///
     /// Stored fields that `T` does not know [are kept](crate::Codec::encode_over). If the same bytes
-    /// are stored already, it normally writes nothing, and returns their revision.
+    /// are stored already, it returns their revision. It writes them again only if the key has a
+    /// lease, or if an [anchor](crate::_docs::anchor) cannot confirm that it has them.
     ///
     /// # Errors
     ///
@@ -339,7 +340,7 @@ impl<T: Serialize> Config<T> {
             let stored = self.encode_over(value, old.as_ref())?;
             let seen = revision_of(old.as_ref());
             let is_stored = old.as_ref().is_some_and(|it| it.value == stored && it.lease.is_none());
-            // After a recovery, an anchor cannot confirm a write of the earlier group.
+            // `saved` fails for a revision from before a recovery of the group. Write again then.
             let written = if is_stored && client.saved(seen).unless_too_large().await.is_ok() {
                 Some(seen)
             } else if conflicts < CONFLICTS_MAX {

@@ -91,7 +91,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         Action::History(Key { key }) => history(&connect().await?, &key, out).await,
         Action::Rollback(Rollback { key: Key { key }, revision }) => {
             let client = connect().await?;
-            let Some(copy) = client.get(copy_key(&key, revision.into())).await? else {
+            let Some(copy) = copy_of(&client, &key, revision.into()).await? else {
                 let error =
                     quorate::Error::from(Reason::NotInHistory { revision: revision.into() });
                 return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
@@ -99,6 +99,26 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             report_write(&client, client.put(key, copy.value).await?, out).await
         }
     }
+}
+
+/// The history's copy of the value of `revision`. A write of the same bytes shares the copy before
+/// it, which is found until the group compacts that write.
+async fn copy_of(
+    client: &Client,
+    key: &str,
+    revision: Revision,
+) -> Result<Option<KeyValue>, Failure> {
+    if let Some(copy) = client.get(copy_key(key, revision)).await? {
+        return Ok(Some(copy));
+    }
+    let written = match client.get(key).at(revision).await {
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        read => read.ok().flatten().filter(|it| it.mod_revision == revision),
+    };
+    let (copies, _) = client.range(copies(key)).read_all().await?;
+    let before =
+        copies.into_iter().rfind(|it| revision_of(key, it).is_some_and(|it| it < revision));
+    Ok(before.filter(|copy| written.is_some_and(|it| it.value == copy.value)))
 }
 
 async fn report_write(client: &Client, revision: Revision, out: Output) -> Result<(), Failure> {
@@ -181,12 +201,14 @@ async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure>
     }
     if out.is_json() {
         let each = versions.iter().map(|(revision, value)| {
+            // Scripts look for `current_revision` among the versions.
+            let revision = current.filter(|_| in_use == Some(*revision)).unwrap_or(*revision);
             let mut object = json!({ "revision": revision });
             escape::set_bytes(&mut object, "value", value);
             object
         });
         let versions: Vec<Value> = each.collect();
-        return out.json(&json!({ "current_revision": in_use.or(current), "versions": versions }));
+        return out.json(&json!({ "current_revision": current, "versions": versions }));
     }
     let mut table = Table::new(&["REVISION", "CURRENT", "VALUE"]);
     for (revision, value) in versions {

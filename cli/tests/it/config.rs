@@ -94,6 +94,11 @@ async fn a_conditional_write_of_the_same_value_counts_as_accepted_and_a_watch_be
     set().exits(11, "the condition does not hold");
     assert_eq!(group.run(&["config", "get", "a", "--json"]).ok().json()["is_accepted"], true);
     assert!(group.run(&["config", "history", "a"]).ok().stdout.contains("yes"));
+    let history = group.run(&["config", "history", "a", "--json"]).ok().json();
+    let current = &history["current_revision"];
+    assert_eq!(revisions(&history), [current]);
+    group.run(&["config", "set", "a", "8", "--if-revision", &current.to_string()]).ok();
+    group.run(&["config", "rollback", "a", &current.to_string()]).ok();
     let watch = Running::start(&mut group.command(&["watch", "a", "--with-existing"]));
     assert!(watch.stdout_line("put").ends_with('7'));
 }

@@ -40,8 +40,9 @@ pub(super) struct UnknownFields<'a> {
     round_trip: RoundTrip<'a>,
     /// The path of each unknown field, by the position of its value in `stored`.
     paths: BTreeMap<usize, String>,
-    /// The paths of the suspects that were left when the probes stopped.
-    undecided: Vec<String>,
+    /// The paths of the suspects that were left when the probes stopped, and for each whether
+    /// the type reads a field of its name somewhere.
+    undecided: Vec<(String, bool)>,
 }
 
 /// A field of the stored value, and the object of the new value that gets it.
@@ -57,6 +58,7 @@ impl<'a> UnknownFields<'a> {
         let known = round_trip(stored)?;
         let mut groups = VecDeque::from([suspects(stored, &known, "")]);
         let mut paths = BTreeMap::new();
+        let mut read_names = BTreeSet::new();
         let mut probes_left = PROBED_BYTES_MAX / stored.len().max(1);
         while probes_left > 0
             && let Some(mut group) = groups.pop_front()
@@ -71,16 +73,22 @@ impl<'a> UnknownFields<'a> {
             } else if let [only] = &group[..] {
                 groups.push_back(suspects(only.value, "", &inner_path(&only.parent, &only.name)));
             } else {
+                if group.iter().all(|it| it.name == group[0].name) {
+                    read_names.insert(group[0].name.clone());
+                }
                 groups.extend([second_half(&mut group), group]);
             }
         }
-        let undecided = groups.iter().flatten().map(Suspect::path).collect();
+        let undecided =
+            groups.iter().flatten().map(|it| (it.path(), read_names.contains(&it.name))).collect();
         Some(Self { stored, known, round_trip, paths, undecided })
     }
 
-    /// Includes the undecided suspects, so that no unknown field goes unnamed.
+    /// Includes the undecided suspects, unless the type reads a field of that name.
     pub(super) fn into_paths(self) -> Vec<String> {
-        self.paths.into_values().chain(self.undecided).collect()
+        let likely =
+            self.undecided.into_iter().filter_map(|(path, is_read)| (!is_read).then_some(path));
+        self.paths.into_values().chain(likely).collect()
     }
 
     /// Returns `new` with the unknown fields, if it gets any, and the paths of those that it lacks.
@@ -97,7 +105,8 @@ impl<'a> UnknownFields<'a> {
         for added in additions.iter().filter(|_| merged.is_some()) {
             self.paths.remove(&position(self.stored, added.value));
         }
-        (merged, self.into_paths())
+        let undecided = self.undecided.into_iter().map(|(path, _)| path);
+        (merged, self.paths.into_values().chain(undecided).collect())
     }
 
     /// The three texts are the same part of the stored value, its round trip, and the new value.

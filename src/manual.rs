@@ -57,3 +57,20 @@ documents! {
     tutorial: "docs/tutorial.md",
     upgrading: "docs/upgrading.md",
 }
+
+// Released versions have these modules, so the documentation of other crates may link to them.
+
+/// See `etcd/MANUAL.md` in the repository.
+pub mod etcd {}
+/// See `etcd/MODEL.md` in the repository.
+pub mod etcd_model {}
+/// See [the tutorial](crate::_docs::tutorial).
+pub mod getting_started {}
+/// See [Monitoring](crate::_docs::health) and [Troubleshooting](crate::_docs::troubleshooting).
+pub mod logging {}
+/// See [Backup and recovery](crate::_docs::backup).
+pub mod recovery {}
+/// See `tests/README.md` in the repository.
+pub mod testing {}
+/// See [The command line](crate::_docs::cli).
+pub mod ui {}

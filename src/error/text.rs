@@ -67,7 +67,7 @@ impl fmt::Display for Reason {
             | Self::BackupDamaged { detail, .. }
             | Self::UnreadableFormat { detail } => f.write_str(detail),
             Self::PlaintextRefused { address } => {
-                write!(f, "{address} is not loopback: set QUORATE_SECRET, give it certificates with tls(), or allow unencrypted traffic with plaintext()")
+                write!(f, "{address} is not loopback: give it a secret or certificates with tls() (with from_env: QUORATE_SECRET), or allow unencrypted traffic with plaintext()")
             }
             Self::KeyNotFound => {
                 f.write_str("the key, whose value or lease is to be kept, does not exist")

@@ -104,7 +104,7 @@ mod tests {
     use super::super::{Options, Sync, close, open};
     use super::*;
     use std::fs;
-    use std::time::{Duration, SystemTime};
+    use std::time::Duration;
 
     const OPTIONS: Options =
         Options { map_bytes: 16 << 20, tables: 1, readers: 1000, sync: Sync::LastCommitMayBeLost };
@@ -150,7 +150,7 @@ mod tests {
         open_and_close(folder.path(), OPTIONS);
         let table = folder.path().join(TABLE);
         let changed = || fs::metadata(&table).unwrap().modified().unwrap();
-        let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(1);
+        let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1);
         File::options().write(true).open(&table).unwrap().set_modified(long_ago).unwrap();
         reserve(folder.path(), OPTIONS.readers).unwrap();
         assert_eq!(changed(), long_ago);

@@ -9,6 +9,7 @@
 //! Each value is a slice of the JSON text. So long numbers and the order of fields stay unchanged.
 
 use serde_json::value::RawValue;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Hardly any type accepts this value.
@@ -123,7 +124,7 @@ impl<'a> UnknownFields<'a> {
         }
         let known_parts = parts(known);
         let new_parts = parts(new);
-        let items = matching_items(&known_parts, &new_parts);
+        let items = LazyCell::new(|| matching_items(&known_parts, &new_parts));
         for (step, value) in parts(old) {
             let known = known_parts.get(&step).copied().unwrap_or_default();
             let successor = match step {

@@ -117,7 +117,7 @@ async fn an_invalid_listen_address_is_refused() {
 #[tokio::test]
 async fn listening_on_a_public_address_without_tls_needs_the_plaintext_option() {
     let folder = tempfile::tempdir().unwrap();
-    let text = "0.0.0.0:0 is not loopback: set QUORATE_SECRET, give it certificates with tls(), or allow unencrypted traffic with plaintext()";
+    let text = "0.0.0.0:0 is not loopback: give it a secret or certificates with tls() (with from_env: QUORATE_SECRET), or allow unencrypted traffic with plaintext()";
     let started = builder(folder.path()).listen("0.0.0.0:0").solo().await;
     let error = refused(started, ErrorKind::InvalidInput, text);
     assert_eq!(*error.reason(), Reason::PlaintextRefused { address: "0.0.0.0:0".into() });

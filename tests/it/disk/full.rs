@@ -2,6 +2,7 @@
 
 use crate::bad_input::builder;
 use crate::kit::PATIENCE;
+#[cfg(target_os = "linux")]
 use crate::kit::alone::is_alone_by;
 use crate::kit::small_disk::{Disk, enter};
 use futures::future::{Either, join_all, select};

@@ -12,8 +12,12 @@ use indicatif::HumanBytes;
 use quorate::{Backup, BackupInfo, Client, Reason, Restored, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use std::{fs, io};
 use tempfile::NamedTempFile;
+
+/// The year 2001 in microseconds since 1970. A group that began at 1 never gets this far.
+const CLOCK_REVISION_MIN: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Save {
@@ -238,7 +242,25 @@ fn is_within(path: &Path, folder: &Path) -> bool {
     existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
+/// Replicas begin each group at the clock, which passes the default bump within 17 minutes.
+/// The default cannot follow the clock, because all founders need the same revision.
+fn step_for_later_group(restored: &Restored) -> Option<String> {
+    let clock = u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok()?;
+    let last = restored.backup.revision.get();
+    let has_default_bump = restored.revision.get() == last + Backup::REVISION_BUMP;
+    let is_behind = last >= CLOCK_REVISION_MIN && restored.revision.get() < clock;
+    (has_default_bump && is_behind).then(|| {
+        format!(
+            "If replicas have founded a group after this one, also through an anchor, fencing \
+             tokens would go back. Then delete the new folder, and repeat this command with \
+             --bump {}",
+            clock - last
+        )
+    })
+}
+
 fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<(), Failure> {
+    let steps = [step_for_later_group(restored).as_slice(), steps].concat();
     if out.is_json() {
         return out.json(&json!({
             "backup": info_json(&restored.backup),

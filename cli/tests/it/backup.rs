@@ -62,6 +62,31 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
 }
 
 #[test]
+fn a_restore_behind_the_clock_names_the_bump_that_keeps_tokens_rising() {
+    let first = Group::start(1);
+    let file = first.path("state");
+    let restore = |folder: &str, flags: &[&str]| {
+        run(quorate(&["restore", &file, folder, "--json"]).args(flags)).ok().json()
+    };
+    let advised_bump = |restored: &serde_json::Value| {
+        Some(restored["next_steps"][0].as_str()?.split_once("--bump ")?.1.to_owned())
+    };
+    first.run(&["backup", &file]).ok();
+    assert_eq!(advised_bump(&restore(&first.path("from one"), &[])), None);
+
+    let clock = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+    let an_hour_ago = (clock - 3_600_000_000).to_string();
+    let older = Group::start_with(1, false, |folder| {
+        restore(folder.to_str().unwrap(), &["--bump", &an_hour_ago]);
+    });
+    older.run(&["backup", &file, "--force"]).ok();
+    let bump = advised_bump(&restore(&first.path("behind"), &[])).unwrap();
+    let repeated = restore(&first.path("repeated"), &["--bump", &bump]);
+    assert!(repeated["revision"].as_u64().unwrap() > clock, "{repeated}");
+    assert_eq!(advised_bump(&repeated), None);
+}
+
+#[test]
 fn group_without_a_majority_is_backed_up_with_a_warning_and_recovered() {
     let mut group = Group::start(3);
     group.run(&["put", "a", "kept"]).ok();

@@ -16,6 +16,8 @@ TIMED ?=
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-anchors -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
 	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit -p ticker
+# The same selection for optimized programs, so that they share one build of the library.
+OPTIMIZED = --locked --release $(OTHER_CRATES) --features kubernetes
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
@@ -91,7 +93,8 @@ size:
 
 ## Hold 10,000 clients for ten minutes, and through a kill of each member
 fleet:
-	cargo run --locked --release -p quorate-bench -- fleet --clients 10000 --idle 600 --peers none
+	cargo build $(OPTIMIZED) --bin quorate-bench
+	$(or $(CARGO_TARGET_DIR),target)/release/quorate-bench fleet --clients 10000 --idle 600 --peers none
 
 ## Compile with the oldest supported Rust, and for Windows and macOS (needs rustup or micromamba)
 platforms:
@@ -177,14 +180,16 @@ sim-auth:
 sim-build:
 	cargo test --locked --profile sim --features sim --test sim --no-run
 
-# These runs turn off openraft's validation of its state at each access, which would take an eighth of their time.
+# Long runs turn off openraft's validation of its state at each access, which would take an eighth
+# of their time. They also accept a slower build for faster code.
 LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
-	--config profile.sim.package.validit.debug-assertions=false --features sim --test sim -- --nocapture --exact seeds
+	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
+	--features sim --test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000
 ## Simulate thousands of seeds of each scenario, as required before a release
 sim-long:
-	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG); done
+	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.
 TTL ?= 5
@@ -193,7 +198,7 @@ JOBS ?= 8
 NETWORK = tests/network/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-network-faults --jobs $(JOBS) $(OPTIONS)
 ## Run real processes behind firewalls and proxies that fail (needs root, iproute2 and nftables)
 network:
-	cargo build --locked --release -p quorate-network-faults
+	cargo build $(OPTIMIZED) --bin quorate-network-faults
 	$(NETWORK) --ttl $(TTL) $(FAULTS)
 
 # This uses the debug build, which `make verify` has already made.
@@ -205,7 +210,7 @@ network-worst:
 ROUNDS ?= 20
 ## Measure how soon an election has a new leader, and how soon writes succeed after Raft's leader ends
 takeover:
-	cargo build --locked --release -p quorate-network-faults
+	cargo build $(OPTIMIZED) --bin quorate-network-faults
 	for role in hf hl; do \
 		$(NETWORK) --ttl 1 --rounds $(ROUNDS) --roles $$role kill:3 kill:3@mesh pod:3 stop:3 drop:3 || exit 1; \
 		$(NETWORK) --ttl 5 --rounds $(ROUNDS) --roles $$role shutdown return panic kill:0 || exit 1; \
@@ -214,7 +219,8 @@ takeover:
 	$(NETWORK) --ttl 1 --rounds $(ROUNDS) c-kill:3 c-kill:3@mesh c-pod:3 c-stop:3 c-drop:3
 	$(NETWORK) --ttl 5 --rounds $(ROUNDS) c-return c-panic
 	$(NETWORK) --ttl 5 --rounds $(ROUNDS) --detect-exits c-kill:2
-	cargo run --locked --release -p quorate-bench -- \
+	cargo build $(OPTIMIZED) --bin quorate-bench
+	$(or $(CARGO_TARGET_DIR),target)/release/quorate-bench \
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
 # `tests/replicas/run --help` explains the scenarios. The number after a colon is the number of rounds.
@@ -231,7 +237,7 @@ replicas:
 cluster:
 	tests/cluster/cluster check
 	python3 -B tests/cluster/judge_test.py
-	$(if $(PROGRAMS),,cargo build --locked --release -p quorate-cli -p quorate-example-service -p quorate-anchors -p ticker --features kubernetes)
+	$(if $(PROGRAMS),,cargo build $(OPTIMIZED) --bin quorate --bin quorate-example-service --bin ticker --bin check-kubernetes-anchor)
 	tests/cluster/run $(SCENARIOS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
@@ -265,8 +271,7 @@ audit:
 BUG_SEEDS ?= 1000
 ## Enable each known bug in turn, and check that the simulation finds it
 bugs:
-	BUG_SEEDS=$(BUG_SEEDS) $(if $(BUG),BUG=$(BUG)) \
-		cargo test --locked --profile sim --features sim --test sim -- --nocapture bugs_are_found
+	BUG_SEEDS=$(BUG_SEEDS) $(if $(BUG),BUG=$(BUG)) $(LONG) bugs_are_found
 
 # After a finding, the remaining fuzzers still run, and make fails at the end. See fuzz/README.md.
 SECONDS ?= 60

@@ -8,7 +8,10 @@
 macro_rules! documents {
     ($($module:ident: $path:literal,)*) => {
         macro_rules! links {
-            () => { concat!($("[", $path, "]: crate::_docs::", stringify!($module), "\n",)* "\n") };
+            () => { concat!(
+                $("[", $path, "]: crate::_docs::", stringify!($module), "\n",)*
+                "[docs/SUMMARY.md]: crate::_docs\n\n"
+            ) };
         }
         $(
             #[doc = links!()]

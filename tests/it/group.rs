@@ -2,7 +2,7 @@
 
 use crate::kit::group::Nodes;
 use crate::kit::proxy::Proxy;
-use crate::kit::{CALM, HEARTBEAT, addresses, is_thorough};
+use crate::kit::{CALM, HEARTBEAT, PATIENCE, addresses, is_thorough};
 use futures::TryStreamExt;
 use futures::future::join_all;
 use quorate::{
@@ -128,8 +128,9 @@ async fn requests_that_are_not_polled_do_not_block_others() {
     let group = Nodes::start(3).await;
     let follower = (group.leader().await + 1) % 3;
     let client = group.client(follower);
-    let mut begun: Vec<_> =
-        (0..64).map(|n| client.put(format!("begun/{n}"), "v").into_future()).collect();
+    // All timeouts begin at the first poll, and the writes then run one after the other.
+    let begin = |n| client.put(format!("begun/{n}"), "v").timeout(PATIENCE).into_future();
+    let mut begun: Vec<_> = (0..64).map(begin).collect();
     for write in &mut begun {
         assert!(futures::poll!(write).is_pending());
     }

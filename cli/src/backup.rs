@@ -8,11 +8,11 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table, hex};
 use crate::survey::{Survey, confirm_majority};
 use crate::{progress, typed};
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, HumanDuration};
 use quorate::{Backup, BackupInfo, Client, Reason, Restored, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tempfile::NamedTempFile;
 
@@ -242,25 +242,28 @@ fn is_within(path: &Path, folder: &Path) -> bool {
     existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
-/// Replicas begin each group at the clock, which passes the default bump within 17 minutes.
-/// The default cannot follow the clock, because all founders need the same revision.
-fn step_for_later_group(restored: &Restored) -> Option<String> {
+/// Replicas begin the revisions of each new group at the clock, in microseconds. So a later group
+/// can be far above the restored one. The default bump cannot follow the clock, because all
+/// founders need the same revision.
+fn warning_of_later_group(restored: &Restored) -> Option<String> {
     let clock = u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok()?;
     let last = restored.backup.revision.get();
-    let has_default_bump = restored.revision.get() == last + Backup::REVISION_BUMP;
-    let is_behind = last >= CLOCK_REVISION_MIN && restored.revision.get() < clock;
-    (has_default_bump && is_behind).then(|| {
+    let behind = clock.checked_sub(restored.revision.get())?;
+    (last >= CLOCK_REVISION_MIN).then(|| {
         format!(
-            "If replicas have founded a group after this one, also through an anchor, fencing \
-             tokens would go back. Then delete the new folder, and repeat this command with \
-             --bump {}",
+            "warning: if replicas have founded a group in the last {}, also through an anchor, \
+             fencing tokens go back. In that case stop all replicas, and use another new folder \
+             with --bump {}, the same on all founders",
+            HumanDuration(Duration::from_micros(behind)),
             clock - last
         )
     })
 }
 
 fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<(), Failure> {
-    let steps = [step_for_later_group(restored).as_slice(), steps].concat();
+    if let Some(warning) = warning_of_later_group(restored) {
+        out.note(warning);
+    }
     if out.is_json() {
         return out.json(&json!({
             "backup": info_json(&restored.backup),

@@ -65,25 +65,22 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
 fn a_restore_behind_the_clock_names_the_bump_that_keeps_tokens_rising() {
     let first = Group::start(1);
     let file = first.path("state");
-    let restore = |folder: &str, flags: &[&str]| {
-        run(quorate(&["restore", &file, folder, "--json"]).args(flags)).ok().json()
-    };
-    let advised_bump = |restored: &serde_json::Value| {
-        Some(restored["next_steps"][0].as_str()?.split_once("--bump ")?.1.to_owned())
-    };
+    let restore =
+        |folder: &str, flags: &[&str]| run(quorate(&["restore", &file, folder]).args(flags)).ok();
     first.run(&["backup", &file]).ok();
-    assert_eq!(advised_bump(&restore(&first.path("from one"), &[])), None);
+    assert!(!restore(&first.path("from one"), &[]).stderr.contains("--bump"));
 
     let clock = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
-    let an_hour_ago = (clock - 3_600_000_000).to_string();
+    let hours_ago = (clock - 5 * 3_600_000_000).to_string();
     let older = Group::start_with(1, false, |folder| {
-        restore(folder.to_str().unwrap(), &["--bump", &an_hour_ago]);
+        restore(folder.to_str().unwrap(), &["--bump", &hours_ago]);
     });
     older.run(&["backup", &file, "--force"]).ok();
-    let bump = advised_bump(&restore(&first.path("behind"), &[])).unwrap();
-    let repeated = restore(&first.path("repeated"), &["--bump", &bump]);
+    let warning = restore(&first.path("behind"), &[]).stderr;
+    assert!(warning.contains("in the last 5 hours"), "{warning}");
+    let (bump, _) = warning.split_once("--bump ").unwrap().1.split_once(',').unwrap();
+    let repeated = restore(&first.path("repeated"), &["--json", "--bump", bump]).json();
     assert!(repeated["revision"].as_u64().unwrap() > clock, "{repeated}");
-    assert_eq!(advised_bump(&repeated), None);
 }
 
 #[test]

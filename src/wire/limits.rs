@@ -85,6 +85,9 @@ pub(crate) struct ServerLimits {
     pub(crate) bytes_in_flight: usize,
     /// The memory for the large requests and responses of all clients together.
     pub(crate) client_bytes: usize,
+    /// How many woken tasks of clients may be in tokio's run queue. Each step of Raft waits for
+    /// that many tasks. The number only has to keep the runtime's two threads busy.
+    pub(crate) client_turns: usize,
 }
 
 impl Default for ServerLimits {
@@ -104,6 +107,7 @@ impl Default for ServerLimits {
             follows: 256,
             bytes_in_flight: 64 * 1024 * 1024,
             client_bytes: 256 * 1024 * 1024,
+            client_turns: 16,
         }
     }
 }

@@ -38,6 +38,7 @@ use super::shortage::{self, Spares};
 use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
+use super::turns::Turns;
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::Layout;
 use crate::erased::{Tasks, boxed};
@@ -107,6 +108,7 @@ pub(crate) fn serve_with(
         refusing: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         clients: clients.clone(),
         client_memory: ClientMemory::new(limits.client_bytes),
+        client_turns: Turns::new(limits.client_turns),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
         snapshot: slots(limits.snapshot_connections),
@@ -184,6 +186,7 @@ impl Server {
 /// The state that all connection tasks of one server share.
 struct ServerContext {
     client_memory: ClientMemory,
+    client_turns: Turns,
     handler: Arc<dyn Handler>,
     security: Security,
     handshakes: Arc<Semaphore>,
@@ -298,7 +301,12 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
             let service = context.handler.service(caller, shown, end.clone());
             let handler = (service, end, context.handler.traffic());
             connection.memory = (caller == 0).then(|| context.client_memory.part());
-            serve_rpc(connection, level, handler, &context.limits, shutdown).await;
+            // A call of a member can carry the renewals of thousands of clients, so it never waits.
+            let turns =
+                if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
+            let served =
+                pin!(serve_rpc(connection, level, handler, &context.limits, &turns, shutdown));
+            turns.clone().run(served).await;
         }
         ConnectionKind::Peer(kind) => {
             let stopping = shutdown.clone().stopping();

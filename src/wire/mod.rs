@@ -32,6 +32,7 @@
 //! | [`peer`] | calls between members: Raft messages and snapshots |
 //! | [`limits`] | all size limits, count limits and timeouts, with their reasons |
 //! | [`memory`] | the memory that all clients of a server share |
+//! | [`turns`] | keeps the tasks of many clients from delaying Raft |
 //! | [`blocking`] | sends a client's last writes, even after its tokio runtime has shut down |
 //! | [`runtime`] | checks that a client's tokio runtime has timers and I/O |
 //!
@@ -76,6 +77,8 @@ pub(crate) mod tests;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
+#[cfg(any(test, feature = "node"))]
+mod turns;
 mod unsent;
 
 pub(crate) use batcher::{BatchLimits, BatchOutcome, BatchSender, Batcher};

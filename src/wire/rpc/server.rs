@@ -24,6 +24,7 @@ use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::memory::{ClientMemory, SMALL_BYTES};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
+use crate::wire::turns::Turns;
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::{BoxFuture, poll_immediate};
@@ -99,6 +100,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
     level: Level,
     (service, end, traffic): (Service, SilentEnd, Traffic),
     bounds: &ServerLimits,
+    turns: &Turns,
     shutdown: ShutdownSignal,
 ) {
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
@@ -151,7 +153,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
                 if !(is_small && has_budget_remaining())
                     || poll_immediate(&mut handler).await.is_none()
                 {
-                    handlers.spawn_boxed(handler, None);
+                    handlers.spawn(turns.clone().run(handler));
                 }
             }
             Some(Err(error)) => {

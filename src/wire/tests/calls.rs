@@ -388,3 +388,33 @@ async fn a_member_counts_as_exited_only_if_it_refuses_connections_while_another_
     other.server.shutdown(TIMEOUT).await;
     assert!(!connections.has_ended(1, &ended).await, "the client's own sidecar may refuse");
 }
+
+#[tokio::test]
+async fn a_task_of_the_server_waits_behind_few_calls_of_clients_but_behind_all_of_members() {
+    const CALLS: usize = 50;
+    for (caller, ahead) in [(Endpoint::client(), 4), (MEMBER, CALLS)] {
+        let kit = Kit::within(ServerLimits { client_turns: 4, ..ServerLimits::default() }).await;
+        let client =
+            RpcClient::new(kit.address.clone(), caller, Security::Loopback, Handle::current());
+        let calls = futures::future::try_join_all((0..CALLS).map(|_| send_text(&client, "gate")));
+        // Each unfinished handler has a reference to the state.
+        let state = Arc::downgrade(&kit.handler);
+        let mut own = tokio::task::JoinSet::new();
+        let finished_before_own_task = async {
+            for _ in 0..CALLS {
+                kit.handler.entered.wait().await;
+            }
+            // Once this task has run, the task of each handler has had its first poll.
+            own.spawn(async { 0 });
+            own.join_next().await;
+            let before = state.strong_count();
+            kit.handler.gate.0.add_permits(CALLS);
+            own.spawn(async move { before - state.strong_count() });
+            own.join_next().await.unwrap().unwrap()
+        };
+        let (answers, finished) = futures::join!(calls, finished_before_own_task);
+        answers.unwrap();
+        // The task of the connection may have had one of the turns.
+        assert!((ahead - 1..=ahead).contains(&finished), "{finished} calls came first");
+    }
+}

@@ -1,0 +1,204 @@
+//! Keeps the tasks of thousands of clients from delaying the member's own tasks.
+//!
+//! tokio has no priorities. When the clients of a failed member arrive, each step of Raft would
+//! wait behind all of them, and the group would lose its leader. So a woken task that serves a
+//! client needs a *turn*, a permit to enter tokio's run queue. A server has only a few turns.
+//! A semaphore cannot do this: a task has to pass through the run queue to ask for a permit.
+//!
+//! ```text
+//! woken ─▶ waits for a turn ─▶ tokio's run queue ─▶ passes the turn on ─▶ is polled
+//! ```
+//!
+//! Invariants
+//! - Tasks get their turns in the order in which they were woken.
+//! - A task has a turn only while it is in the run queue. So a slow client holds up no other.
+
+use crate::poison::IgnorePoison;
+use futures::task::AtomicWaker;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
+
+/// A number of turns, and the tasks that wait for one. Clones share them.
+#[derive(Clone)]
+pub(super) struct Turns(Arc<Mutex<TurnQueue>>);
+
+struct TurnQueue {
+    free: usize,
+    /// Empty if a turn is free.
+    waiting: VecDeque<Arc<TurnWaker>>,
+}
+
+/// Takes the place of a task's waker, and wakes the task when it has a turn.
+struct TurnWaker {
+    turns: Turns,
+    task: AtomicWaker,
+    /// Locked only while `turns` is locked.
+    phase: Mutex<TurnPhase>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum TurnPhase {
+    Idle,
+    Waiting,
+    HasTurn,
+    Ended,
+}
+
+impl Turns {
+    pub(super) fn new(free: usize) -> Self {
+        Self(Arc::new(Mutex::new(TurnQueue { free, waiting: VecDeque::new() })))
+    }
+
+    /// Runs `future`, whose wake-ups wait for a turn. A woken task must poll or drop the
+    /// returned future, because only that passes its turn on.
+    pub(super) async fn run(self, mut future: impl Future<Output = ()> + Unpin) {
+        let phase = Mutex::new(TurnPhase::Idle);
+        let own = EndOnDrop(Arc::new(TurnWaker { turns: self, task: AtomicWaker::new(), phase }));
+        let waker = Waker::from(Arc::clone(&own.0));
+        poll_fn(|cx| {
+            own.0.task.register(cx.waker());
+            own.0.pass_turn(TurnPhase::Idle);
+            Pin::new(&mut future).poll(&mut Context::from_waker(&waker))
+        })
+        .await;
+    }
+}
+
+impl TurnWaker {
+    /// Enters the phase `to` if the phase is `from`. Returns whether it was.
+    fn advance(&self, from: TurnPhase, to: TurnPhase) -> bool {
+        let mut phase = self.phase.lock().ignore_poison();
+        let matches = *phase == from;
+        if matches {
+            *phase = to;
+        }
+        matches
+    }
+
+    /// Enters `phase`. If this task had a turn, the first waiting task gets it.
+    fn pass_turn(&self, phase: TurnPhase) {
+        let mut queue = self.turns.0.lock().ignore_poison();
+        let before = std::mem::replace(&mut *self.phase.lock().ignore_poison(), phase);
+        if before != TurnPhase::HasTurn {
+            return;
+        }
+        while let Some(next) = queue.waiting.pop_front() {
+            if next.advance(TurnPhase::Waiting, TurnPhase::HasTurn) {
+                drop(queue);
+                return next.task.wake();
+            }
+        }
+        queue.free += 1;
+    }
+}
+
+impl Wake for TurnWaker {
+    fn wake(self: Arc<Self>) {
+        let mut queue = self.turns.0.lock().ignore_poison();
+        if queue.free > 0 && self.advance(TurnPhase::Idle, TurnPhase::HasTurn) {
+            queue.free -= 1;
+            drop(queue);
+            self.task.wake();
+        } else if self.advance(TurnPhase::Idle, TurnPhase::Waiting) {
+            queue.waiting.push_back(Arc::clone(&self));
+        }
+    }
+}
+
+/// Passes on the turn of a task that ends or is aborted.
+struct EndOnDrop(Arc<TurnWaker>);
+
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        self.0.pass_turn(TurnPhase::Ended);
+        // `waiting` may still list this task, whose memory is not freed while it has a waker.
+        self.0.task.take();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::erased::Tasks;
+    use futures::FutureExt;
+    use futures::channel::oneshot;
+    use std::time::Duration;
+    use tokio::task::yield_now;
+    use tokio::time::{sleep, timeout};
+
+    fn free_and_waiting(turns: &Turns) -> (usize, usize) {
+        let queue = turns.0.lock().unwrap();
+        (queue.free, queue.waiting.len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tasks_run_in_the_order_of_their_wake_ups_and_another_task_overtakes_them() {
+        let turns = Turns::new(2);
+        let order = Arc::new(Mutex::new(String::new()));
+        let mut tasks = Tasks::default();
+        let mut wake_ups = Vec::new();
+        for name in "abcdeR".chars() {
+            let (wake_up, woken) = oneshot::channel::<()>();
+            let order = Arc::clone(&order);
+            let task = woken.map(move |_| order.lock().unwrap().push(name));
+            match name {
+                'R' => tasks.spawn(task),
+                _ => tasks.spawn(turns.clone().run(task)),
+            }
+            wake_ups.push(wake_up);
+        }
+        sleep(Duration::from_secs(1)).await;
+        drop(wake_ups);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(*order.lock().unwrap(), "abRcde");
+    }
+
+    #[test]
+    fn no_turn_is_lost_if_a_task_is_dropped_or_polled_while_it_waits_or_has_a_turn() {
+        let turns = Turns::new(1);
+        let wakers = Mutex::new(Vec::new());
+        let wake_all = || wakers.lock().unwrap().iter().for_each(Waker::wake_by_ref);
+        let [first, second, mut third] = [(); 3].map(|()| {
+            let mut task = Box::pin(turns.clone().run(poll_fn(|cx| {
+                wakers.lock().unwrap().push(cx.waker().clone());
+                std::task::Poll::Pending
+            })));
+            assert!(task.as_mut().now_or_never().is_none());
+            task
+        });
+        wake_all();
+        wake_all();
+        assert_eq!(free_and_waiting(&turns), (0, 2));
+        assert!(third.as_mut().now_or_never().is_none());
+        wake_all();
+        drop(second);
+        drop(first);
+        assert_eq!(free_and_waiting(&turns).0, 0, "the third task has the turn");
+        drop(third);
+        wake_all();
+        assert_eq!(free_and_waiting(&turns), (1, 0));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn no_wake_up_is_lost_between_threads() {
+        let turns = Turns::new(2);
+        let permits = Arc::new(tokio::sync::Semaphore::new(8));
+        let mut tasks = Tasks::default();
+        for _ in 0..100 {
+            let permits = Arc::clone(&permits);
+            tasks.spawn(turns.clone().run(Box::pin(async move {
+                for _ in 0..200 {
+                    let _permit = permits.acquire().await.unwrap();
+                    yield_now().await;
+                }
+            })));
+        }
+        while let Some(ended) = timeout(Duration::from_secs(60), tasks.join_next()).await.unwrap() {
+            ended.unwrap();
+        }
+        assert_eq!(free_and_waiting(&turns), (2, 0));
+    }
+}

@@ -30,14 +30,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 /// An alarm is raised when the state's size reaches one of these percentages of the quota. The alarm is cleared only
 /// when the size falls `QUOTA_MARGIN` percentage points below that threshold, so that it does not flap.
 const QUOTA_MARKS: [u8; 2] = [80, 90];
 const QUOTA_MARGIN: u8 = 2;
-/// How often a crowded member counts the watches. Counting visits the stream of each client.
-const COUNT_WATCHES_EVERY: Duration = Duration::from_secs(5);
 /// A new group switches authentication on within this time. `AuthIsOff` is raised only later.
 const PROTECTING_TIME: Duration = Duration::from_secs(5);
 
@@ -54,7 +52,6 @@ pub(crate) struct Monitor {
     members: BTreeMap<u64, (bool, String)>,
     has_failed: bool,
     was_ready: bool,
-    watches_counted: Instant,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
     confirmation: Tasks,
     disk_speed: DiskSpeed,
@@ -72,7 +69,6 @@ impl Monitor {
             members: BTreeMap::new(),
             has_failed: false,
             was_ready: false,
-            watches_counted: Instant::now(),
             confirmation: Tasks::default(),
             disk_speed: DiskSpeed::new(),
             nearly_full: LoggedCondition::new(Duration::ZERO),
@@ -278,13 +274,7 @@ impl Monitor {
         alarms
     }
 
-    fn count_watches(&mut self) {
-        if self.context.observation.loads.is_crowded()
-            && self.watches_counted.elapsed() < COUNT_WATCHES_EVERY
-        {
-            return;
-        }
-        self.watches_counted = Instant::now();
+    fn count_watches(&self) {
         let (watches, meters) = (self.context.state.watches.load(), &self.context.state.meters);
         meters.set(Gauged::Watches, watches.all);
         meters.set(Gauged::WatchesBehind, watches.behind);

@@ -23,9 +23,6 @@ use std::time::Duration;
 /// The pause after a check, and the further pause if nothing fails. Jitter cuts both by up to half.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// At a member with this many connections, a client whose renewals succeed skips two of three
-/// checks. The renewals show that the member answers, and that it reaches the leader.
-const MANY_CONNECTIONS: u64 = 256;
 
 impl Routing {
     /// Makes the next check a full one, and brings it forward.
@@ -61,16 +58,8 @@ impl Routing {
             if std::mem::take(&mut self.is_in_doubt) {
                 self.checked_members = None;
             }
-            let has_renewed = std::mem::take(&mut self.has_renewed);
-            let skips_left = std::mem::take(&mut self.skips_left);
-            match self.checked_members {
-                Some(_) if has_renewed && skips_left > 0 => {
-                    self.skips_left = skips_left - 1;
-                    self.end_check();
-                }
-                Some(_) => self.check(Step::Load, self.current.clone()),
-                None => self.check(Step::Status, self.current.clone()),
-            }
+            let step = self.checked_members.as_ref().map_or(Step::Status, |_| Step::Load);
+            self.check(step, self.current.clone());
         }
         if self.endpoints.is_behind_proxy && self.next_reachability <= self.cx.now {
             let members = self.endpoints.members.clone();
@@ -109,7 +98,6 @@ impl Routing {
                     && !load.relays
                     && self.checked_members.as_ref() == Some(&load.members) =>
             {
-                self.skips_left = if load.connections >= MANY_CONNECTIONS { 2 } else { 0 };
                 self.take_load(load, may_move);
             }
             // An error proves nothing: a member of an older version refuses this request.

@@ -1,5 +1,4 @@
 //! The router's state machine: its state, the route of each call, and the change of the endpoint.
-//! [The router](super) lists all causes of such a change.
 //!
 //! ```text
 //! Idle ─ a check is due ─▶ Check ─ no quorum ─▶ Race ─ a winner ─▶ Check ─▶ Idle
@@ -40,10 +39,6 @@ pub(crate) struct Routing {
     pub(super) is_in_doubt: bool,
     pub(super) earliest_check: Uptime,
     pub(super) next_check: Uptime,
-    /// How many further checks a successful renewal may replace.
-    pub(super) skips_left: u8,
-    /// Whether a renewal has succeeded since a check was last due.
-    pub(super) has_renewed: bool,
     /// The members that the endpoint has listed after it has last shown a quorum.
     pub(super) checked_members: Option<Vec<(NodeId, String)>>,
     pub(super) wants_search: bool,
@@ -213,10 +208,7 @@ impl Routing {
             is_fair = true;
         }
         match (end, route.kind) {
-            (CallEnd::Renewed, _) => {
-                self.has_renewed = true;
-                self.renewal_patience = Some(route.timeout / 2);
-            }
+            (CallEnd::Renewed, _) => return self.renewal_patience = Some(route.timeout / 2),
             (CallEnd::Dropped, CallKind::Watch | CallKind::Direct { .. }) => return,
             (CallEnd::Dropped | CallEnd::Stale, _) => return self.doubt(),
             (CallEnd::WriteFailed(error), _) => self.fail(address, error),

@@ -192,21 +192,6 @@ fn a_client_in_a_crowd_waits_for_one_busy_member_unless_its_sessions_are_short()
 }
 
 #[test]
-fn renewals_at_a_crowded_member_replace_two_of_three_checks() {
-    for (clients, renews, skips) in [(3000, true, true), (3000, false, false), (1, true, false)] {
-        let mut rig = Rig::of("ab");
-        rig.connections = [('a', clients), ('b', clients)].into();
-        for round in 0..7 {
-            if renews {
-                rig.end_call(&renewal(6 * SECOND), CallEnd::Renewed);
-            }
-            let transcript = if skips && round % 3 != 0 { "" } else { "load of a?" };
-            rig.expect(rig.until_check() + SECOND, transcript);
-        }
-    }
-}
-
-#[test]
 fn only_a_list_of_members_that_is_up_to_date_removes_endpoints() {
     let mut rig = Rig::new(0, "ap", "abc");
     rig.members = "de".to_owned();

@@ -85,8 +85,8 @@ pub(crate) struct ServerLimits {
     pub(crate) bytes_in_flight: usize,
     /// The memory for the large requests and responses of all clients together.
     pub(crate) client_bytes: usize,
-    /// How many woken tasks of clients may be in tokio's run queue. Each step of Raft waits for
-    /// that many tasks. The number only has to keep the runtime's two threads busy.
+    /// How many woken tasks of clients may be in tokio's run queue, ahead of those of Raft. A few
+    /// are enough to keep the runtime's threads busy.
     pub(crate) client_turns: usize,
 }
 

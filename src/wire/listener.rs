@@ -301,7 +301,7 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
             let service = context.handler.service(caller, shown, end.clone());
             let handler = (service, end, context.handler.traffic());
             connection.memory = (caller == 0).then(|| context.client_memory.part());
-            // A call of a member can carry the renewals of thousands of clients, so it never waits.
+            // Only clients wait for turns. One call of a member can renew thousands of sessions.
             let turns =
                 if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
             let served =

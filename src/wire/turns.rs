@@ -11,7 +11,8 @@
 //!
 //! Invariants
 //! - Tasks get their turns in the order in which they were woken.
-//! - A task has a turn only while it is in the run queue. So a slow client holds up no other.
+//! - A task has a turn only while it is in the run queue, and not while it waits for I/O.
+//! - The first poll of a task and its abort need no turn.
 
 use crate::poison::IgnorePoison;
 use futures::task::AtomicWaker;
@@ -52,8 +53,8 @@ impl Turns {
         Self(Arc::new(Mutex::new(TurnQueue { free, waiting: VecDeque::new() })))
     }
 
-    /// Runs `future`, whose wake-ups wait for a turn. A woken task must poll or drop the
-    /// returned future, because only that passes its turn on.
+    /// Runs `future`, whose wake-ups wait for a turn. Await the result directly: while it is not
+    /// polled, it may keep a turn from the other tasks.
     pub(super) async fn run(self, mut future: impl Future<Output = ()> + Unpin) {
         let phase = Mutex::new(TurnPhase::Idle);
         let own = EndOnDrop(Arc::new(TurnWaker { turns: self, task: AtomicWaker::new(), phase }));
@@ -114,7 +115,7 @@ struct EndOnDrop(Arc<TurnWaker>);
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.pass_turn(TurnPhase::Ended);
-        // `waiting` may still list this task, whose memory is not freed while it has a waker.
+        // `waiting` may still hold this `TurnWaker`. tokio's waker would keep the task's memory.
         self.0.task.take();
     }
 }

@@ -9,7 +9,7 @@
 //! | 1 | Every write of the record is a compare-and-swap, with a new nonce |
 //! | 2 | The leader reads the record, confirms its majority, and swaps. The permit counts from before the read |
 //! | 3 | Without a permit the leader serves nothing. No client trusts a session beyond the permit |
-//! | 4 | A replica that has watched one nonce for a whole permit may claim. Its copy has all saved writes |
+//! | 4 | A replica that has watched one nonce for a whole permit may claim. It keeps all saved writes, and no uncommitted entry |
 //! | 5 | A voter that every majority needs may stop its member and claim at once. It has every write |
 //! | 6 | At its shutdown such a voter saves everything and *closes* the record. Any replica may then claim |
 //! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
@@ -321,6 +321,21 @@ pub(crate) fn choose_source(
         Some(_) => ClaimSource::Backup,
         None => ClaimSource::Empty,
     })
+}
+
+/// Whether a successor takes an `entry` that the claimant did not know to be committed.
+///
+/// Under rule 4, a later leader may have acknowledged another write with the same revision. Clients
+/// and transactions would mistake one for the other.
+///
+/// The entries up to `saved` are safe, if the log has that position. [`choose_source`] refuses any
+/// other copy.
+pub(crate) fn takes_unconfirmed(
+    ground: ClaimGround,
+    saved: Option<CopyPosition>,
+    entry: CopyPosition,
+) -> bool {
+    ground != ClaimGround::Expired || Some(entry) <= saved
 }
 
 /// Rule 5: whether every majority of each set of `voters` includes the member `own`.

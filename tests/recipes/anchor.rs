@@ -147,6 +147,74 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
     check.await;
 }
 
+/// Kills two of three replicas, ends all faults, and gives `survivor` time to found a successor.
+async fn outlive(group: &Group, anchor: &MemoryAnchor, survivor: usize) {
+    group.kill((survivor + 1) % 3).await;
+    group.kill((survivor + 2) % 3).await;
+    group.heal().await;
+    anchor.set_fault(None);
+    group.run_for(SECOND * 55).await;
+}
+
+#[tokio::test]
+async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_a_lost_one() {
+    let anchor = MemoryAnchor::default();
+    let group = start(3, &anchor).await.unwrap();
+    let outside = group.add_client().await.unwrap();
+    let mirror = group.on(outside, async |it| it.map::<u32>("").mirror().await).await.unwrap();
+    let mirrored = || mirror.get("limit").map(|it| *it);
+    group.run_for(SECOND * 5).await;
+    // The successor would otherwise begin with a backup of the next leader.
+    anchor.set_fault(Some(AnchorFault::Away));
+    let deposed = group.leader().await;
+    let kept = group.on(deposed, async |it| it.put("limit", "1").await).await.unwrap();
+    group.isolate(deposed).await;
+    let uncommitted = group.on(deposed, async |it| it.put("limit", "2").timeout(SECOND * 3).await);
+    assert!(uncommitted.await.unwrap_err().may_have_applied());
+    let lost = group.on((deposed + 1) % 3, async |it| it.put("limit", "3").await).await.unwrap();
+    assert_eq!(lost, kept.next());
+    group.run_until(|| mirrored() == Some(3)).await;
+
+    outlive(&group, &anchor, deposed).await;
+    assert_eq!(mirrored(), Some(1));
+    let check = group.on(outside, async |client| {
+        assert_eq!(client.anchor_status().await?.unwrap().lost.unwrap().after, kept);
+        client.update_if("limit", lost, "4").await
+    });
+    assert_eq!(check.await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_surviving_follower_keeps_the_last_unsaved_write() {
+    let anchor = MemoryAnchor::default();
+    let group = start(3, &anchor).await.unwrap();
+    group.run_for(SECOND * 5).await;
+    anchor.set_fault(Some(AnchorFault::Away));
+    let leader = group.leader().await;
+    group.on(leader, async |it| it.put("unsaved", "").await).await.unwrap();
+    group.run_for(SECOND / 4).await;
+    let follower = (leader + 1) % 3;
+    outlive(&group, &anchor, follower).await;
+    assert!(group.on(follower, async |it| it.get("unsaved").await).await.unwrap().is_some());
+}
+
+/// A crash loses the latest commit index. Only the record then shows that the write is committed.
+#[tokio::test]
+async fn the_folder_of_a_killed_replica_replaces_a_missing_backup() {
+    let anchor = MemoryAnchor::default();
+    let group = start(3, &anchor).await.unwrap();
+    group.run_for(SECOND * 5).await;
+    let leader = group.leader().await;
+    group.on(leader, async |it| it.saved(it.put("saved", "").await?).await).await.unwrap();
+    for index in 0..3 {
+        group.kill(index).await;
+    }
+    anchor.delete(Backup);
+    group.restart(leader).await.unwrap();
+    group.run_for(SECOND * 55).await;
+    assert!(group.on(leader, async |it| it.get("saved").await).await.unwrap().is_some());
+}
+
 #[tokio::test]
 async fn a_short_outage_of_the_store_costs_no_session_and_a_long_one_heals() {
     let anchor = MemoryAnchor::default();

@@ -81,6 +81,16 @@ fn a_missing_or_damaged_backup_is_replaced_only_by_a_copy_with_all_saved_writes(
 }
 
 #[test]
+fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
+    let at = |index| CopyPosition::new(GROUP, LastEntry { term: 1, leader: 1, index });
+    assert!(takes_unconfirmed(ClaimGround::Expired, Some(at(5)), at(5)));
+    for saved in [None, Some(at(4))] {
+        assert!(!takes_unconfirmed(ClaimGround::Expired, saved, at(5)));
+        assert!(takes_unconfirmed(ClaimGround::NeededVoter, saved, at(5)));
+    }
+}
+
+#[test]
 fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group() {
     let mut watcher = Watcher::new();
     watcher.read(1);

@@ -10,7 +10,7 @@
 
 use super::for_anchor::last_entry;
 use super::running_member::{inspect, restore};
-use super::stopped_member::{StoppedMember, send_backup};
+use super::stopped_member::{StoppedMember, TailFilter, WHOLE_LOG, send_backup};
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -37,7 +37,7 @@ pub(crate) struct ReplicaFiles {
     pub(crate) map_bytes: usize,
 }
 
-/// What the whole log of a stopped member says.
+/// Describes the data that was read from a stopped member.
 #[derive(Clone, Debug)]
 pub(crate) struct StoppedCopy {
     pub(crate) revision: u64,
@@ -61,14 +61,14 @@ impl ReplicaFiles {
     }
 
     /// Writes the member's data to the backup file. The member can still be started again.
-    pub(crate) fn stage_member(&self) -> Result<StoppedCopy, Error> {
+    pub(crate) fn stage_member(&self, takes: TailFilter<'_>) -> Result<StoppedCopy, Error> {
         let path = self.data.join(BACKUP);
         let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
         let failure = RefCell::new(None);
         let write = |chunk: Bytes| {
             (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
         };
-        let copy = self.open()?.read(&|| true, |view, origin| {
+        let copy = self.open()?.read(takes, &|| true, |view, origin| {
             let copy = StoppedCopy::of(&view)?;
             send_backup(view, origin, CHUNK_BYTES, &write).map(|_| copy)
         });
@@ -107,7 +107,7 @@ impl ReplicaFiles {
 
     /// The member's data as a backup for an anchor.
     pub(crate) fn excerpt(&self) -> Result<(StoppedCopy, Bytes), Error> {
-        let (copy, excerpt) = self.open()?.read(&|| true, |view, origin| {
+        let (copy, excerpt) = self.open()?.read(WHOLE_LOG, &|| true, |view, origin| {
             Ok((StoppedCopy::of(&view)?, view.excerpt(origin, &|_| false, ANCHOR_BYTES_MAX)?))
         })?;
         Ok((copy, excerpt.ok_or(Reason::TooLargeToSave)?.bytes))

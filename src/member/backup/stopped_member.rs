@@ -3,6 +3,7 @@
 //! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
 //! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
 //! clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
+//! A caller that prefers losing a write to keeping an uncommitted one passes a [`TailFilter`].
 //!
 //! ```text
 //! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
@@ -17,13 +18,15 @@
 //! - Nothing is created in a folder that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
+use super::for_anchor::last_entry;
+use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::{FolderLock, MAP_STEP};
 use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
 use crate::raft::Entry;
 use crate::raft::config::Retention;
 use crate::raft::folders::{MemberFolders, refusal};
-use crate::raft::format::{entry_bytes, log_id};
+use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::identity::{Base, Records, random_u64};
 use crate::raft::log::LogStore;
 use crate::raft::state::state_machine::plain;
@@ -45,6 +48,11 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 /// node that has just stopped may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
+
+/// Whether a backup takes an entry that the member did not know to be committed. The backup ends
+/// before the first entry that is refused.
+pub(crate) type TailFilter<'a> = &'a dyn Fn(LastEntry) -> bool;
+pub(crate) const WHOLE_LOG: TailFilter<'static> = &|_| true;
 
 /// The log and the state's LMDB tables of a stopped member, opened for a backup.
 #[derive(Debug)]
@@ -96,18 +104,19 @@ impl StoppedMember {
         go_on: &dyn Fn() -> bool,
         send: &dyn Fn(Bytes) -> bool,
     ) -> Result<BackupInfo, Error> {
-        self.read(go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
+        self.read(WHOLE_LOG, go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
     }
 
-    /// Gives `work` the state after the whole log, and releases the folders.
+    /// Gives `work` the state after the log, as far as `takes` allows, and releases the folders.
     pub(super) fn read<T>(
         self,
+        takes: TailFilter<'_>,
         go_on: &dyn Fn() -> bool,
         work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
     ) -> Result<T, Error> {
         let draft = self.generations.draft();
         let done = self.origin().and_then(|origin| {
-            let store = self.with_whole_log(&draft, go_on)?;
+            let store = self.with_log(&draft, takes, go_on)?;
             work(store.view()?, &origin)
         });
         // If the draft cannot be deleted now, the next start deletes it.
@@ -165,17 +174,28 @@ impl StoppedMember {
         Ok(start..end)
     }
 
-    /// Returns tables in which the whole log is applied: the member's own tables if they lack no entry, and otherwise
-    /// an updated copy in the folder `draft`.
-    fn with_whole_log(&self, draft: &Path, go_on: &dyn Fn() -> bool) -> Result<Store, Fault> {
+    /// Returns tables in which the log is applied: the member's own tables if they lack no entry, and otherwise
+    /// an updated copy in the folder `draft`. `takes` can end the log early.
+    fn with_log(
+        &self,
+        draft: &Path,
+        takes: TailFilter<'_>,
+        go_on: &dyn Fn() -> bool,
+    ) -> Result<Store, Fault> {
         let mut missing = self.missing_entries()?;
         if missing.is_empty() {
             return Ok(self.store.clone());
         }
         let mut core = Core::new(self.store.copy_to(draft, self.map_bytes)?, random_u64())?;
-        while !missing.is_empty() {
+        let committed = self.log.committed();
+        'log: while !missing.is_empty() {
             go_on().then_some(()).ok_or_else(cancelled)?;
             for entry in self.read_entries(&missing)? {
+                if Some(entry.log_id) > committed
+                    && !takes(last_entry(Some(position(&entry.log_id))))
+                {
+                    break 'log;
+                }
                 // Check the memory use after each entry, because even a small entry can delete a range of many keys.
                 core.charge(entry_bytes(&entry));
                 core.apply(&[plain(&entry)])?;

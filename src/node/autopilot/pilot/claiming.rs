@@ -15,9 +15,9 @@ use super::{Pilot, founder};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
-    ClaimGround, ClaimSource, Claimant, Sighting, choose_source, is_needed,
+    ClaimGround, ClaimSource, Claimant, Sighting, choose_source, is_needed, takes_unconfirmed,
 };
-use crate::api::locate::GroupOrigin;
+use crate::api::locate::{GroupOrigin, LastEntry};
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
@@ -85,8 +85,13 @@ impl Pilot {
             ClaimGround::NeededVoter => Ok(ClaimSource::OwnCopy),
             _ => choose_source(&old.record, own, backup.clone().map(|it| it.map(|it| it.position))),
         };
-        let staged = match choose(CopyPosition::of(&own))? {
-            ClaimSource::OwnCopy => own.group.zip(self.stage_copy().await),
+        let staged = match (choose(CopyPosition::of(&own))?, own.group) {
+            (ClaimSource::OwnCopy, Some(group)) => {
+                let saved = old.record.saved;
+                let takes =
+                    move |it| takes_unconfirmed(ground, saved, CopyPosition::new(group, it));
+                self.stage_copy(takes).await.map(|copy| (group, copy))
+            }
             _ => None,
         };
         let has_all = |(_, it): &(_, StoppedCopy)| {
@@ -129,11 +134,14 @@ impl Pilot {
     }
 
     /// Stops the member, and stages its data. Returns `None` if its files cannot be read.
-    async fn stage_copy(&mut self) -> Option<StoppedCopy> {
+    async fn stage_copy(
+        &mut self,
+        takes: impl Fn(LastEntry) -> bool + Send + 'static,
+    ) -> Option<StoppedCopy> {
         let files = self.files();
         let staged = async {
             self.release().await?;
-            run_blocking(move || files.stage_member()).await?
+            run_blocking(move || files.stage_member(&takes)).await?
         };
         let error = match staged.await {
             Ok(copy) => return Some(copy),

@@ -18,6 +18,7 @@ use crate::api::locate::{GroupOrigin, Presence};
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
+use crate::member::backup::stopped_member::WHOLE_LOG;
 use crate::member::roster::REMEMBERED_HEARTBEATS;
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
@@ -228,7 +229,7 @@ impl Pilot {
         let base = if own.member.as_ref().is_some_and(|it| it.last_entry.is_some()) {
             self.release().await?;
             let files = self.files();
-            let recover = move || files.replace(files.stage_member()?.revision, clock);
+            let recover = move || files.replace(files.stage_member(WHOLE_LOG)?.revision, clock);
             match run_blocking(recover).await? {
                 Ok((base, kept)) => {
                     log_kept(kept);

@@ -22,6 +22,8 @@ mod auth_rules;
 mod command;
 mod command_rules;
 mod encoded;
+#[cfg(feature = "node")]
+pub(crate) mod founding;
 mod key;
 pub(crate) mod key_set;
 mod layout;

@@ -204,6 +204,12 @@ impl CopyPosition {
         Self { group: group.into(), term, leader, index }
     }
 
+    /// The entry at this position, if that is in the log of `group`.
+    pub(crate) fn entry_of(self, group: u128) -> Option<LastEntry> {
+        let Self { term, leader, index, .. } = self;
+        (self.group.id == group).then_some(LastEntry { term, leader, index })
+    }
+
     /// The position of the copy that `node` has, if any.
     pub(crate) fn of(node: &Presence) -> Option<Self> {
         Some(Self::new(node.group?, node.member.as_ref()?.last_entry?))

@@ -20,6 +20,7 @@
 //! serves at once, also during an outage of the store.
 
 use super::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase, RecordedGroup};
+use crate::api::founding::{EarlierRevisions, Tail};
 use crate::fault::{Bug, bug};
 use crate::types::LostWrites;
 use std::time::Duration;
@@ -101,6 +102,15 @@ pub(crate) struct Claimant {
 impl AnchorRules {
     pub(super) fn new(name: String, permit: Duration) -> Self {
         Self { name, permit, sighting: None, held: None, nonces: Vec::new() }
+    }
+
+    pub(crate) fn permit(&self) -> Duration {
+        self.permit
+    }
+
+    /// The interval of renewals.
+    pub(crate) fn period(&self) -> Duration {
+        self.permit / PERIODS
     }
 
     pub(crate) fn record(&self) -> Option<&AnchorRecord> {
@@ -275,10 +285,9 @@ impl AnchorRules {
         // A group makes less than one revision per microsecond of its last permit. The clock keeps
         // the revisions rising if the record was deleted.
         let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
+        let last = old.record.revision.saturating_add(unknown).max(kept);
         let first_revision = match bug(Bug::ClaimRepeatsRevisions) {
-            false => {
-                clock.max(old.record.revision.saturating_add(unknown).max(kept).saturating_add(1))
-            }
+            false => EarlierRevisions::up_to(last).first_revision(clock),
             true => old.record.revision.max(kept) + 2,
         };
         let predecessor = old.record.group.or(copy.map(|(group, _)| group));
@@ -323,19 +332,16 @@ pub(crate) fn choose_source(
     })
 }
 
-/// Whether a successor takes an `entry` that the claimant did not know to be committed.
+/// What a successor does with the tail of the claimant's log, which belongs to `group`.
 ///
-/// Under rule 4, a later leader may have acknowledged another write with the same revision. Clients
-/// and transactions would mistake one for the other.
-///
-/// The entries up to `saved` are safe, if the log has that position. [`choose_source`] refuses any
-/// other copy.
-pub(crate) fn takes_unconfirmed(
-    ground: ClaimGround,
-    saved: Option<CopyPosition>,
-    entry: CopyPosition,
-) -> bool {
-    ground != ClaimGround::Expired || Some(entry) <= saved
+/// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
+/// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
+/// the log has that position. [`choose_source`] refuses any other copy.
+pub(crate) fn tail(ground: ClaimGround, saved: Option<CopyPosition>, group: u128) -> Tail {
+    match ground {
+        ClaimGround::Expired => Tail::DropAfter(saved.and_then(|it| it.entry_of(group))),
+        ClaimGround::NeededVoter | ClaimGround::Closed => Tail::Keep,
+    }
 }
 
 /// Rule 5: whether every majority of each set of `voters` includes the member `own`.

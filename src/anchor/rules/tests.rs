@@ -82,11 +82,12 @@ fn a_missing_or_damaged_backup_is_replaced_only_by_a_copy_with_all_saved_writes(
 
 #[test]
 fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
-    let at = |index| CopyPosition::new(GROUP, LastEntry { term: 1, leader: 1, index });
-    assert!(takes_unconfirmed(ClaimGround::Expired, Some(at(5)), at(5)));
-    for saved in [None, Some(at(4))] {
-        assert!(!takes_unconfirmed(ClaimGround::Expired, saved, at(5)));
-        assert!(takes_unconfirmed(ClaimGround::NeededVoter, saved, at(5)));
+    let entry = |index| LastEntry { term: 1, leader: 1, index };
+    let at = |index| Some(CopyPosition::new(GROUP, entry(index)));
+    assert!(tail(ClaimGround::Expired, at(5), GROUP.id).takes(entry(5)));
+    for saved in [None, at(4)] {
+        assert!(!tail(ClaimGround::Expired, saved, GROUP.id).takes(entry(5)));
+        assert!(tail(ClaimGround::NeededVoter, saved, GROUP.id).takes(entry(5)));
     }
 }
 

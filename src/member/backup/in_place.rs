@@ -10,7 +10,8 @@
 
 use super::for_anchor::last_entry;
 use super::running_member::{inspect, restore};
-use super::stopped_member::{StoppedMember, TailFilter, WHOLE_LOG, send_backup};
+use super::stopped_member::{StoppedMember, send_backup};
+use crate::api::founding::{Tail, first_revision};
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -61,14 +62,14 @@ impl ReplicaFiles {
     }
 
     /// Writes the member's data to the backup file. The member can still be started again.
-    pub(crate) fn stage_member(&self, takes: TailFilter<'_>) -> Result<StoppedCopy, Error> {
+    pub(crate) fn stage_member(&self, tail: Tail) -> Result<StoppedCopy, Error> {
         let path = self.data.join(BACKUP);
         let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
         let failure = RefCell::new(None);
         let write = |chunk: Bytes| {
             (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
         };
-        let copy = self.open()?.read(takes, &|| true, |view, origin| {
+        let copy = self.open()?.read(tail, &|| true, |view, origin| {
             let copy = StoppedCopy::of(&view)?;
             send_backup(view, origin, CHUNK_BYTES, &write).map(|_| copy)
         });
@@ -107,7 +108,7 @@ impl ReplicaFiles {
 
     /// The member's data as a backup for an anchor.
     pub(crate) fn excerpt(&self) -> Result<(StoppedCopy, Bytes), Error> {
-        let (copy, excerpt) = self.open()?.read(WHOLE_LOG, &|| true, |view, origin| {
+        let (copy, excerpt) = self.open()?.read(Tail::Keep, &|| true, |view, origin| {
             Ok((StoppedCopy::of(&view)?, view.excerpt(origin, &|_| false, ANCHOR_BYTES_MAX)?))
         })?;
         Ok((copy, excerpt.ok_or(Reason::TooLargeToSave)?.bytes))
@@ -116,13 +117,7 @@ impl ReplicaFiles {
 
 /// The distance from the `last` revision of the old group to `clock`, at which the new group begins.
 fn bump(last: u64, clock: u64) -> Result<u64, Error> {
-    clock.checked_sub(last).filter(|bump| *bump > 0).ok_or_else(|| {
-        let detail = format!(
-            "the group is not founded again, because fencing tokens would go back: its revision is {last}, and the \
-             clock has only {clock} microseconds since 1970. Correct the clock"
-        );
-        Reason::BadOption { detail }.into()
-    })
+    Ok(first_revision(last, clock)? - last)
 }
 
 /// If a refounding was interrupted after it had retired the member's files, restores their backup at the revision

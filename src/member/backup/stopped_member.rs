@@ -3,7 +3,7 @@
 //! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
 //! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
 //! clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
-//! A caller that prefers losing a write to keeping an uncommitted one passes a [`TailFilter`].
+//! A caller that prefers losing a write to keeping an uncommitted one passes a [`Tail`].
 //!
 //! ```text
 //! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
@@ -19,7 +19,7 @@
 //! - All functions block, and need no runtime.
 
 use super::for_anchor::last_entry;
-use crate::api::locate::LastEntry;
+use crate::api::founding::Tail;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::{FolderLock, MAP_STEP};
 use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
@@ -48,11 +48,6 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 /// node that has just stopped may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
-
-/// Whether a backup takes an entry that the member did not know to be committed. The backup ends
-/// before the first entry that is refused.
-pub(crate) type TailFilter<'a> = &'a dyn Fn(LastEntry) -> bool;
-pub(crate) const WHOLE_LOG: TailFilter<'static> = &|_| true;
 
 /// The log and the state's LMDB tables of a stopped member, opened for a backup.
 #[derive(Debug)]
@@ -104,19 +99,19 @@ impl StoppedMember {
         go_on: &dyn Fn() -> bool,
         send: &dyn Fn(Bytes) -> bool,
     ) -> Result<BackupInfo, Error> {
-        self.read(WHOLE_LOG, go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
+        self.read(Tail::Keep, go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
     }
 
-    /// Gives `work` the state after the log, as far as `takes` allows, and releases the folders.
+    /// Gives `work` the state after the log, as far as `tail` allows, and releases the folders.
     pub(super) fn read<T>(
         self,
-        takes: TailFilter<'_>,
+        tail: Tail,
         go_on: &dyn Fn() -> bool,
         work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
     ) -> Result<T, Error> {
         let draft = self.generations.draft();
         let done = self.origin().and_then(|origin| {
-            let store = self.with_log(&draft, takes, go_on)?;
+            let store = self.with_log(&draft, tail, go_on)?;
             work(store.view()?, &origin)
         });
         // If the draft cannot be deleted now, the next start deletes it.
@@ -175,13 +170,8 @@ impl StoppedMember {
     }
 
     /// Returns tables in which the log is applied: the member's own tables if they lack no entry, and otherwise
-    /// an updated copy in the folder `draft`. `takes` can end the log early.
-    fn with_log(
-        &self,
-        draft: &Path,
-        takes: TailFilter<'_>,
-        go_on: &dyn Fn() -> bool,
-    ) -> Result<Store, Fault> {
+    /// an updated copy in the folder `draft`. `tail` can end the log early.
+    fn with_log(&self, draft: &Path, tail: Tail, go_on: &dyn Fn() -> bool) -> Result<Store, Fault> {
         let mut missing = self.missing_entries()?;
         if missing.is_empty() {
             return Ok(self.store.clone());
@@ -192,7 +182,7 @@ impl StoppedMember {
             go_on().then_some(()).ok_or_else(cancelled)?;
             for entry in self.read_entries(&missing)? {
                 if Some(entry.log_id) > committed
-                    && !takes(last_entry(Some(position(&entry.log_id))))
+                    && !tail.takes(last_entry(Some(position(&entry.log_id))))
                 {
                     break 'log;
                 }

@@ -11,7 +11,8 @@
 //! | [`options`] | the options, and the lookup of the peers |
 //! | [`keeper`], [`saver`] | read and renew the anchor's record, and write its backup |
 //! | [`list_history`] | notices a name server that limits its answers |
-//! | [`pilot`] | the task that founds, joins and leaves |
+//! | [`course`] | decides when to found, join and leave, without I/O |
+//! | [`pilot`] | the task that carries those decisions out |
 //! | [`rollout`] | whether a rolling update has to wait for this replica |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
 //! | [`route`] | sends the client's calls to the own member or to remote ones |
@@ -20,6 +21,7 @@
 //! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
 //! member and a majority of it has answered since.
 
+mod course;
 mod keeper;
 mod list_history;
 mod options;
@@ -488,7 +490,7 @@ impl Replica {
 /// peers are the application's code, and may panic.
 async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
     let report_start = async {
-        let founding = shared.roster.heartbeats(pilot::SETTLED_HEARTBEATS);
+        let founding = shared.roster.heartbeats(course::SETTLED_HEARTBEATS);
         let permit = shared.roster.anchor.as_ref().map(|it| it.permit).unwrap_or_default();
         let reporter = StartReporter::start(shared.awaited.clone(), founding + permit);
         let _ = shared.has_started.subscribe().wait_for(|it| *it).await;

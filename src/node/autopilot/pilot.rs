@@ -1,26 +1,34 @@
-//! The task of a replica: asks the others in rounds ([`asking`]), and follows the leader's instructions. [`leaderless`]
-//! has what it does without a leader, [`lost_group`] what it does without a majority, and
-//! [`leaving`] its shutdown. [`awaited`] explains a slow start, and [`probing`] decides whether a
-//! rollout has to wait. With an anchor, [`anchored`] and [`claiming`] replace the rules for
-//! founding and for a lost majority.
+//! The task of a replica. It asks the others in rounds, passes each round to the
+//! [`Course`], and takes the steps that it gets back.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`asking`] | chooses the replicas to ask, and asks them |
+//! | [`founding`] | founds a group |
+//! | [`claiming`] | claims or closes the record of an anchor |
+//! | [`own_member`] | starts and stops the member, and leaves a group |
+//! | [`leaving`] | shuts the replica down |
+//! | [`awaited`] | explains a slow start |
+//! | [`probing`] | finds out whether a rollout has to wait |
 
-mod anchored;
 mod asking;
 mod awaited;
 mod claiming;
-mod leaderless;
+mod founding;
 mod leaving;
-mod lost_group;
+mod own_member;
 mod probing;
 
-use super::list_history::ListHistory;
+use super::course::steps::{
+    Departure, Finding, Following, LeaderContact, Observed, PilotStep, ServedBy,
+};
+use super::course::{Course, CourseOptions};
 use super::options::Autopilot;
 use super::rollout::RolloutCheck;
 use super::round::Round;
 use super::route::CallRoute;
 use super::vacancy::Vacancy;
-use crate::anchor::objects::AnchorError;
-use crate::api::locate::{GroupOrigin, Instruction, LastEntry, Located, Presence};
+use crate::api::locate::{GroupOrigin, Presence};
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Lookup, connect_router};
@@ -29,27 +37,23 @@ use crate::error::{Error, ErrorKind, Fault, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::member::addresses::locator::Locator;
 use crate::member::autopilot::manager::replica_presence;
-use crate::member::backup::in_place::{self, ReplicaFiles};
 use crate::member::context::MemberContext;
 use crate::member::observation::event_log::EventLog;
 use crate::member::requests::gateway::Gateway;
 use crate::member::roster::Roster;
-use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
-use crate::node::start::{Opened, lock_folder};
-use crate::node::{Authenticator, Node, map_size};
-use crate::raft::folders::MemberFolders;
-use crate::raft::folders::retire::{self, Disposal};
-use crate::raft::identity::{Base, BootstrapRecord, Founder, random_incarnation, wall_clock};
-use crate::raft::run_blocking;
+use crate::node::builder::{Entrance, NodeBuilder};
+use crate::node::{Authenticator, Node};
+use crate::raft::folders::retire::Disposal;
+use crate::raft::identity::Base;
 use crate::types::{Consistency, GroupEvent, Problem, TxnOp};
 use crate::wire::Service;
+use asking::Contacts;
 use futures::{FutureExt, select_biased};
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 
 /// A replica that is leaving, or whose member is catching up, asks the leader this many times per heartbeat.
@@ -57,13 +61,6 @@ const URGENT_ROUNDS: u32 = 8;
 /// A change of the leader interrupts at most this many rounds in a row. A leader that has lost its majority appears and
 /// disappears again and again, and a slow round would otherwise never end.
 const INTERRUPTIONS_MAX: u32 = 3;
-/// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by
-/// default. A group that has a majority has elected a leader by then.
-pub(super) const SETTLED_HEARTBEATS: u32 = 25;
-/// The time limit for joining and for connecting, in heartbeats. A later round tries again.
-const ATTEMPT_HEARTBEATS: u32 = 25;
-/// How many retired folders a replica with an anchor keeps. Each successor group adds one.
-const RETIRED_MAX: usize = 3;
 
 /// What the task shares with the `Replica` that the application holds.
 #[derive(Debug)]
@@ -100,7 +97,8 @@ pub(super) struct Pilot {
     shared: Arc<PilotShared>,
     roster: Arc<Roster>,
     clients: RuntimeHandle,
-    locator: Locator,
+    course: Course,
+    contacts: Contacts,
     /// Except during a change of its role, a replica has either a member or a vacancy.
     node: Option<Node>,
     vacancy: Option<Vacancy>,
@@ -108,40 +106,13 @@ pub(super) struct Pilot {
     forwarding: Tasks,
     /// The restored backup in the folder, if the replica is not a member.
     restored: Option<Base>,
-    /// The addresses of the latest lookup.
-    listed: Vec<String>,
-    list_history: ListHistory,
-    /// When each address has last refused a connection, as long as the replica has not joined.
-    refused: BTreeMap<String, Instant>,
-    /// Set while this replica's address is a guess: when the list has last lacked this replica.
-    guessed_at: Option<Instant>,
-    /// The addresses of the members according to the latest answer of a member.
-    members: Vec<String>,
-    /// The address of the leader according to the latest round.
-    leader: Option<String>,
-    /// Whether the leader's latest instruction keeps the start from returning.
-    is_told_to_wait: bool,
-    /// When this replica has last asked all listed replicas.
-    searched: Option<Instant>,
-    /// The processes of the latest rounds, if those were complete and equal, and when the first of them ended.
-    unchanged: Option<(BTreeSet<u64>, Instant)>,
-    /// The last entry and the process of the best survivor in recent rounds without a leader, and when it last answered.
-    best_survivor: Option<((Option<LastEntry>, u64), Instant)>,
-    /// Since when the answers of all listed replicas have shown that the majority is lost.
-    lost_since: Option<Instant>,
-    /// When a round with the whole list has last shown that the majority is lost.
-    loss_seen: Option<Instant>,
-    /// The listed addresses whose latest answer since `lost_since` came from no member, and when.
-    without_member: BTreeMap<String, Instant>,
-    /// The group that the application has used, from when the replica forgets it until it has a
-    /// group again.
-    forgotten: Option<GroupOrigin>,
-    /// Since when only nodes of other groups have answered.
-    foreign_since: Option<Instant>,
-    /// Why and when the latest claim of the anchor's record has failed.
-    claim_failure: Option<(AnchorError, Instant)>,
+    logged: PilotConditions,
+}
+
+/// The lasting conditions that the pilot logs.
+struct PilotConditions {
     majority_lost: LoggedCondition,
-    sessions_awaited: LoggedCondition,
+    waiting: LoggedCondition,
     two_groups: LoggedCondition,
     failing: LoggedCondition,
 }
@@ -154,8 +125,19 @@ impl Pilot {
         clients: RuntimeHandle,
     ) -> Self {
         Self {
-            locator: Locator::new(builder.security.clone(), builder.timing),
-            failing: LoggedCondition::new(builder.timing.patience()),
+            course: Course::new(CourseOptions {
+                replica: shared.roster.options.clone(),
+                is_folder_durable: autopilot.is_folder_durable,
+                has_list: autopilot.has_list(),
+                source: autopilot.source(),
+            }),
+            contacts: Contacts::new(Locator::new(builder.security.clone(), builder.timing)),
+            logged: PilotConditions {
+                majority_lost: LoggedCondition::new(Duration::ZERO),
+                waiting: LoggedCondition::new(Duration::ZERO),
+                two_groups: LoggedCondition::new(Duration::ZERO),
+                failing: LoggedCondition::new(builder.timing.patience()),
+            },
             roster: Arc::clone(&shared.roster),
             builder,
             autopilot,
@@ -165,25 +147,6 @@ impl Pilot {
             vacancy: None,
             forwarding: Tasks::default(),
             restored: None,
-            listed: Vec::new(),
-            list_history: ListHistory::default(),
-            refused: BTreeMap::new(),
-            guessed_at: None,
-            members: Vec::new(),
-            leader: None,
-            is_told_to_wait: false,
-            searched: None,
-            unchanged: None,
-            best_survivor: None,
-            lost_since: None,
-            loss_seen: None,
-            without_member: BTreeMap::new(),
-            forgotten: None,
-            foreign_since: None,
-            claim_failure: None,
-            majority_lost: LoggedCondition::new(Duration::ZERO),
-            sessions_awaited: LoggedCondition::new(Duration::ZERO),
-            two_groups: LoggedCondition::new(Duration::ZERO),
         }
     }
 
@@ -228,19 +191,9 @@ impl Pilot {
             {
                 return Err(error);
             }
-            // A member knows better: an administrator may have switched authentication off since.
-            if self.node.is_none() {
-                round.nodes().for_each(|node| self.roster.learn_protection(node));
+            for step in self.decide(&round, asked) {
+                self.take(step, &round).await?;
             }
-            match self.roster.anchor.clone() {
-                None => self.act(&round).await?,
-                Some(anchor) => {
-                    if let Some(admitted) = self.obey_anchor(&anchor, &round, asked).await? {
-                        self.act(&admitted).await?;
-                    }
-                }
-            }
-            self.report_replacement()?;
             // Without a list, a replica gets a group whatever the old processes do.
             if self.autopilot.has_list() {
                 self.check_rollout(&round).await;
@@ -257,43 +210,6 @@ impl Pilot {
         Ok(())
     }
 
-    /// Starts the member that the folder holds, if there is one.
-    async fn open(&mut self) -> Result<()> {
-        let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
-        let lock = lock_folder(&data).await?;
-        let map_bytes = map_size::to_reserve(self.builder.map_bytes);
-        let clock = self.autopilot.has_list().then(wall_clock);
-        let cleared = run_blocking(move || {
-            retire::complete(&data, log_dir.as_deref())?;
-            drop(lock);
-            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
-            in_place::clear_up(&data, map_bytes, clock)?;
-            Ok::<_, Error>(retire::is_empty(&data)?)
-        });
-        if cleared.await?? {
-            return self.vacate().await;
-        }
-        self.listed = self.look_up().await.0;
-        self.start(Entrance::Resume).await
-    }
-
-    fn files(&self) -> ReplicaFiles {
-        ReplicaFiles {
-            data: self.builder.folder.clone(),
-            log_dir: self.builder.log_dir.clone(),
-            map_bytes: map_size::to_reserve(self.builder.map_bytes),
-        }
-    }
-
-    async fn prune_retired(&self) {
-        let ReplicaFiles { data, log_dir, .. } = self.files();
-        let mut folders = log_dir.into_iter().chain([data]).filter(|it| it.exists());
-        let prune = move || folders.try_for_each(|it| retire::keep_newest(&it, RETIRED_MAX));
-        if let Ok(Err(fault)) = run_blocking(prune).await {
-            tracing::warn!(error = %Error::from(fault), "retired folders cannot be deleted");
-        }
-    }
-
     fn context(&self) -> Option<Arc<MemberContext>> {
         self.node.as_ref().map(|node| Arc::clone(node.shared()))
     }
@@ -306,65 +222,114 @@ impl Pilot {
         self.roster.own().group
     }
 
-    fn set_group(&mut self, group: Option<GroupOrigin>) {
-        self.best_survivor = None;
-        self.lost_since = None;
+    /// Tells the application if `group` replaces one that the replica has given up.
+    fn set_group(&mut self, group: Option<GroupOrigin>) -> Result<()> {
         self.clients.set_group(group.map_or(0, |group| group.id));
         let mut own = self.roster.own();
-        (own.group, own.majority_lost, own.told_to_refound) = (group, None, None);
+        own.group = group;
+        own.majority_lost = None;
+        own.told_to_refound = None;
+        drop(own);
+        if let Some(new) = group
+            && self.course.note_group(new)?
+        {
+            self.shared.events.push(GroupEvent::Refounded { group: new.id });
+        }
+        Ok(())
     }
 
     fn is_served_by_member(&self) -> bool {
         matches!(*self.shared.route.borrow(), CallRoute::Member(_))
     }
 
-    async fn act(&mut self, round: &Round) -> Result<()> {
+    fn observe<'a>(&self, round: &'a Round, asked: Instant) -> Observed<'a> {
+        let served_by = match *self.shared.route.borrow() {
+            CallRoute::Member(_) => Some(ServedBy::OwnMember),
+            CallRoute::Remote(_) => Some(ServedBy::RemoteMembers),
+            CallRoute::None | CallRoute::Ended(_) => None,
+        };
+        let trouble = self.roster.anchor.as_ref().and_then(|it| it.troubles().record.clone());
+        let unanchored_caller = self.roster.own().unanchored_caller.clone();
+        Observed {
+            asked,
+            now: Instant::now(),
+            round,
+            own: self.presence(),
+            revision: self.context().map_or(0, |it| it.progress().revision.get()),
+            served_by,
+            has_started: *self.shared.has_started.borrow(),
+            is_stopping: *self.shared.stops.borrow(),
+            record_error: trouble.map(|(error, _)| error),
+            unanchored_caller,
+        }
+    }
+
+    /// Records what a round that has begun at `asked` shows, and returns the steps that follow.
+    fn decide(&mut self, round: &Round, asked: Instant) -> Vec<PilotStep> {
+        // A member knows better: an administrator may have switched authentication off since.
+        if self.node.is_none() {
+            round.nodes().for_each(|node| self.roster.learn_protection(node));
+        }
         self.look_for_two_groups(round);
-        let own = self.presence();
-        if let Some(successor) = own.group.and_then(|group| round.successor_of(group)) {
-            self.shared.route.send_replace(CallRoute::None);
-            self.retire(Disposal::Keep).await?;
-            self.leader = None;
-            self.set_group(Some(successor));
-            self.shared.events.push(GroupEvent::Refounded { group: successor.id });
-            self.roster.prompted.notify_one();
-            return self.vacate().await;
+        let seen = self.observe(round, asked);
+        let Some(anchor) = &self.roster.anchor else { return self.course.next(&seen, None) };
+        anchor.troubles().unanchored_leader =
+            round.unanchored_leader().map(|it| it.address.clone());
+        self.course.next(&seen, Some(&mut anchor.rules()))
+    }
+
+    async fn take(&mut self, step: PilotStep, round: &Round) -> Result<()> {
+        match step {
+            PilotStep::Found(ground) => self.try_founding(ground, round).await?,
+            PilotStep::Enter(group) => self.set_group(Some(group))?,
+            PilotStep::Follow(leader, following) => self.follow(&leader, following).await?,
+            PilotStep::LeaveGroup(why) => self.leave_group(why).await?,
+            PilotStep::ServeWithoutLeader => self.serve_by_member(),
+            PilotStep::ServeIfCaughtUp => self.serve_if_caught_up(),
+            PilotStep::Wait(awaiting) => self.explain(awaiting, round),
+            PilotStep::RenewPatience => self.shared.renew_patience(),
+            PilotStep::Report(finding) => self.report(finding),
+            PilotStep::Fail(error) => return Err(error),
         }
-        for founding in round.answers.values().filter_map(|(_, it)| it.founding.as_ref()) {
-            if let Some(record) = BootstrapRecord::decode(founding)
-                && record.id_by_incarnation(own.incarnation).is_some()
-                && self.roster.commit_to(record.origin(), own.incarnation)
-            {
-                return self.start(Entrance::Found(record)).await;
+        Ok(())
+    }
+
+    fn report(&mut self, finding: Finding) {
+        match finding {
+            Finding::Leader(details) => {
+                details.iter().for_each(|it| self.roster.note_leader(it));
+                self.logged.majority_lost.ends();
+                self.logged.waiting.ends();
+                let mut own = self.roster.own();
+                own.leaderless_since = None;
+                own.majority_lost = None;
+                own.told_to_refound = None;
             }
+            Finding::NoLeader => {
+                self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
+            }
+            Finding::Majority => self.roster.own().majority_lost = None,
+            Finding::NoMajority { copies, obstacle } => self.report_loss(copies, obstacle),
         }
-        let leader = round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee));
-        let named = || round.nodes().filter(|it| is_of_group(&own, it)).find_map(Presence::leader);
-        self.leader = leader.map(|it| &it.0).or_else(|| named().map(|it| &it.1)).cloned();
-        let names_members = |it: &Located| !it.members.is_empty() && is_of_group(&own, &it.callee);
-        if let Some((_, it)) = leader.or(round.answers.values().find(|(_, it)| names_members(it))) {
-            self.members = it.members.iter().map(|(_, address)| address.clone()).collect();
+    }
+
+    fn report_loss(&mut self, copies: u32, obstacle: Option<String>) {
+        let problem = Problem::MajorityLost { copies };
+        if self.logged.majority_lost.holds().is_some() {
+            let but = obstacle.as_ref().map(|it| format!(". No refounding is possible now: {it}"));
+            tracing::error!(group = self.roster.name, "{problem}{}", but.unwrap_or_default());
         }
-        if leader.is_none() && own.leader().is_none() {
-            return self.act_without_leader(round).await;
-        }
-        {
-            let mut own = self.roster.own();
-            (own.leaderless_since, own.majority_lost, own.told_to_refound) = (None, None, None);
-        }
-        (self.unchanged, self.best_survivor, self.foreign_since) = (None, None, None);
-        self.lost_since = None;
-        self.majority_lost.ends();
-        self.sessions_awaited.ends();
-        if let Some((address, located)) = leader.filter(|_| !own.leads()) {
-            self.follow(address, located).await?;
-        }
+        let mut own = self.roster.own();
+        own.majority_lost = Some(copies);
+        own.refounding_obstacle = obstacle.or((copies == 0).then(|| problem.to_string()));
+    }
+
+    fn serve_if_caught_up(&self) {
         let is_staying = self.roster.own().leaving_since.is_none();
-        let may_start = !self.is_told_to_wait || own.leads() || *self.shared.has_started.borrow();
         // A member without a permit still serves serializable reads, as of a configuration.
         let has_joined =
             |it: &MemberContext| it.health().problems.iter().all(|it| *it == Problem::NoPermit);
-        if self.context().is_some_and(|it| is_staying && may_start && has_joined(&it)) {
+        if self.context().is_some_and(|it| is_staying && has_joined(&it)) {
             match self.roster.anchor.as_ref().filter(|it| it.rules().record().is_none()) {
                 // The member has resumed from its folder, and the store's address may be wrong.
                 Some(anchor) => self.shared.awaited.set(self.awaited_of_anchor(anchor)),
@@ -372,54 +337,32 @@ impl Pilot {
             }
             self.serve_by_member();
         }
-        Ok(())
     }
 
     fn look_for_two_groups(&mut self, round: &Round) {
         round.nodes().for_each(|node| self.roster.look_for_two_groups(node));
         if !self.roster.report().sees_two_groups {
-            self.two_groups.ends();
-        } else if self.two_groups.holds().is_some() {
+            self.logged.two_groups.ends();
+        } else if self.logged.two_groups.holds().is_some() {
             tracing::error!(group = self.roster.name, "{}", crate::types::Alarm::TwoGroups);
         }
     }
 
-    /// Does what the leader at `address` has answered.
-    async fn follow(&mut self, address: &str, leader: &Located) -> Result<()> {
-        if self.group().is_none() {
-            let report = leader.callee.replica.as_ref();
-            if report.is_some_and(|it| it.options.heartbeat != self.builder.timing.heartbeat) {
-                return Err(Reason::TimingDiffers.into());
+    /// Does what the leader has asked for. After a failure, a later round tries again.
+    async fn follow(&mut self, leader: &LeaderContact, following: Following) -> Result<()> {
+        let address = &leader.address;
+        let attempt = match following {
+            Following::Stay => Ok(()),
+            Following::Connect => self.connect(leader).await,
+            Following::AskForRemoval => {
+                self.connect(leader).await.map(|()| self.roster.set_leaving(true))
             }
-            if report.is_some_and(|it| it.sees_two_groups) {
-                self.shared
-                    .awaited
-                    .set(format!("one group to join: {}", crate::types::Alarm::TwoGroups));
-                return Ok(());
-            }
-            self.set_group(leader.callee.group);
-            self.report_replacement()?;
-        }
-        if let Some(report) = &leader.callee.replica {
-            self.roster.note_leader(&report.details);
-        }
-        self.is_told_to_wait =
-            matches!(leader.instruction, Some(Instruction::Join | Instruction::Wait));
-        let attempt = match (leader.instruction, self.node.is_some()) {
-            // Delete the files only after a majority has answered. That majority has every acknowledged write.
-            (Some(Instruction::Stop), true) => match self.connect(address, leader).await {
-                Ok(()) => {
-                    self.retire(Disposal::Delete).await?;
-                    self.roster.prompted.notify_one();
-                    return self.vacate().await;
-                }
+            // Delete the files only after a majority has answered. It has every acknowledged write.
+            Following::DeleteMember => match self.connect(leader).await {
+                Ok(()) => return self.leave_group(Departure::Removed).await,
                 failed => failed,
             },
-            (Some(Instruction::Leave), true) => {
-                self.connect(address, leader).await.map(|()| self.roster.set_leaving(true))
-            }
-            (_, true) => Ok(()),
-            (Some(Instruction::Join), false) => {
+            Following::Join => {
                 if self.restored.is_some() {
                     self.retire(Disposal::Keep).await?;
                 }
@@ -431,26 +374,12 @@ impl Pilot {
                     joined => Ok(joined?),
                 }
             }
-            (Some(Instruction::Wait), false) if !*self.shared.has_started.borrow() => {
-                self.shared.awaited.set(match self.presence().address.is_empty() {
-                    true => format!(
-                        "its own address to appear in {}. Without that, set advertise",
-                        self.autopilot.source()
-                    ),
-                    false => {
-                        "the group to have its voters, and enough copies of its data".to_owned()
-                    }
-                });
-                Ok(())
-            }
-            (_, false) if matches!(*self.shared.route.borrow(), CallRoute::Remote(_)) => Ok(()),
-            (_, false) => self.connect(address, leader).await,
         };
         match attempt {
-            Ok(()) => drop(self.failing.ends()),
+            Ok(()) => drop(self.logged.failing.ends()),
             Err(error) => {
                 self.shared.awaited.set(format!("the group at {address}: {error}"));
-                if self.failing.holds().is_some() {
+                if self.logged.failing.holds().is_some() {
                     tracing::warn!(%error, "the replica cannot join or reach its group, and tries again");
                 }
             }
@@ -459,11 +388,11 @@ impl Pilot {
     }
 
     /// Sends the client's calls to remote members from now on. Fails unless the group serves a linearizable read.
-    async fn connect(&self, address: &str, leader: &Located) -> Result<()> {
+    async fn connect(&self, leader: &LeaderContact) -> Result<()> {
         let own = self.presence().member_id();
         let others =
             leader.members.iter().filter(|(id, _)| Some(*id) != own).map(|(_, it)| it.clone());
-        let endpoints = others.chain([address.to_owned()]).collect();
+        let endpoints = others.chain([leader.address.clone()]).collect();
         let (autopilot, listen) =
             (self.autopilot.clone(), self.builder.listen.clone().unwrap_or_default());
         let lookup: Lookup = Arc::new(move || {
@@ -493,125 +422,10 @@ impl Pilot {
             self.shared.has_started.send_replace(true);
         }
     }
-
-    /// Starts a member. If the folder holds none and `entrance` is `Resume`, opens a vacancy instead.
-    async fn start(&mut self, entrance: Entrance) -> Result<()> {
-        self.release().await?;
-        let mut builder = self.builder.clone();
-        if matches!(entrance, Entrance::Join(_)) {
-            builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
-        }
-        let start =
-            ReplicaStart { roster: Arc::clone(&self.roster), seeds: self.listed.clone(), entrance };
-        let node = match builder.open(Start::Replica(start)).await? {
-            Opened::Member(node) => node,
-            Opened::Vacant(restored) => {
-                self.restored = restored;
-                return self.vacate().await;
-            }
-        };
-        let (mut events, shared) = (node.events(), Arc::clone(&self.shared));
-        self.forwarding.spawn(async move {
-            while let Some(event) = events.recv().await {
-                // The replica goes on if the group removes its member. It reports its own failure by itself.
-                if !matches!(event, GroupEvent::Failed { .. }) {
-                    shared.events.push(event);
-                }
-            }
-        });
-        self.set_group(Some(node.shared().origin()));
-        self.shared.authenticator.send_replace(Some(node.authenticator()));
-        self.shared.member.send_replace(Some(Arc::clone(node.shared())));
-        (self.node, self.restored, self.searched, self.unchanged) = (Some(node), None, None, None);
-        self.roster.own().leaderless_since = None;
-        Ok(())
-    }
-
-    /// Closes the vacancy or stops the member, whichever the replica has.
-    async fn release(&mut self) -> Result<()> {
-        if let Some(vacancy) = self.vacancy.take() {
-            vacancy.close().await;
-        }
-        let Some(node) = self.node.take() else { return Ok(()) };
-        if self.is_served_by_member() {
-            self.shared.route.send_replace(CallRoute::None);
-        }
-        self.shared.member.send_replace(None);
-        self.shared.authenticator.send_replace(None);
-        // The group has usually removed the member, so its waiting requests could not succeed.
-        node.shared().end_waits();
-        let closed = node.shutdown().await;
-        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
-        for alarm in self.shared.events.alarms() {
-            self.shared.events.push(GroupEvent::AlarmCleared { alarm });
-        }
-        self.roster.forget_reports();
-        self.roster.set_leaving(false);
-        closed
-    }
-
-    /// Stops the member, if there is one, and empties the folder.
-    async fn retire(&mut self, disposal: Disposal) -> Result<()> {
-        let has_data = self.node.is_some() || self.restored.take().is_some();
-        self.release().await?;
-        let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
-        let (lock, disposal) =
-            (lock_folder(&data).await?, if has_data { disposal } else { Disposal::Delete });
-        let kept = run_blocking(move || {
-            let _lock = lock;
-            if !has_data {
-                // Another replica may have taken the log folder since this one started.
-                MemberFolders::new(&data, log_dir.as_deref())?.check()?;
-            }
-            retire::retire(&data, log_dir.as_deref(), disposal)
-        });
-        match kept.await?? {
-            Some(_) if self.roster.anchor.is_some() => self.prune_retired().await,
-            kept => log_kept(kept),
-        }
-        if has_data {
-            self.roster.own().incarnation = random_incarnation();
-        }
-        Ok(())
-    }
-
-    /// Opens the port as a replica that is not a member.
-    async fn vacate(&mut self) -> Result<()> {
-        // A start that has failed ends its runtime, and so closes its port. A simulation has no such runtime.
-        if crate::world::is_simulated() {
-            sleep(Duration::from_millis(1)).await;
-        }
-        self.roster.own().restored = self.restored.map_or(0, |base| base.revision);
-        self.vacancy = Some(Vacancy::open(&self.builder, &self.roster).await?);
-        Ok(())
-    }
-}
-
-/// Whether `node` is in the group of `own`, or in any group of that name if `own` has none yet.
-fn is_of_group(own: &Presence, node: &Presence) -> bool {
-    node.name == own.name && own.group.is_none_or(|group| node.is_in(group.id))
-}
-
-fn is_leader_for(own: &Presence, node: &Presence) -> bool {
-    node.leads() && is_of_group(own, node)
 }
 
 fn is_removal(error: &Error) -> bool {
     matches!(error.reason(), Reason::MemberRemoved { .. })
-}
-
-fn founder(node: &Presence) -> Founder {
-    Founder { address: node.address.clone(), incarnation: node.incarnation }
-}
-
-fn log_kept(folder: Option<std::path::PathBuf>) {
-    if let Some(folder) = folder {
-        tracing::warn!(
-            folder = %folder.display(),
-            "the replica's earlier data is set aside, and may have writes that its group lacks: delete the folder, or read it \
-             with `quorate recover`"
-        );
-    }
 }
 
 /// The error of a task that has ended without a result.

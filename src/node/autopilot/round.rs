@@ -11,9 +11,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Replicas without a copy assume a session with this time to live. They cannot know the sessions
+/// that were opened after their last report, and a leader before level 4 names none.
+const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
+
 /// The answers of one round.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(crate) struct Round {
     /// The nodes with this replica's group name, by process, each with the address at which it has answered. This
     /// replica is among them if it is listed.
     pub(super) answers: BTreeMap<u64, (String, Located)>,
@@ -66,6 +70,11 @@ impl Round {
 
     pub(super) fn reports(&self) -> impl Iterator<Item = &ReplicaPresence> + Clone {
         self.nodes().filter_map(|node| node.replica.as_ref())
+    }
+
+    /// A leader that has no anchor, and so needs no permit.
+    pub(super) fn unanchored_leader(&self) -> Option<&Presence> {
+        self.nodes().find(|it| it.leads() && it.anchor().is_none())
     }
 
     /// The processes that have answered, if every listed address has answered and the replica `own` is listed.
@@ -122,10 +131,10 @@ impl Round {
     }
 
     /// The median of the replicas' wall clocks, which one wrong clock among three does not affect.
-    pub(super) fn clock(&self) -> Option<u64> {
+    pub(super) fn clock(&self) -> u64 {
         let mut clocks: Vec<u64> = self.reports().map(|it| it.clock).collect();
         clocks.sort_unstable();
-        clocks.get(clocks.len() / 2).copied()
+        clocks.get(clocks.len() / 2).copied().unwrap_or_default()
     }
 
     /// The last entry and the process of the replica of `group` with the most recent log. That replica is a client if no
@@ -168,11 +177,12 @@ impl Round {
         copies.max_by_key(|member| member.last_entry).is_some_and(|it| it.voters.iter().all(holds))
     }
 
-    /// The longest time to live of a session of `group`, as far as its replicas know.
-    pub(super) fn longest_session(&self, group: GroupOrigin) -> Duration {
+    /// For how long sessions can run after the loss of `group`. `copies` counts its remaining logs.
+    pub(super) fn session_wait(&self, group: GroupOrigin, copies: u32) -> Duration {
+        let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
         let ours = self.nodes().filter(|node| node.is_in(group.id));
         let known = ours.filter_map(|node| Some(node.replica.as_ref()?.details.longest_session));
-        known.max().unwrap_or_default()
+        known.fold(unknown, Duration::max)
     }
 
     /// A group that has a member, and that a refounding has made from `group`.

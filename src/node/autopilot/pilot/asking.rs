@@ -4,15 +4,20 @@
 //! connections would disturb the election. So a replica asks the leader first, a client replica then the members, and
 //! only then all listed replicas.
 
-use super::{Pilot, URGENT_ROUNDS, is_leader_for, is_of_group};
+use super::{Pilot, URGENT_ROUNDS};
+use crate::anchor::link::AnchorLink;
 use crate::api::address;
 use crate::api::locate::{Locate, Located, Presence};
 use crate::erased::{boxed, sort_by_key};
 use crate::fault::{Bug, bug};
+use crate::member::addresses::locator::Locator;
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
+use crate::node::autopilot::course::{is_leader_for, is_of_group, serves};
+use crate::node::autopilot::list_history::ListHistory;
 use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::wire;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,12 +26,39 @@ use tokio::time::{Instant, sleep, timeout};
 /// heartbeat.
 const REQUESTS_PER_HEARTBEAT: usize = 5;
 
+/// What the pilot knows about the addresses of the replicas.
+pub(super) struct Contacts {
+    pub(super) locator: Locator,
+    /// The addresses of the latest lookup.
+    pub(super) listed: Vec<String>,
+    pub(super) list_history: ListHistory,
+    /// When each address has last refused a connection, as long as the replica has not joined.
+    pub(super) refused: BTreeMap<String, Instant>,
+    /// When this replica has last asked all listed replicas.
+    pub(super) searched: Option<Instant>,
+    /// Set while this replica's address is a guess: when the list has last lacked this replica.
+    guessed_at: Option<Instant>,
+}
+
+impl Contacts {
+    pub(super) fn new(locator: Locator) -> Self {
+        Self {
+            locator,
+            listed: Vec::new(),
+            list_history: ListHistory::default(),
+            refused: BTreeMap::new(),
+            searched: None,
+            guessed_at: None,
+        }
+    }
+}
+
 impl Pilot {
     /// The time until the next round.
     pub(super) fn pause(&self) -> Duration {
         let heartbeat = self.builder.timing.heartbeat;
         let is_leaderless = self.roster.own().leaderless_since.is_some();
-        if is_leaderless && (self.leader.is_some() || self.group().is_some()) {
+        if is_leaderless && (self.course.leader().is_some() || self.group().is_some()) {
             heartbeat
         } else if is_leaderless {
             self.search_pause()
@@ -41,7 +73,8 @@ impl Pilot {
 
     /// The time that a replica which is not a member leaves between two rounds with all listed replicas.
     fn search_pause(&self) -> Duration {
-        self.roster.heartbeats(self.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32)
+        self.roster
+            .heartbeats(self.contacts.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32)
     }
 
     #[boxed]
@@ -59,18 +92,23 @@ impl Pilot {
             return self.ask_all().await;
         }
         let own = self.presence();
-        let leader =
-            own.leader().map(|(_, address)| address.clone()).or_else(|| self.leader.clone());
+        let leader = own
+            .leader()
+            .map(|(_, address)| address.clone())
+            .or_else(|| self.course.leader().cloned());
         if own.leads() {
             let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
-            if self.searched.is_some_and(|at| at.elapsed() < every)
+            if self.contacts.searched.is_some_and(|at| at.elapsed() < every)
                 || bug(Bug::SecondGroupIsNotSought)
             {
                 return Round::default();
             }
         } else if let Some(leader) = leader {
-            let asked =
-                self.locator.ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false).await;
+            let asked = self
+                .contacts
+                .locator
+                .ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false)
+                .await;
             let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
             if round.nodes().any(|node| is_leader_for(&own, node)) {
                 return round;
@@ -93,10 +131,12 @@ impl Pilot {
                 let is_successor =
                     node.group.zip(own.group).is_some_and(|(its, own)| its.replaces(own));
                 (is_successor && node.member.is_some())
-                    || shows_leader(&own, self.leader.as_ref(), node)
+                    || shows_leader(&own, self.course.leader(), node)
             };
-            let requests = self.members.iter().map(|it| (it.clone(), Locate::of(own.clone())));
-            let asked = self.locator.ask(requests.collect(), &mut |it| has_news(&it.callee)).await;
+            let requests =
+                self.course.members().iter().map(|it| (it.clone(), Locate::of(own.clone())));
+            let asked =
+                self.contacts.locator.ask(requests.collect(), &mut |it| has_news(&it.callee)).await;
             let round =
                 Round::new(&own.name, asked, Some("only the members were asked".to_owned()));
             if round.nodes().any(has_news) {
@@ -104,7 +144,7 @@ impl Pilot {
             }
             self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
             let has_member = round.nodes().any(|it| it.member.is_some() && is_of_group(&own, it));
-            let since = if has_member { Some(began) } else { self.searched };
+            let since = if has_member { Some(began) } else { self.contacts.searched };
             if since.is_none_or(|at| at.elapsed() >= self.search_pause()) {
                 return None;
             }
@@ -117,26 +157,32 @@ impl Pilot {
     #[boxed]
     pub(super) async fn ask_all(&mut self) -> Round {
         let (own, context, failure);
-        self.searched = Some(Instant::now());
-        (self.listed, failure) = self.look_up().await;
+        self.contacts.searched = Some(Instant::now());
+        (self.contacts.listed, failure) = self.look_up().await;
         if failure.is_some() {
-            let unlisted = self.members.iter().filter(|it| !self.listed.contains(it));
-            self.listed.extend(unlisted.cloned().collect::<Vec<_>>());
+            let unlisted =
+                self.course.members().iter().filter(|it| !self.contacts.listed.contains(it));
+            self.contacts.listed.extend(unlisted.cloned().collect::<Vec<_>>());
         } else {
-            self.list_history.note(&self.listed);
+            self.contacts.list_history.note(&self.contacts.listed);
         }
         (own, context) = (self.presence(), self.context());
         // Ask the members first, and the others in an order that differs between replicas.
-        let first = self.roster.process as usize % self.listed.len().max(1);
-        self.listed.rotate_left(first);
-        sort_by_key(&mut self.listed, |address| !self.members.contains(address));
-        let hint = self.leader.clone();
+        let first = self.roster.process as usize % self.contacts.listed.len().max(1);
+        self.contacts.listed.rotate_left(first);
+        sort_by_key(&mut self.contacts.listed, |address| !self.course.members().contains(address));
+        let hint = self.course.leader().cloned();
         let seeks_address = self.seeks_address();
         let doubts_group = self.doubts_group();
         // Members join without being listed, so a cached list can lack all of them.
-        let named = hint.iter().filter(|it| doubts_group && !self.members.contains(it));
-        let unlisted = self.members.iter().chain(named).filter(|it| !self.listed.contains(it));
-        let addresses = self.listed.iter().chain(unlisted);
+        let named = hint.iter().filter(|it| doubts_group && !self.course.members().contains(it));
+        let unlisted = self
+            .course
+            .members()
+            .iter()
+            .chain(named)
+            .filter(|it| !self.contacts.listed.contains(it));
+        let addresses = self.contacts.listed.iter().chain(unlisted);
         let requests: Vec<_> = addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
         let count = requests.len();
         let mut is_enough = |Located { callee, .. }: &Located| {
@@ -147,13 +193,13 @@ impl Pilot {
                 false => !own.leads() && shows_leader(&own, hint.as_ref(), callee),
             }
         };
-        let mut asked = self.locator.ask(requests, &mut is_enough).await;
+        let mut asked = self.contacts.locator.ask(requests, &mut is_enough).await;
         let cut = (asked.len() < count).then(|| "the leader was not reached yet".to_owned());
         // An unlisted address counts only if another member still answers there.
         let is_other_member =
             |it: &Presence| it.member.is_some() && it.name == own.name && it.process != own.process;
         asked.retain(|(address, answer)| {
-            self.listed.contains(address)
+            self.contacts.listed.contains(address)
                 || answer.as_ref().is_ok_and(|it| is_other_member(&it.callee))
         });
         let round = Round::new(&own.name, asked, failure.or(cut));
@@ -163,6 +209,21 @@ impl Pilot {
         round
     }
 
+    /// Whether the replica's leader, if any, may be unable to serve. It then asks all members.
+    fn doubts_group(&self) -> bool {
+        let own = self.group().map_or(0, |it| it.id);
+        self.roster.anchor.as_ref().is_some_and(|anchor| {
+            let rules = anchor.rules();
+            let is_named = rules.record().is_none_or(|it| it.names(own));
+            (!is_named || rules.is_overdue()) && anchor.troubles().unanchored_leader.is_none()
+        })
+    }
+
+    /// Whether `node` leads the group that the record names, and has a permit.
+    fn serves_record(anchor: Option<&AnchorLink>, node: &Presence) -> bool {
+        anchor.is_some_and(|it| it.rules().record().is_some_and(|it| serves(it, node)))
+    }
+
     /// Whether this replica listens on all addresses of its host, and should now look for its own
     /// address in the list.
     fn seeks_address(&self) -> bool {
@@ -170,7 +231,7 @@ impl Pilot {
         let own = self.roster.own();
         // A slow lookup must not delay the reports of a replica that leaves.
         let is_due = |at: Instant| at.elapsed() >= every && own.leaving_since.is_none();
-        own.address.is_none() || self.guessed_at.is_some_and(is_due)
+        own.address.is_none() || self.contacts.guessed_at.is_some_and(is_due)
     }
 
     /// Takes the listed address at which this replica has answered itself.
@@ -180,7 +241,7 @@ impl Pilot {
     /// member.
     async fn find_address(&mut self, own: &Presence, round: &Round) {
         let listed = round.answers.get(&own.process).map(|(address, _)| address.clone());
-        self.guessed_at = listed.is_none().then(Instant::now);
+        self.contacts.guessed_at = listed.is_none().then(Instant::now);
         let found = match listed {
             // A member that hears its leader is reached at its recorded address, and needs no
             // guess.

@@ -11,60 +11,50 @@
 //!   group its majority back while its permit lasts.
 //! - A claim that a crash interrupts is never continued. The record then expires.
 
-use super::{Pilot, founder};
+use super::Pilot;
+use super::founding::{FirstState, Founding};
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
+use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
-    ClaimGround, ClaimSource, Claimant, Sighting, choose_source, is_needed, takes_unconfirmed,
+    ClaimGround, ClaimSource, Claimant, Sighting, choose_source, is_needed, tail,
 };
-use crate::api::locate::{GroupOrigin, LastEntry};
+use crate::api::locate::GroupOrigin;
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::backup::for_anchor::verified_revision;
 use crate::member::backup::in_place::StoppedCopy;
+use crate::node::autopilot::course::start_error;
 use crate::node::autopilot::route::CallRoute;
-use crate::node::builder::Entrance;
-use crate::raft::identity::{
-    Base, BootstrapRecord, random_incarnation, random_u64, random_u128, wall_clock,
-};
+use crate::raft::identity::{random_u64, random_u128, wall_clock};
 use crate::raft::run_blocking;
+use crate::types::GroupEvent;
 use tokio::time::{Instant, sleep};
-
-/// The data of a successor. The numbers are the revisions of the copies.
-enum FirstState {
-    Staged(u64),
-    Backup(u64, AnchorBackup),
-    /// An operator has restored a backup into the folder, and the anchor has no data.
-    Restored(Base),
-    Empty,
-}
 
 impl Pilot {
     /// Founds a successor if this replica wins the record. Otherwise it goes on as before.
     #[boxed]
-    pub(super) async fn claim(
-        &mut self,
-        anchor: &AnchorLink,
-        ground: ClaimGround,
-        old: &Sighting,
-    ) -> Result<()> {
-        let outcome = self.win_record(anchor, ground, old).await;
+    pub(super) async fn claim(&mut self, ground: ClaimGround, old: &Sighting) -> Result<()> {
+        let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
+        let outcome = self.win_record(&anchor, ground, old).await;
         anchor.prompted.notify_one();
-        if let Ok(Some((record, state))) = outcome {
+        if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
             point(Point::ClaimWritten);
-            self.claim_failure = None;
-            return self.found_successor(&record, state).await;
+            self.course.note_won_claim();
+            self.shared.route.send_replace(CallRoute::None);
+            self.announce(&record);
+            let group = GroupOrigin { id: new.id, revision: new.first_revision };
+            return self.found(Founding { group, state, reserved: None }).await;
         }
         if self.node.is_none() && self.vacancy.is_none() {
             self.open().await?;
         }
         if let Err(error) = outcome {
-            self.fail_start(&error)?;
-            if self.majority_lost.holds().is_some() {
+            start_error(*self.shared.has_started.borrow(), &error).map_or(Ok(()), Err)?;
+            if self.logged.majority_lost.holds().is_some() {
                 tracing::error!(group = self.roster.name, %error, "the replica cannot found a group");
             }
-            self.claim_failure = Some((error, Instant::now()));
+            self.course.note_failed_claim(Instant::now(), error);
         }
         Ok(())
     }
@@ -87,10 +77,13 @@ impl Pilot {
         };
         let staged = match (choose(CopyPosition::of(&own))?, own.group) {
             (ClaimSource::OwnCopy, Some(group)) => {
-                let saved = old.record.saved;
-                let takes =
-                    move |it| takes_unconfirmed(ground, saved, CopyPosition::new(group, it));
-                self.stage_copy(takes).await.map(|copy| (group, copy))
+                let staged = self.stage_copy(tail(ground, old.record.saved, group.id)).await;
+                if let Err(error) = &staged
+                    && self.logged.majority_lost.holds().is_some()
+                {
+                    tracing::error!(%error, "the replica cannot found a group from its own copy");
+                }
+                staged.ok().map(|copy| (group, copy))
             }
             _ => None,
         };
@@ -111,7 +104,10 @@ impl Pilot {
             }
             (ClaimSource::Backup, _, Ok(Some(backup))) => {
                 let revision = verified_revision(&backup.data).map_err(|it| unrestorable(&it))?;
-                (Some((backup.position.group, revision)), FirstState::Backup(revision, backup))
+                (
+                    Some((backup.position.group, revision)),
+                    FirstState::AnchorBackup(revision, backup.data),
+                )
             }
             _ => (None, restored.map_or(FirstState::Empty, FirstState::Restored)),
         };
@@ -133,64 +129,18 @@ impl Pilot {
         Ok(swapped?.then_some((swap.record, state)))
     }
 
-    /// Stops the member, and stages its data. Returns `None` if its files cannot be read.
-    async fn stage_copy(
-        &mut self,
-        takes: impl Fn(LastEntry) -> bool + Send + 'static,
-    ) -> Option<StoppedCopy> {
-        let files = self.files();
-        let staged = async {
-            self.release().await?;
-            run_blocking(move || files.stage_member(&takes)).await?
-        };
-        let error = match staged.await {
-            Ok(copy) => return Some(copy),
-            Err(error) => error,
-        };
-        if self.majority_lost.holds().is_some() {
-            tracing::error!(%error, "the replica cannot found a group from its own copy");
+    /// Tells the application that the group of `record` replaces this replica's group.
+    pub(super) fn announce(&self, record: &AnchorRecord) {
+        let Some(new) = record.group else { return };
+        let known = self.group().map(|it| it.revision);
+        if known.is_some() {
+            self.shared.events.push(GroupEvent::Refounded { group: new.id });
         }
-        None
-    }
-
-    async fn found_successor(&mut self, record: &AnchorRecord, state: FirstState) -> Result<()> {
-        let Some(group) = record.group else { return Ok(()) };
-        let first = group.first_revision;
-        let files = self.files();
-        self.shared.route.send_replace(CallRoute::None);
-        self.release().await?;
-        let (base, from) = match state {
-            FirstState::Staged(last) => {
-                (run_blocking(move || files.replace(last, first)).await??.0, "its own copy")
-            }
-            FirstState::Backup(last, backup) => {
-                let restore =
-                    move || files.stage(&backup.data).and_then(|()| files.replace(last, first));
-                (run_blocking(restore).await??.0, "the anchor's backup")
-            }
-            FirstState::Restored(base) => (base, "the restored folder"),
-            FirstState::Empty => {
-                run_blocking(move || files.set_aside()).await??;
-                (Base::empty_at(first), "no data")
-            }
-        };
-        self.prune_retired().await;
-        tracing::info!(
-            group = self.roster.name,
-            revision = first,
-            "the replica founds a group from {from}"
-        );
-        self.announce(record);
-        self.roster.own().incarnation = random_incarnation();
-        let founders = vec![founder(&self.roster.presence())];
-        let name = self.roster.name.clone();
-        self.start(Entrance::Found(BootstrapRecord {
-            group: group.id,
-            name,
-            founders,
-            base: Some(base),
-        }))
-        .await
+        let is_news = |first: u64| known.map_or(first == new.first_revision, |it| it < first);
+        if let Some(lost) = record.lost.filter(|it| is_news(it.before.get())) {
+            tracing::warn!(group = self.roster.name, "{lost}");
+            self.shared.events.push(GroupEvent::WritesLost { lost });
+        }
     }
 
     /// Stops the member `id` of `group` for good, and leaves all its data in the anchor. Retries

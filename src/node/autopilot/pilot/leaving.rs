@@ -1,15 +1,12 @@
 //! The shutdown of a replica: its member stays until the group has removed it.
 
-use super::anchored::is_left_alone;
-use super::{Pilot, URGENT_ROUNDS, is_leader_for, is_removal};
-use crate::anchor::objects::RecordPhase;
-use crate::api::locate::Instruction;
+use super::{Pilot, URGENT_ROUNDS, is_removal};
 use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::autopilot::manager::{has_vote, is_last};
 use crate::member::context::MemberContext;
-use crate::node::autopilot::round::Round;
+use crate::node::autopilot::course::leaving::{self, Closable, Parting};
 use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -58,35 +55,28 @@ impl Pilot {
         )))
     }
 
-    /// Closes the anchor's record if no other replica can take over. Returns whether the group has
-    /// ended, or `None` if the member has to wait on.
-    async fn leave_through_anchor(
-        &mut self,
-        context: &MemberContext,
-        round: &Round,
-    ) -> Option<bool> {
-        let anchor = self.roster.anchor.clone().filter(|it| !it.is_adopting)?;
-        let group = context.origin();
+    /// `None` unless the member could leave its data in an anchor.
+    fn closable(&self, context: &MemberContext) -> Option<Closable> {
+        let anchor = self.roster.anchor.as_ref().filter(|it| !it.is_adopting)?;
         if context.known_leader().is_none() {
             // Makes the replica read the record more often.
             self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
         }
         let record = anchor.rules().record().cloned()?;
-        if !record.names(group.id) || record.phase == RecordPhase::Closed {
-            return (record.group >= Some(group.into())).then_some(true);
-        }
         let is_last = is_last(context) && !self.roster.awaits_member();
-        // A member that cannot save its data waits for a successor instead.
-        let can_save = anchor.status(group.id).error.is_none();
-        if !can_save || !(is_last || is_left_alone(&self.presence(), round)) {
-            return None;
-        }
-        let closed = self.close(&anchor, group, context.identity.node).await;
+        let can_save = anchor.status(context.identity.group).error.is_none();
+        Some(Closable { record, is_last, can_save })
+    }
+
+    /// Returns whether the anchor has all data now.
+    async fn leave_through_anchor(&mut self, context: &MemberContext) -> bool {
+        let Some(anchor) = self.roster.anchor.clone() else { return false };
+        let closed = self.close(&anchor, context.origin(), context.identity.node).await;
         match &closed {
             Ok(()) => tracing::info!("the last replica has left the data in the anchor"),
             Err(error) => tracing::warn!(%error, "the replica cannot leave the data in the anchor"),
         }
-        Some(closed.is_ok())
+        closed.is_ok()
     }
 
     /// Returns `true` when the group no longer needs the member, and `false` if waiting is useless.
@@ -102,22 +92,18 @@ impl Pilot {
                 return true;
             }
             let mut leadership = context.leader.changes();
+            let asked = Instant::now();
             let round = select_biased! {
                 round = self.ask().fuse() => round,
                 _ = leadership.changed().fuse() => continue,
             };
-            if round.successor_of(context.origin()).is_some() {
-                return true;
-            }
-            if let Some(has_left) = self.leave_through_anchor(context, &round).await {
-                return has_left;
-            }
-            match round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee)) {
-                Some((_, it)) if it.instruction == Some(Instruction::Stop) => return true,
-                // A leader that was started with `form` or `join` removes no member by itself.
-                Some((_, it)) if it.callee.replica.is_none() => return false,
-                None if !own.leads() => drop(timeout(timing.heartbeat, leadership.changed()).await),
-                _ => sleep(timing.heartbeat / URGENT_ROUNDS).await,
+            let closable = self.closable(context);
+            match leaving::next(&self.observe(&round, asked), context.origin(), closable) {
+                Parting::Released => return true,
+                Parting::NeverReleased => return false,
+                Parting::Close => return self.leave_through_anchor(context).await,
+                Parting::AwaitLeader => _ = timeout(timing.heartbeat, leadership.changed()).await,
+                Parting::AwaitRemoval => sleep(timing.heartbeat / URGENT_ROUNDS).await,
             }
         }
         true

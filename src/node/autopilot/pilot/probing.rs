@@ -4,9 +4,10 @@
 //! just deleted. Each step would wait for that cache. So a new replica also relies on an earlier
 //! one, which has seen the deleted address refuse connections.
 
-use super::{Pilot, SETTLED_HEARTBEATS};
+use super::Pilot;
 use crate::api::locate::Presence;
 use crate::erased::boxed;
+use crate::node::autopilot::course::SETTLED_HEARTBEATS;
 use crate::node::autopilot::rollout::RolloutState::{Holds, Joined, Released};
 use crate::node::autopilot::round::Round;
 use crate::wire::{PortState, port_state};
@@ -26,7 +27,7 @@ impl Pilot {
     pub(super) async fn check_rollout(&mut self, round: &Round) {
         let state = self.shared.rollout.state();
         let began = Instant::now();
-        self.refused.retain(|_, at| state == Released && at.elapsed() < DELETED_FOR);
+        self.contacts.refused.retain(|_, at| state == Released && at.elapsed() < DELETED_FOR);
         let silent = match state != Joined && self.shows_no_member(round) {
             true => self.silent_addresses(round).await,
             false => None,
@@ -34,7 +35,8 @@ impl Pilot {
         let explains_silence = |deleted: &Vec<String>| {
             silent.as_ref().is_some_and(|all| all.iter().all(|address| deleted.contains(address)))
         };
-        let deleted = self.refused.iter().filter(|(_, at)| **at < began).map(|it| it.0.clone());
+        let deleted =
+            self.contacts.refused.iter().filter(|(_, at)| **at < began).map(|it| it.0.clone());
         let own = self.is_list_whole(round).then(|| deleted.collect()).filter(explains_silence);
         let mut reported = round.reports().filter_map(|it| it.details.deleted.as_ref());
         let is_vacant = own.is_some() || reported.any(explains_silence);
@@ -90,10 +92,10 @@ impl Pilot {
         let mut silent = Vec::new();
         while let Some((state, address)) = attempts.next().await {
             match state {
-                PortState::Refuses => drop(self.refused.insert(address, Instant::now())),
+                PortState::Refuses => drop(self.contacts.refused.insert(address, Instant::now())),
                 PortState::Silent => silent.push(address),
                 PortState::Accepts => {
-                    self.refused.remove(&address);
+                    self.contacts.refused.remove(&address);
                     return None;
                 }
             }

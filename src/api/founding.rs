@@ -1,0 +1,58 @@
+//! The two rules that all ways to a new group share: its first revision, and what it takes from the
+//! end of an old log. DESIGN.md has a table of those ways.
+
+use super::locate::LastEntry;
+use crate::error::{Error, Reason};
+
+/// The first revision of a group whose predecessor has reached `last`, and may have gone on.
+///
+/// It is the `clock`, in microseconds since 1970. A group makes less than one revision in a
+/// microsecond, so the clock is also above the revisions that the founder has never seen.
+pub(crate) fn first_revision(last: u64, clock: u64) -> Result<u64, Error> {
+    if clock > last {
+        return Ok(clock);
+    }
+    let detail = format!(
+        "fencing tokens would go back: the revision is {last}, and the clock has only {clock} \
+         microseconds since 1970. Correct the clock"
+    );
+    Err(Reason::BadOption { detail }.into())
+}
+
+/// What an anchor's record or an operator's restore says about the revisions of earlier groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EarlierRevisions {
+    /// The first revision has to be above this one.
+    pub(crate) last: u64,
+    /// The first revision if the clock is not above `last`.
+    pub(crate) fallback: u64,
+}
+
+impl EarlierRevisions {
+    /// No earlier group is known to have passed `last`.
+    pub(crate) fn up_to(last: u64) -> Self {
+        Self { last, fallback: last.saturating_add(1) }
+    }
+
+    pub(crate) fn first_revision(self, clock: u64) -> u64 {
+        first_revision(self.last, clock).unwrap_or(self.fallback)
+    }
+}
+
+/// What a new group does with the *tail* of a log: the entries that the member did not know to be
+/// committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tail {
+    Keep,
+    /// Drops the tail, except for the entries up to this one, which an anchor has saved.
+    DropAfter(Option<LastEntry>),
+}
+
+impl Tail {
+    pub(crate) fn takes(self, entry: LastEntry) -> bool {
+        match self {
+            Self::Keep => true,
+            Self::DropAfter(saved) => Some(entry) <= saved,
+        }
+    }
+}

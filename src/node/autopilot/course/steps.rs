@@ -1,0 +1,144 @@
+//! What the pilot tells the [`Course`](super::Course), and the steps that it gets back.
+
+use crate::anchor::objects::{AnchorError, AnchorRecord};
+use crate::anchor::rules::{ClaimGround, Sighting};
+use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails};
+use crate::error::Error;
+use crate::node::autopilot::round::Round;
+use crate::raft::identity::BootstrapRecord;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The state of the replica at the end of a round.
+#[derive(Clone, Debug)]
+pub(crate) struct Observed<'a> {
+    /// When the round has begun.
+    pub(crate) asked: Instant,
+    pub(crate) now: Instant,
+    pub(crate) round: &'a Round,
+    pub(crate) own: Presence,
+    /// The revision of the replica's member, or 0.
+    pub(crate) revision: u64,
+    /// Where the calls of the application's client go.
+    pub(crate) served_by: Option<ServedBy>,
+    /// Whether the start has returned, or may return.
+    pub(crate) has_started: bool,
+    pub(crate) is_stopping: bool,
+    /// Why the latest read or renewal of the anchor's record has failed.
+    pub(crate) record_error: Option<AnchorError>,
+    /// The address of a leader of this name without an anchor that has called this replica.
+    pub(crate) unanchored_caller: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServedBy {
+    OwnMember,
+    RemoteMembers,
+}
+
+impl Observed<'_> {
+    pub(super) fn leaderless_for(&self) -> Duration {
+        self.own.replica.as_ref().map_or(Duration::ZERO, |it| it.leaderless_for)
+    }
+
+    /// The answers of the round, and this replica's own state, also if it is not listed.
+    pub(super) fn with_own(&self) -> Round {
+        let mut known = Round { answers: self.round.answers.clone(), ..Round::default() };
+        known.answers.entry(self.own.process).or_default().1.callee = self.own.clone();
+        known
+    }
+}
+
+/// Something that the pilot has to do.
+#[derive(Debug)]
+pub(crate) enum PilotStep {
+    Found(Ground),
+    /// Takes the group of a leader as this replica's own.
+    Enter(GroupOrigin),
+    Follow(LeaderContact, Following),
+    LeaveGroup(Departure),
+    /// Sends the client's calls to the own member, although the group has no leader.
+    ServeWithoutLeader,
+    /// Sends the client's calls to the own member, if that has caught up.
+    ServeIfCaughtUp,
+    Wait(Awaiting),
+    /// Gives the start its whole `patience` again.
+    RenewPatience,
+    Report(Finding),
+    Fail(Error),
+}
+
+/// Why a replica may found a group.
+#[derive(Debug)]
+pub(crate) enum Ground {
+    /// No listed replica has a group. The founder has to reserve all of them first.
+    AllVacant,
+    /// The first founder has named this replica in its record.
+    Named(BootstrapRecord),
+    /// The replica has the newest log of a group without a majority.
+    Survivor { group: GroupOrigin, first_revision: u64 },
+    /// The replica may replace this version of the anchor's record.
+    Anchor(ClaimGround, Box<Sighting>),
+}
+
+/// Why a replica gives up its member.
+#[derive(Debug)]
+pub(crate) enum Departure {
+    /// The group has removed the member. The replica stays a client of that group.
+    Removed,
+    /// The founding was not completed.
+    Unfounded,
+    /// The group has lost its majority. The text says why the replica stops waiting for it.
+    Lost(&'static str),
+    /// A survivor has founded this successor.
+    Refounded(GroupOrigin),
+    /// The anchor's record names this other group, which serves.
+    Replaced(GroupOrigin, Box<AnchorRecord>),
+}
+
+/// Where a leader has answered, and the ids and addresses of its members.
+#[derive(Debug)]
+pub(crate) struct LeaderContact {
+    pub(crate) address: String,
+    pub(crate) members: Vec<(u64, String)>,
+}
+
+/// What a leader's instruction means for this replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Following {
+    Stay,
+    Join,
+    /// Sends the client's calls to remote members. The next two do that first.
+    Connect,
+    AskForRemoval,
+    DeleteMember,
+}
+
+/// What keeps the replica from serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaiting {
+    Peers,
+    Anchor,
+    OneGroup,
+    OwnAddress,
+    Voters,
+    /// The sessions of a lost group, of which so many copies are left.
+    Sessions {
+        left: Duration,
+        copies: u32,
+    },
+}
+
+/// What the replica tells other replicas, its health check and its log.
+#[derive(Debug)]
+pub(crate) enum Finding {
+    /// The group has a leader, with this report if the leader is another replica.
+    Leader(Option<ReplicaDetails>),
+    NoLeader,
+    Majority,
+    /// `obstacle` says why the group cannot be founded again.
+    NoMajority {
+        copies: u32,
+        obstacle: Option<String>,
+    },
+}

@@ -161,6 +161,7 @@ impl RaftMember {
             source,
         );
         let group_commit = network.group_commit();
+        let reversions = network.reversions.clone();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
         let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
@@ -175,6 +176,7 @@ impl RaftMember {
         // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
         // answer of openraft, after which its metrics have the membership.
         raft.runtime_config().elect(false);
+        reversions.follow(raft.server_metrics());
         let _ = calls::current_vote(&raft).await;
         let (read_index, waiting) = ReadIndexQueue::new();
         let leader =

@@ -193,11 +193,21 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // up soon: only then does it see all sessions that its previous process opened, and can revoke their leases.
         backoff: Some(format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200))),
         removed_leader_step_down: StepDownPolicy::After(500),
-        // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.
-        allow_log_reversion: None,
+        // This is safe only because `replication::reversions` first rules out a forgotten vote.
+        allow_log_reversion: Some(allows_reversion()),
         ..Config::default()
     };
     config.validate().expect("checked timing and constants make a valid configuration")
+}
+
+/// Whether a follower that has lost acknowledged entries may catch up. In the simulation only a bug
+/// loses them, and an assertion of openraft has to report it.
+pub(crate) fn allows_reversion() -> bool {
+    #[cfg(feature = "sim")]
+    if crate::sim::world().is_some() {
+        return false;
+    }
+    true
 }
 
 #[cfg(test)]

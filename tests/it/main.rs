@@ -25,6 +25,7 @@ mod public_api;
 mod recipes;
 mod released;
 mod replicas;
+mod reverted;
 mod runtimes;
 mod sessions;
 mod taken_away;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`network`] | sends openraft's messages, and lists the methods that members call on each other |
 //! | [`refusals`] | records which members refuse the calls of this one for good |
+//! | [`reversions`] | on the leader: holds back a follower that has lost acknowledged entries |
 //! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
 //! | [`spare_connections`] | reuses a candidate's connections for the vote, and once it is the leader |
 //! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
@@ -20,4 +21,5 @@ pub(crate) mod group_commit;
 pub(crate) mod network;
 pub(crate) mod process_exits;
 pub(crate) mod refusals;
+mod reversions;
 mod spare_connections;

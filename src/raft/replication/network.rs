@@ -23,6 +23,7 @@ use super::connection_log::ConnectionLog;
 use super::group_commit::GroupCommit;
 use super::process_exits::ProcessExits;
 use super::refusals::Refusals;
+use super::reversions::{FollowerLog, Reversions};
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
@@ -48,7 +49,7 @@ use futures::{FutureExt, select_biased};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::num::NonZeroU64;
@@ -139,6 +140,7 @@ pub(crate) struct Network {
     exits: ProcessExits,
     source: SnapshotSource,
     group_commit: GroupCommit,
+    pub(crate) reversions: Reversions,
     spares: SpareConnections,
 }
 
@@ -175,6 +177,7 @@ impl Network {
             exits,
             source,
             group_commit: GroupCommit::default(),
+            reversions: Reversions::default(),
             spares: SpareConnections::new(timing.election_max()),
         }
     }
@@ -401,6 +404,8 @@ impl PeerConnection {
         let SnapshotData::View(view) = snapshot.snapshot else {
             return Err(Fault::assertion("a received snapshot is installed, not sent").into());
         };
+        let message = self.network.reversions.begin(vote, self.target);
+        self.network.reversions.check(&message)?;
         let at = snapshot.meta.last_log_id.as_ref().map(position);
         self.follow_address();
         point(Point::SnapshotSend);
@@ -451,7 +456,11 @@ impl PeerConnection {
         // Close the view before the receiver validates the snapshot, because the view keeps pages from being reused.
         drop(reader);
         point(Point::SnapshotSent);
-        self.end(vote).await
+        let answer = self.end(vote).await?;
+        if answer == vote {
+            self.network.reversions.end(&message, &FollowerLog::Has(snapshot.meta.last_log_id))?;
+        }
+        Ok(answer)
     }
 
     /// Ends a transfer: the receiver validates and installs the snapshot. This can take longer than the timeout of a
@@ -574,8 +583,16 @@ impl RaftNetworkV2<Types> for PeerConnection {
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         audible(async {
             self.check_not_purged(&rpc)?;
+            let sent = self.network.reversions.begin(rpc.vote, self.target);
             let answer: AppendAnswer = self.call(method::APPEND, &rpc, &option).await?;
-            answer.result_of(&rpc).map_err(|_| rpc_error(&malformed_answer()))
+            let result = answer.result_of(&rpc).map_err(|_| rpc_error(&malformed_answer()))?;
+            let log = match result {
+                Ok(last) => FollowerLog::Has(last),
+                Err(AppendError::Conflict { log_id, .. }) => FollowerLog::Lacks(log_id),
+                Err(AppendError::HigherVote(_)) => return Ok(result),
+            };
+            self.network.reversions.end(&sent, &log).map_err(|error| rpc_error(&error))?;
+            Ok(result)
         })
         .await
     }

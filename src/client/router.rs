@@ -13,7 +13,7 @@
 //!
 //! A renewal is *late* after about half of its timeout. A member is *gone* if its connection fails,
 //! or if it refuses for good. A check runs every 5 to 11 s, and sooner after a weaker sign: a call
-//! that is dropped or had a short timeout, a stale watch, or a lost connection to a load balancer.
+//! that is dropped or had a short timeout, a stale watch, or a lost connection.
 //!
 //! Watches move with the requests, but the first row leaves them behind: the random endpoint may
 //! not work either, and all watches would be registered twice. They then follow only when their

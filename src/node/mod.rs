@@ -431,13 +431,9 @@ impl RunningNode {
         member.context.state.watches.close();
         if let Some(server) = server {
             let context = &member.context;
-            // A replica, or a member that has failed or was removed, may never return.
-            if context.roster.is_some()
-                || context.failure().is_some()
-                || context.is_removed(context.identity.node)
-            {
-                server.refer_clients_to(&context.other_addresses());
-            }
+            // Any member may be gone for good. The leader stops replicating to a member that it
+            // removes, and an operator can also replace a member after its shutdown.
+            server.refer_clients_to(&context.other_addresses());
             // A caller that is cut off never closes its connection. It must not delay a replica
             // that has no leader, and stops its member to found a group.
             let is_leaderless =

@@ -90,9 +90,13 @@ impl RpcClient {
     }
 
     /// Calls `notify` with the addresses of the other members, whenever the server shuts down and
-    /// names them. Only the first call of this function has an effect.
-    pub(crate) fn on_goodbye(&self, notify: impl Fn(Vec<String>) + Send + Sync + 'static) {
-        let decode = move |payload| Layout::from_bytes(payload).map(&notify).is_ok();
+    /// names them. Calls it with `None` if the server names none, or a connection breaks. Only the
+    /// first call of this function has an effect.
+    pub(crate) fn on_goodbye(&self, notify: impl Fn(Option<Vec<String>>) + Send + Sync + 'static) {
+        let decode = move |payload| {
+            notify(Layout::from_bytes(payload).ok());
+            true
+        };
         self.0.sender.on_goodbye(PushSink::new(decode));
     }
 

@@ -423,3 +423,42 @@ async fn a_node_that_joins_a_restored_group_gets_a_snapshot() {
         node.shutdown().await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn idle_clients_follow_when_each_member_is_replaced_and_shut_down() {
+    let mut trio = Nodes::start(3).await;
+    let mut clients = Vec::new();
+    for address in &trio.addresses {
+        clients.push(Client::connect([address]).await.unwrap());
+    }
+    let mut successors = Vec::new();
+    for member in (0..3).rev() {
+        let old = trio.nodes[member].take().unwrap();
+        let newcomer = Newcomer::new();
+        let new = newcomer.join(&trio.addresses).await;
+        let replace = async || new.client().replace_member(old.id()).with(new.id()).await;
+        quorate_test_kit::eventually("the replacement", replace).await;
+        let _ = old.shutdown().await;
+        successors.push((new, newcomer));
+    }
+    for client in clients {
+        client.put("key", "").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn idle_clients_follow_when_their_member_is_killed_before_their_regular_check() {
+    let mut single = Nodes::start(1).await;
+    let stays_longer = Newcomer::new();
+    let known = stays_longer.join(&single.addresses).await;
+    let client = Client::connect(&single.addresses).await.unwrap();
+    let newcomer = Newcomer::new();
+    let new = newcomer.join(&single.addresses).await;
+    let replace = async || new.client().replace_member(single.node(0).id()).with(new.id()).await;
+    quorate_test_kit::eventually("the replacement", replace).await;
+    single.drop_node(0);
+    // A request would make the client look for members, so the test cannot poll.
+    sleep(std::time::Duration::from_secs(3)).await;
+    drop(known);
+    client.put("key", "").await.unwrap();
+}

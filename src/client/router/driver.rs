@@ -137,7 +137,11 @@ impl RouterDriver {
         let driver = Arc::downgrade(self);
         let from = address.to_owned();
         stub.on_goodbye(move |others| {
-            driver.upgrade().inspect(|driver| driver.handle(|it| it.take_goodbye(&from, &others)));
+            let Some(driver) = driver.upgrade() else { return };
+            driver.handle(|it| match others {
+                Some(others) => it.take_goodbye(&from, &others),
+                None => it.take_disconnection(&from),
+            });
         });
         stub
     }

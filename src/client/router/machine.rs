@@ -241,6 +241,14 @@ impl Routing {
         self.wants_search = true;
     }
 
+    /// A connection to `address` has ended, and the member has named no others. An idle client has
+    /// no call that would fail, and the other members may be replaced before its regular check.
+    pub(super) fn take_disconnection(&mut self, address: &str) {
+        if address == self.current.address() {
+            self.doubt();
+        }
+    }
+
     /// Records the failure of an endpoint. If it is the current one, switches to another.
     pub(super) fn fail(&mut self, address: &str, error: &Error) {
         self.endpoints.note_failure(self.cx.now, address, error);

@@ -63,7 +63,7 @@ pub(super) struct RemoteServer {
     pub(super) credentials: Option<Arc<ClientLogin>>,
     /// The id of the server's group, once it is known. Later connections fail if the server is in another group.
     pub(super) group: OnceLock<u128>,
-    /// Takes the payload of each goodbye frame.
+    /// Takes the payload of each goodbye frame, and an empty one if a connection breaks.
     pub(super) goodbyes: OnceLock<PushSink>,
 }
 
@@ -319,9 +319,10 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
         _ = pings.fuse() => None,
     };
     // New calls open a new connection from now on.
-    attempt.set(Phase::Idle);
+    let was_in_use = retire(&attempt.state, |state| state.generation == attempt.generation);
     // The goodbye and the end of the connection can arrive together.
-    if let Some(payload) = goodbye.or_else(|| drained.try_recv().ok())
+    let goodbye = goodbye.or_else(|| drained.try_recv().ok());
+    if let Some(payload) = goodbye.or_else(|| was_in_use.then(bytes::Bytes::new))
         && let Some(sink) = server.goodbyes.get()
     {
         sink.push(payload);

@@ -462,6 +462,7 @@ impl Gateway {
             if let Some(anchor) = self.context.anchor() {
                 self.settle_writes(anchor, batch, &mut tried, deadline).await;
             }
+            self.spread_protection(batch, &mut tried, deadline).await;
             return tried;
         }
         let leader = leadership.leader.map(NodeId::from);

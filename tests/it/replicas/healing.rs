@@ -139,3 +139,22 @@ async fn a_dropped_replica_gives_its_vote_back_whether_it_follows_or_leads() {
     assert_eq!(status.members, [(status.id, new.address().unwrap())]);
     assert_eq!(new.backup(Vec::new()).await.unwrap().revision, status.revision);
 }
+
+#[tokio::test]
+async fn a_client_replica_refounds_a_protected_group_if_all_members_are_lost_right_after_enable() {
+    use quorate::auth::{Policy, User};
+    let service = Service::new(|it| it.learners(0).refound_after(Duration::from_secs(1)));
+    let members = service.start(3).await;
+    members[0].replica.client().auth().apply(Policy::new().user(User::root())).await.unwrap();
+    let survivor = service.start(1).await.remove(0);
+    assert_eq!(survivor.replica.member_id(), None);
+    members[0].replica.client().auth().enable().await.unwrap();
+    for pod in members {
+        service.kill(pod);
+    }
+
+    let pods = service.start(3).await;
+    let remote = Client::connect(pods.iter().map(|pod| &pod.address)).await.unwrap();
+    let refused = remote.put("key/1", "").timeout(PATIENCE).await.unwrap_err();
+    assert_eq!(refused.kind(), quorate::ErrorKind::Unauthenticated, "{refused}");
+}

@@ -10,14 +10,19 @@
 //!
 //! Each replica reports whether its service is protected. A replica with a leader takes the
 //! leader's report. Before that, a replica that has no policy of its own takes any such report.
+//! The leader answers `Enable` only after the replicas have had the time to take its report.
 
 use super::token_ticks::propose_as_member;
-use crate::api::Command;
 use crate::api::auth::PolicyChange;
+use crate::api::{Command, CommandKind};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
+use crate::member::requests::forwarding::Attempt;
+use crate::member::requests::gateway::Gateway;
+use crate::member::roster::REPORT_HEARTBEATS;
+use crate::raft::Payload;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,6 +30,52 @@ use tokio::time::Instant;
 
 /// A new group needs a few seconds to reach the format level of `PolicyChange::Protect`.
 const ATTEMPT_TIME: Duration = Duration::from_secs(5);
+
+/// A replica asks the leader within one interval of its reports. The second interval leaves time
+/// for [`keep_protected`], and for a replica that has to find a new leader first.
+const SPREADING_HEARTBEATS: u32 = 2 * REPORT_HEARTBEATS;
+
+impl Gateway {
+    /// On the leader of replicas: delays the answers to `batch` if it has switched authentication
+    /// on. A client replica has no log, and would refound an open group if it had not heard of it.
+    ///
+    /// The leader waits for a time, and not for confirmations: a new leader does not know the
+    /// client replicas, and a dead one must not make the call fail.
+    pub(in crate::member::requests) async fn spread_protection(
+        &self,
+        batch: &[&Payload],
+        answers: &mut [Attempt],
+        deadline: Instant,
+    ) {
+        let Some(roster) = &self.context.roster else { return };
+        let mut waited = None;
+        for (payload, answer) in batch.iter().zip(answers) {
+            if !is_enable(payload) || !matches!(answer, Attempt::Answered(Ok(_))) {
+                continue;
+            }
+            if waited.is_none() {
+                waited =
+                    Some(self.serve_for(roster.heartbeats(SPREADING_HEARTBEATS), deadline).await);
+            }
+            if let Some(Err(error)) = &waited {
+                *answer = Attempt::Answered(Err(error.clone().unknown_outcome()));
+            }
+        }
+    }
+
+    /// Waits for `time`, as far as the deadline allows. Fails if the group was lost meanwhile.
+    #[boxed]
+    async fn serve_for(&self, time: Duration, deadline: Instant) -> Result<(), Error> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        tokio::time::sleep(time.min(left / 4 * 3)).await;
+        self.confirm_leader(deadline).await.map(drop)
+    }
+}
+
+fn is_enable(Payload { proposal, .. }: &Payload) -> bool {
+    proposal.summary.kind == CommandKind::Auth
+        && matches!(proposal.command(), Ok(Command::Policy(it)) if matches!(*it, PolicyChange::Enable))
+}
 
 /// Runs until the member stops.
 #[boxed]

@@ -2,8 +2,8 @@
 # Each target has a line that begins with `##` above it, which `make help` prints.
 
 SHELL := bash
-# The commits of the released versions, the newest last: 0.1.0, 0.1.1 and 0.1.2.
-RELEASED ?= 5fdf7b6 5570fb80 1a65871d
+# The commits of the released versions, the newest last: 0.1.0, 0.1.1, 0.1.2 and 0.1.3.
+RELEASED ?= 5fdf7b6 5570fb80 1a65871d 159d9de4
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
@@ -154,14 +154,19 @@ etcd-patroni: etcd-program
 # A program that compiles with a released version must compile with this one. `--release-type minor` demands that whatever the
 # version number is. The features `bench`, `fuzz` and `sim` are not part of the API, so they are not compared.
 SEMVER = cargo semver-checks --release-type minor --default-features
+# The adapters leave the version of Kubernetes to the application, and k8s-openapi needs one.
+K8S_VERSION = K8S_OPENAPI_ENABLED_VERSION=1.33
 ## Compare the public API with that of each released version (needs cargo-semver-checks)
 semver:
 	@cargo semver-checks --version || { echo 'install it with `cargo install cargo-semver-checks --locked`'; exit 1; }
 	$(SEMVER) -p quorate --baseline-rev 5fdf7b6 --features discover,tls
 	$(SEMVER) -p quorate --baseline-rev 5570fb80 --features discover,metrics,tls
 	$(SEMVER) -p quorate --baseline-rev 1a65871d --features auth,cron,discover,metrics,testing,tls
+	$(SEMVER) -p quorate --baseline-rev 159d9de4 --features auth,cron,discover,metrics,testing,tls
 	$(SEMVER) -p quorate-etcd --baseline-rev 5570fb80 --features program
 	$(SEMVER) -p quorate-etcd --baseline-rev 1a65871d --features program
+	$(SEMVER) -p quorate-etcd --baseline-rev 159d9de4 --features program
+	$(K8S_VERSION) $(SEMVER) -p quorate-anchors --baseline-rev 159d9de4 --features kubernetes,postgres
 
 # The simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
 # tests/sim/scenario.rs lists the values of SCENARIO.
@@ -285,6 +290,10 @@ fuzz:
 MEMBER = target/released/member
 # A shell pattern for the versions that have neither replicas nor users.
 BEFORE_0_1_2 = 5fdf7b6|5570fb80
+# The same for the versions that have neither anchors nor `App`.
+BEFORE_0_1_3 = $(BEFORE_0_1_2)|1a65871d
+# The number of tests that run side by side. Each has about five processes that write all the time.
+UPGRADE_THREADS ?= 2
 UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features since-0-1-3 --target-dir target/outside/build
 ## Upgrade a group of each released version to this one under writes, and downgrade it again
 upgrade: upgrade-build
@@ -302,7 +311,11 @@ upgrade-build:
 		cp -r tests/released/member $$old/target/released; \
 		cp -r tests/kit $$old/tests; \
 		cp $$old/Cargo.lock $$old/$(MEMBER); \
-		case $$version in $(BEFORE_0_1_2)) features=;; *) features=since-0-1-2;; esac; \
+		case $$version in \
+			$(BEFORE_0_1_2)) features=;; \
+			$(BEFORE_0_1_3)) features=since-0-1-2;; \
+			*) features=since-0-1-3;; \
+		esac; \
 		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --features "$$features" \
 			--target-dir target/outside/build; \
 		cp target/outside/build/debug/released-member target/released/member-$$version; \
@@ -316,9 +329,13 @@ upgrade-build:
 upgrade-run:
 	set -e; for version in $(RELEASED); do \
 		echo "from $$version:"; \
-		case $$version in $(BEFORE_0_1_2)) skip='--skip=replicas_without_volumes --skip=since_0_1_2';; *) skip=;; esac; \
+		case $$version in \
+			$(BEFORE_0_1_2)) skip='--skip=replicas_without_volumes --skip=since_0_1_';; \
+			$(BEFORE_0_1_3)) skip=--skip=since_0_1_3;; \
+			*) skip=;; \
+		esac; \
 		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
-			$(UPGRADE_TEST) -- --nocapture --test-threads 1 $$skip; \
+			$(UPGRADE_TEST) -- --nocapture --test-threads $(UPGRADE_THREADS) $$skip; \
 	done
 
 ## Print the commit of the newest released version

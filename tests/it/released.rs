@@ -3,12 +3,17 @@
 //! `tests/released/README.md` says what the archives contain, and how to add one. The upgrade of running members is
 //! tested by `make upgrade`.
 
+#[path = "../released/member/src/anchor.rs"]
+mod anchor;
+#[path = "../released/member/src/anchor_data.rs"]
+mod anchor_data;
 #[path = "../released/member/src/data.rs"]
 mod data;
 #[path = "../released/member/src/replica_data.rs"]
 mod replica_data;
 
 use crate::kit::{PATIENCE, wait_for};
+use anchor_data::{AnchorNotes, CLOSED, CRASHED, next_token, start_anchored};
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_three};
 use quorate::auth::Credentials;
 use quorate::recipes::job::RunOutcome;
@@ -25,9 +30,11 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 /// The archives in `tests/released`: one for each level of formats.
-const VERSIONS: [&str; 3] = ["5fdf7b6", "level-2", "1a65871d"];
+const VERSIONS: [&str; 4] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4"];
 /// The archives that also have a group of replicas, with users and the records of recipes.
-const WITH_REPLICAS: [&str; 1] = ["1a65871d"];
+const WITH_REPLICAS: [&str; 2] = ["1a65871d", "159d9de4"];
+/// The archives that also have the records and backups of anchors.
+const WITH_ANCHORS: [&str; 1] = ["159d9de4"];
 /// A restart may add one tick of 10 s to the stored lease. Starting its time again would add 90 s.
 const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
@@ -127,6 +134,65 @@ async fn a_backup_of_an_earlier_release_is_restored_with_users_and_recipes_but_n
         assert_eq!(login.unwrap_err().kind(), ErrorKind::Unauthenticated);
         timeout(PATIENCE, continue_recipes(&node.client(), &notes)).await.unwrap();
         node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_anchor_of_an_earlier_release_opens_with_all_data_and_higher_tokens() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_ANCHORS.map(unpack) {
+        check_anchor(&folder.path().join(CLOSED), UnsavedWrite::Kept).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_anchored_replica_of_an_earlier_release_restarts_with_its_unsaved_write() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_ANCHORS.map(unpack) {
+        check_anchor(&folder.path().join(CRASHED), UnsavedWrite::Kept).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_anchor_of_an_earlier_release_keeps_the_saved_writes_of_a_lost_replica() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_ANCHORS.map(unpack) {
+        let store = folder.path().join(CRASHED);
+        fs::remove_dir_all(store.join("replica")).unwrap();
+        check_anchor(&store, UnsavedWrite::Lost).await;
+    }
+}
+
+/// What becomes of the write that followed the last save.
+#[derive(Clone, Copy, PartialEq)]
+enum UnsavedWrite {
+    Kept,
+    Lost,
+}
+
+/// Starts a replica on the anchor in `store`, and checks its data and its fencing tokens.
+async fn check_anchor(store: &Path, unsaved: UnsavedWrite) {
+    let notes = fs::read(store.join("notes.json")).unwrap();
+    let notes: AnchorNotes = serde_json::from_slice(&notes).unwrap();
+    let mut last_token = notes.last_token;
+    // The second start opens what this version has made of the record and the backup.
+    for is_last in [false, true] {
+        let replica = timeout(PATIENCE, start_anchored(store)).await.unwrap().unwrap();
+        let client = replica.client();
+        check_keys_and_users(&client, ADDRESSES[0], &notes.saved).await;
+        let found = client.get(AFTER).await.unwrap().map(|kv| kv.mod_revision);
+        assert_eq!(found, (unsaved == UnsavedWrite::Kept).then_some(notes.unsaved));
+        let lost = client.anchor_status().await.unwrap().unwrap().lost;
+        let is_reported =
+            lost.is_some_and(|it| it.after < notes.unsaved && notes.unsaved < it.before);
+        assert_eq!(is_reported, unsaved == UnsavedWrite::Lost, "{lost:?}");
+        let token = timeout(PATIENCE, next_token(&client)).await.unwrap().unwrap();
+        assert!(token > last_token, "{token} follows {last_token}");
+        last_token = token;
+        if is_last {
+            timeout(PATIENCE, continue_recipes(&client, &notes.saved)).await.unwrap();
+        }
+        replica.shutdown().await.unwrap();
     }
 }
 

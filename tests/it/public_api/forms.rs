@@ -9,6 +9,7 @@ use std::fmt::Debug;
 const FIRST: &str = include_str!("../../released/5fdf7b6.forms");
 const SECOND: &str = include_str!("../../released/5570fb80.forms");
 const THIRD: &str = include_str!("../../released/1a65871d.forms");
+const FOURTH: &str = include_str!("../../released/159d9de4.forms");
 
 /// One value, as a released version has written it.
 struct Sample {
@@ -56,7 +57,7 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
-    for (file, is_final) in [(FIRST, false), (SECOND, true), (THIRD, true)] {
+    for (file, is_final) in [(FIRST, false), (SECOND, true), (THIRD, true), (FOURTH, true)] {
         for sample in samples(file) {
             macro_rules! check_as_one_of {
                 ($($type:ty),*) => {
@@ -70,7 +71,8 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
                 (Revision, NodeId, LeaseId, FencingToken), Vec<KeyRange>, Vec<Consistency>, Vec<SortBy>, Changes, TxnOutcome,
                 LeaseStatus, Member, Status, Vec<Status>, (Status, Vec<u8>, Vec<u8>), Vec<Role>, Vec<SessionOwner>,
                 Vec<LeaderLoss>, RecentEvent, Vec<GroupEvent>, Vec<Alarm>, Vec<Problem>,
-                AutopilotStatus, auth::AuthStatus, auth::Policy, Vec<auth::Permission>
+                AutopilotStatus, auth::AuthStatus, auth::Policy, Vec<auth::Permission>,
+                Vec<AnchorStatus>
             }
             panic!("{} is not in the list", sample.kind);
         }

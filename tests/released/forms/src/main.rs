@@ -87,4 +87,13 @@ fn main() {
             "barrier n","counter n","ids n","worker-id n","queue n","monitor","operate",
             "backup"]"#;
     }
+    #[cfg(feature = "since-0-1-3")]
+    print_all! {
+        Vec<Alarm> = r#"["anchor_fails","not_saved","auth_is_off","loose_identity"]"#;
+        Vec<Problem> = r#"["no_permit"]"#;
+        Vec<GroupEvent> = r#"[{"writes_lost":{"lost":{"after":1,"before":300}}}]"#;
+        Vec<AnchorStatus> = r#"[{"permit":{"secs":30,"nanos":0},"permit_left":$TIME,
+                "backup_age":{"secs":2,"nanos":3},"lost":{"after":4,"before":5},"error":"e"},
+            {"permit":$TIME,"permit_left":$TIME,"backup_age":null,"lost":null,"error":null}]"#;
+    }
 }

@@ -1,23 +1,12 @@
 //! An anchor in a folder that the processes of a test share.
 
-use quorate::Autopilot;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// The name of a replica says whether it has the list, the anchor, or both.
-pub(crate) fn by_name(name: &str, listed: Autopilot, shared: &Path) -> Autopilot {
-    let anchor = FolderAnchor(shared.to_owned());
-    match name.split('-').next() {
-        Some("both") => listed.with_anchor(anchor),
-        Some("anchor") => Autopilot::anchor(anchor),
-        _ => listed,
-    }
-}
-
-struct FolderAnchor(PathBuf);
+pub(crate) struct FolderAnchor(pub(crate) PathBuf);
 
 impl FolderAnchor {
     fn path(&self, slot: AnchorSlot) -> PathBuf {
@@ -48,7 +37,10 @@ impl Anchor for FolderAnchor {
             if found.map(|it| it.version) != old {
                 return Ok(false);
             }
-            fs::write(self.path(slot), new).map(|()| true)
+            // The rename keeps a crash from leaving half of an object.
+            let draft = self.0.join("anchor.new");
+            fs::write(&draft, new)?;
+            fs::rename(draft, self.path(slot)).map(|()| true)
         })
     }
 }

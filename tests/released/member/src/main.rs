@@ -6,8 +6,10 @@
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
 //! write-replicas FOLDER                     adds the data of replicas, users and recipes
+//! write-anchors FOLDER                      adds the records and backups of anchors
 //! level FOLDER                              prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
+//! app …                                     the same with an `App`: see app.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //! recipes …                                 a member that uses an election and a service: see recipes.rs
 //! work …                                    a member with jobs, shards and more: see work.rs
@@ -23,6 +25,10 @@
 
 #[cfg(feature = "since-0-1-3")]
 mod anchor;
+#[cfg(feature = "since-0-1-3")]
+mod anchor_data;
+#[cfg(feature = "since-0-1-3")]
+mod app;
 mod data;
 mod level;
 mod permissions;
@@ -34,6 +40,8 @@ mod rollout;
 #[cfg(feature = "since-0-1-2")]
 mod work;
 mod write;
+#[cfg(feature = "since-0-1-3")]
+mod write_anchors;
 #[cfg(feature = "since-0-1-2")]
 mod write_replicas;
 
@@ -69,7 +77,9 @@ async fn main() {
             recipes::run_member(shared, folder, address, &arguments[3..]).await
         }
         #[cfg(feature = "since-0-1-2")]
-        ["work", _, folder, address, ..] => work::run_member(folder, address, &arguments[3..]).await,
+        ["work", _, folder, address, ..] => {
+            work::run_member(folder, address, &arguments[3..]).await
+        }
         ["write", folder] => write::write(Path::new(folder)).await,
         #[cfg(feature = "since-0-1-2")]
         ["write-replicas", folder] => write_replicas::write(Path::new(folder)).await,
@@ -79,6 +89,10 @@ async fn main() {
         }
         #[cfg(feature = "since-0-1-2")]
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
+        #[cfg(feature = "since-0-1-3")]
+        ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
+        #[cfg(feature = "since-0-1-3")]
+        ["app", shared, name] => app::run(Path::new(shared), name).await,
         ["level", folder] => level::say_newest(folder).await,
         _ => panic!("this build has no mode for {arguments:?}"),
     };

@@ -103,10 +103,10 @@ pub(crate) async fn stand(election: Election, name: String, shared: PathBuf) {
 }
 
 /// Removes the file `leading` when the work of a leader is dropped.
-struct Leading(PathBuf);
+pub(crate) struct Leading(PathBuf);
 
 impl Leading {
-    fn begin(shared: &Path, name: &str, leadership: &Leadership) -> Self {
+    pub(crate) fn begin(shared: &Path, name: &str, leadership: &Leadership) -> Self {
         let leading = shared.join("leading");
         let line = match File::create_new(&leading) {
             Ok(_) => format!("{name} {}\n", leadership.token().get()),

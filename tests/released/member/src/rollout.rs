@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! rolled SHARED NAME ADDRESS   a replica that stands in an election. SHARED/peers lists all
-//! outside NAME ADDRESSES…      a remote client that holds a lock
+//! outside NAME ADDRESSES…      a remote client that holds a lock. It reads QUORATE_SECRET
 //!
 //! in:                    out: ready
 //!     written                 the number of its acknowledged writes
@@ -11,6 +11,8 @@
 //!     watched KEY             the newest version of the key that its watch has delivered
 //!     members                 their sorted addresses. That of a learner ends with `?`
 //!     move-leader ADDRESS     done
+//!     set-limit NUMBER        done, after a change of the configuration
+//!     limit                   its view of the configuration
 //!     level                   the format level of the group
 //!     end                     ended, after an orderly shutdown
 //! ```
@@ -20,6 +22,7 @@
 
 use crate::recipes::{TTL, stand};
 use crate::{REST, orders, say};
+use quorate::recipes::Config;
 use quorate::{Autopilot, Client, Event, KeyRange, Member, Node};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -40,7 +43,7 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
     let builder = Node::builder(shared.join(name)).listen(address).group_name("rolled");
     let autopilot = Autopilot::from_fn(list, 3);
     #[cfg(feature = "since-0-1-3")]
-    let autopilot = crate::anchor::by_name(name, autopilot, shared);
+    let autopilot = by_name(name, autopilot, shared);
     let replica = builder.autopilot(autopilot).await?;
     let client = replica.client();
     let session = client.session(TTL).await?;
@@ -54,17 +57,35 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
     Ok(replica.shutdown().await?)
 }
 
+/// The name of a replica says whether it has the list, the anchor, or both.
+#[cfg(feature = "since-0-1-3")]
+fn by_name(name: &str, listed: Autopilot, shared: &Path) -> Autopilot {
+    let anchor = crate::anchor::FolderAnchor(shared.to_owned());
+    match name.split('-').next() {
+        Some("both") => listed.with_anchor(anchor),
+        Some("anchor") => Autopilot::anchor(anchor),
+        _ => listed,
+    }
+}
+
 pub(crate) async fn run_client(name: &str, addresses: &[&str]) -> Result {
-    let client = Client::connect(addresses.iter().copied()).await?;
+    let builder = Client::builder().endpoints(addresses.iter().copied());
+    #[cfg(feature = "since-0-1-3")]
+    let builder = match std::env::var("QUORATE_SECRET") {
+        Ok(secret) => builder.tls(quorate::Tls::secret(secret)),
+        Err(_) => builder,
+    };
+    let client = builder.connect().await?;
     let session = client.session(TTL).await?;
     let lock = session.lock(name).await?;
     lock.run(serve(&client, name)).await??;
     Ok(session.close().await?)
 }
 
-async fn serve(client: &Client, name: &str) -> Result {
+pub(crate) async fn serve(client: &Client, name: &str) -> Result {
     let load = Load {
         client,
+        limit: client.config_with("limit", 0).await?,
         written: Mutex::new(0),
         is_stopped: Cell::new(false),
         watched: RefCell::default(),
@@ -79,6 +100,7 @@ async fn serve(client: &Client, name: &str) -> Result {
 
 struct Load<'a> {
     client: &'a Client,
+    limit: Config<u64>,
     /// The writer holds this lock during each write, so that a count omits no applied write.
     written: Mutex<u64>,
     is_stopped: Cell<bool>,
@@ -137,6 +159,11 @@ impl Load<'_> {
                 self.client.move_leader(next.id).await?;
                 "done".to_owned()
             }
+            ["set-limit", number] => {
+                self.limit.set(&number.parse()?).await?;
+                "done".to_owned()
+            }
+            ["limit"] => self.limit.get().to_string(),
             ["level"] => self.client.status().await?.format_level.to_string(),
             _ => return Err(format!("unknown order: {order}").into()),
         })

@@ -22,6 +22,24 @@ const LEASE_AGE: Duration = Duration::from_secs(90);
 pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let mut replicas = start_replicas(folder).await?;
     let client = replicas[0].client();
+    let mut notes = fill(&replicas, LEASE_AGE).await?;
+    let mut backup = Vec::new();
+    client.backup(&mut backup).await?;
+    fs::write(folder.join("replicas.backup"), backup)?;
+    replicas.remove(2).shutdown().await?;
+    notes.keys = read_keys(&client).await?.1;
+    notes.lease_remaining =
+        client.lease_time_to_live(notes.lease).await?.ok_or("no lease")?.remaining;
+    fs::write(folder.join("replicas.json"), serde_json::to_string(&notes)?)?;
+    std::process::abort()
+}
+
+/// Adds users, a long lease and recipes to a group whose first replica has the first address.
+pub(crate) async fn fill(
+    replicas: &[Replica],
+    lease_age: Duration,
+) -> Result<ReplicaNotes, Box<dyn Error>> {
+    let client = replicas[0].client();
     while client.status().await?.format_level == 1 {
         sleep(Duration::from_millis(100)).await;
     }
@@ -29,7 +47,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let billing = log_in(ADDRESSES[0], Credentials::password("billing", PASSWORD)).await?;
     let lease = billing.lease_grant(LEASE_TTL).await?.id;
     billing.put("billing/expiring", "v").ttl(10 * LEASE_TTL).await?;
-    sleep(LEASE_AGE).await;
+    sleep(lease_age).await;
 
     // These writes come last, so that the killed replicas have to apply some of them from the log.
     fill_recipes(&client).await?;
@@ -39,14 +57,9 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let is_one = Compare::count(KeyRange::prefix("billing/")).equals(1_u64);
     billing.txn().when(is_one).then(Op::put("billing/counted", "v")).await?;
 
-    let mut backup = Vec::new();
-    client.backup(&mut backup).await?;
-    fs::write(folder.join("replicas.backup"), backup)?;
-    let members = replicas.iter().map(Replica::member_id).collect();
-    replicas.remove(2).shutdown().await?;
-    let notes = ReplicaNotes {
+    Ok(ReplicaNotes {
         group: client.status().await?.group,
-        members,
+        members: replicas.iter().map(Replica::member_id).collect(),
         keys: read_keys(&client).await?.1,
         policy: client.auth().policy().await?,
         token,
@@ -54,9 +67,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
         lease_remaining: client.lease_time_to_live(lease).await?.ok_or("no lease")?.remaining,
         last_id,
         slots,
-    };
-    fs::write(folder.join("replicas.json"), serde_json::to_string(&notes)?)?;
-    std::process::abort()
+    })
 }
 
 async fn add_users(client: &Client) -> Result<()> {

@@ -5,12 +5,14 @@
 
 mod process;
 
-use process::{NEW, Process, form, leaders, old};
+use process::{NEW, Process, form, leaders, newest_level, old};
 use quorate_test_kit::wait_for;
 
 const OLD: usize = 0;
 const LOW: usize = 1;
 const HIGH: usize = 2;
+/// The format level of the first version that starts a requested run of a job.
+const REQUESTED_RUN_LEVEL: u64 = 4;
 
 struct Mixed {
     members: [Process; 3],
@@ -151,8 +153,11 @@ fn since_0_1_2_both_versions_share_configurations_queues_shards_and_jobs() {
     until_runs(&mut it, 1);
     it.expect(&[LOW], "control suspend", "true");
     it.expect(&[LOW], "running", "false");
+    let runs = writes(&mut it, "ran/");
     it.expect(&[LOW], "control run", "true");
-    let runs = rests(&mut it, "ran/").unwrap();
+    let old_runs = u64::from(newest_level(&old()) >= REQUESTED_RUN_LEVEL);
+    until_runs(&mut it, runs + old_runs);
+    assert_eq!(rests(&mut it, "ran/"), Ok(runs + old_runs));
     it.order(LOW, "job");
     until_runs(&mut it, runs + 1);
     assert_eq!(rests(&mut it, "ran/"), Ok(runs + 1));

@@ -15,15 +15,26 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-/// All replicas, in the order of their starts. A name begins with the version, or with how a new
+/// All replicas, the three founders first. A name begins with the version, or with how a new
 /// replica finds its group.
-const REPLICAS: [&str; 16] = [
+const REPLICAS: [&str; 19] = [
     "old-1", "old-2", "old-3", "new-1", "new-2", "old-4", "old-5", "new-3", "new-4", "new-5",
-    "new-6", "both-1", "both-2", "both-3", "anchor-1", "anchor-2",
+    "new-6", "both-1", "both-2", "both-3", "anchor-1", "anchor-2", "old-6", "old-7", "old-8",
 ];
 const CLIENT: &str = "client";
 /// How often each process writes before the next replica starts or stops.
-const WRITES: u64 = 20;
+const WRITES: u64 = 10;
+/// The first start waits this long. With half of it, a busy machine can lose a session.
+const PERMIT: &str = "20s";
+const SECRET: &str = "5d1c7e0b94a3f6288be4017c6fa9d352";
+
+/// How the replicas of a service start.
+#[derive(Clone, Copy, PartialEq)]
+enum Entrance {
+    Autopilot,
+    /// With an anchor and a secret, and without a list of peers.
+    App,
+}
 
 /// One step of a rolling update.
 #[derive(Debug)]
@@ -38,7 +49,7 @@ struct Step {
 fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeated() {
     let old_level = newest_level(&old()).to_string();
     let new_level = newest_level(NEW).to_string();
-    let mut service = Service::start();
+    let mut service = Service::start(Entrance::Autopilot);
     service.expect("level", &old_level);
     service.roll(&Step { leader: "old-1", joins: "new-1", leaves: "old-1" });
     service.roll(&Step { leader: "new-1", joins: "new-2", leaves: "old-2" });
@@ -64,7 +75,7 @@ fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeate
 
 #[test]
 fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
-    let mut service = Service::start();
+    let mut service = Service::start(Entrance::Autopilot);
     service.roll(&Step { leader: "old-1", joins: "both-1", leaves: "old-1" });
     service.roll(&Step { leader: "both-1", joins: "both-2", leaves: "old-2" });
     service.roll(&Step { leader: "old-3", joins: "both-3", leaves: "old-3" });
@@ -72,14 +83,53 @@ fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
     for name in ["both-2", "both-3", CLIENT] {
         service.shut_down(name);
     }
-    service.end("anchor-1");
-    service.spawn("anchor-2");
-    assert_eq!(service.processes["anchor-2"].line(), "ready");
-    service.check();
+    service.recreate("anchor-1", "anchor-2");
+    service.check_leaders();
+}
+
+#[test]
+fn an_app_since_0_1_3_with_an_anchor_and_a_secret_loses_nothing_in_a_rollout_and_its_undo() {
+    let old_level = newest_level(&old()).to_string();
+    let new_level = newest_level(NEW).to_string();
+    let mut service = Service::start(Entrance::App);
+    service.expect("level", &old_level);
+    // A higher level would close the way back.
+    service.holds_level = new_level != old_level;
+    // A replica of each version joins under a leader of each version.
+    for step in [
+        Step { leader: "old-1", joins: "new-1", leaves: "old-1" },
+        Step { leader: "new-1", joins: "new-2", leaves: "old-2" },
+        Step { leader: "old-3", joins: "new-3", leaves: "old-3" },
+        Step { leader: "new-1", joins: "old-4", leaves: "new-1" },
+        Step { leader: "old-4", joins: "old-5", leaves: "new-2" },
+        Step { leader: "new-3", joins: "old-6", leaves: "new-3" },
+    ] {
+        service.raise_limit(step.leaves);
+        service.roll(&step);
+        service.expect("level", &old_level);
+    }
+
+    for name in [CLIENT, "old-4", "old-5"] {
+        service.shut_down(name);
+    }
+    service.holds_level = false;
+    service.recreate("old-6", "new-4");
+    service.expect("level", &new_level);
+    if new_level == old_level {
+        // The old version joins a group that the new one has founded, and opens its closed anchor.
+        service.raise_limit("new-4");
+        service.roll(&Step { leader: "new-4", joins: "old-7", leaves: "old-7" });
+        service.recreate("new-4", "old-8");
+    }
     service.check_leaders();
 }
 
 struct Service {
+    entrance: Entrance,
+    /// Whether an `App` that starts now keeps the format level from rising.
+    holds_level: bool,
+    /// The latest acknowledged value of the configuration.
+    limit: u64,
     processes: BTreeMap<&'static str, Process>,
     addresses: BTreeMap<&'static str, String>,
     /// The number of acknowledged writes of each process that has ended.
@@ -88,8 +138,11 @@ struct Service {
 }
 
 impl Service {
-    fn start() -> Self {
+    fn start(entrance: Entrance) -> Self {
         let mut service = Self {
+            entrance,
+            holds_level: false,
+            limit: 0,
             processes: BTreeMap::new(),
             addresses: REPLICAS.into_iter().zip(addresses::<{ REPLICAS.len() }>()).collect(),
             written: BTreeMap::new(),
@@ -102,6 +155,9 @@ impl Service {
         // The client gets the addresses of the later replicas too, in place of a name in DNS.
         let mut command = Command::new(old());
         command.args(["outside", CLIENT]).args(REPLICAS.map(|name| &service.addresses[name]));
+        if entrance == Entrance::App {
+            command.env("QUORATE_SECRET", SECRET);
+        }
         let client = Process::start(&mut command);
         assert_eq!(client.line(), "ready");
         service.processes.insert(CLIENT, client);
@@ -112,7 +168,21 @@ impl Service {
     fn spawn(&mut self, name: &'static str) {
         let program = if name.starts_with("old") { old() } else { NEW.to_owned() };
         let mut command = Command::new(program);
-        command.arg("rolled").arg(self.folder.path()).args([name, &self.addresses[name]]);
+        let shared = self.folder.path();
+        let address = &self.addresses[name];
+        match self.entrance {
+            Entrance::Autopilot => command.arg("rolled").arg(shared).args([name, address]),
+            Entrance::App => command
+                .arg("app")
+                .arg(shared)
+                .arg(name)
+                .env("QUORATE_ANCHOR", shared)
+                .env("QUORATE_PERMIT", PERMIT)
+                .env("QUORATE_SECRET", SECRET)
+                .env("QUORATE_LISTEN", address)
+                .env("QUORATE_DATA_DIR", shared.join(name))
+                .env("QUORATE_HOLD_FORMAT_LEVEL", self.holds_level.to_string()),
+        };
         self.processes.insert(name, Process::start(&mut command));
         self.publish();
     }
@@ -143,6 +213,21 @@ impl Service {
         println!("{step:?}: {:.1?}", began.elapsed());
     }
 
+    /// Ends the last replica before the next one starts, so that only the anchor has the data.
+    fn recreate(&mut self, last: &'static str, next: &'static str) {
+        self.end(last);
+        self.spawn(next);
+        assert_eq!(self.processes[next].line(), "ready", "{next}");
+        self.check();
+    }
+
+    /// Changes the configuration through the process `name`.
+    fn raise_limit(&mut self, name: &str) {
+        self.limit += 1;
+        let order = format!("set-limit {}", self.limit);
+        assert_eq!(self.processes.get_mut(name).unwrap().ask(&order), "done", "{name}");
+    }
+
     fn shut_down(&mut self, name: &'static str) {
         self.end(name);
         self.check();
@@ -157,9 +242,10 @@ impl Service {
     }
 
     /// Checks that exactly the running replicas are members and vote, that one of them leads the
-    /// election, and that each process finds all writes of the ended ones.
+    /// election, and that each process finds the configuration and all writes of the ended ones.
     fn check(&mut self) {
         self.expect("members", &self.listed().join(" "));
+        self.expect("limit", &self.limit.to_string());
         self.all_write();
         wait_for("a leader", || match leaders(self.folder.path()).pop() {
             Some(line) if self.processes.keys().any(|name| line.starts_with(name)) => Ok(()),

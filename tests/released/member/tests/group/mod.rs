@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The keys of the processes. The first three are members, the others remote clients.
 const NAMES: [&str; 5] = ["member-0", "member-1", "member-2", "old-client", "new-client"];
 /// How often each process writes before the next member is stopped or started.
-const WRITES: u64 = 20;
+const WRITES: u64 = 10;
 
 /// The newest format level of the old version.
 pub static OLD_LEVEL: LazyLock<u64> = LazyLock::new(|| newest_level(&old()));

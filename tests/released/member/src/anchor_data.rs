@@ -1,0 +1,47 @@
+//! The anchors that a released version leaves for later ones, each of a group with one replica.
+//!
+//! The program that makes the data and the test that opens it share this file. So it uses only the
+//! API of 0.1.3.
+
+use super::anchor::FolderAnchor;
+use super::data::ADDRESSES;
+use super::replica_data::ReplicaNotes;
+use quorate::{Autopilot, Client, FencingToken, Node, Replica, Result, Revision};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::time::Duration;
+
+/// The store of a replica that was shut down.
+pub(crate) const CLOSED: &str = "anchor-closed";
+/// The store of a replica that was killed.
+pub(crate) const CRASHED: &str = "anchor-crashed";
+/// The shortest permit for the default heartbeat, because a successor has to wait for its end.
+const PERMIT: Duration = Duration::from_secs(6);
+
+/// What a client of the released version has read just before the end of the group.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AnchorNotes {
+    pub(crate) saved: ReplicaNotes,
+    /// The revision of the key `AFTER`, which was written after the last save.
+    pub(crate) unsaved: Revision,
+    /// This token was also granted after the last save.
+    pub(crate) last_token: FencingToken,
+}
+
+/// Starts a replica whose anchor and folder are in `store`.
+pub(crate) async fn start_anchored(store: &Path) -> Result<Replica> {
+    let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(PERMIT);
+    let builder = Node::builder(store.join("replica")).listen(ADDRESSES[0]);
+    let replica = builder.group_name("anchored").autopilot(autopilot).await?;
+    replica.ready().await?;
+    Ok(replica)
+}
+
+/// Takes a lock, releases it, and returns its token.
+pub(crate) async fn next_token(client: &Client) -> Result<FencingToken> {
+    let session = client.session(Duration::from_secs(30)).await?;
+    let lock = session.lock("fenced").await?;
+    let token = lock.token();
+    session.close().await?;
+    Ok(token)
+}

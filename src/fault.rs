@@ -75,6 +75,7 @@ named! {
         HandOverBegins, HandOverArrives,
         // Replicas found a group, change its members, and found it again.
         FoundingReserved, FoundingChecked, FoundingStored, AutopilotSteps, RefoundingRetired,
+        RestoreRenumbered,
         // A group with an anchor renews its permit, saves, and is closed or replaced.
         PermitConfirmed, BackupStored, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
     }
@@ -127,6 +128,9 @@ named! {
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved,
         JointStepIsSkipped,
+        // The acts of an operator.
+        ForeignCopyCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
+        RestoreIgnoresClock, TailKeepsRevisions,
         // A transaction as a closure.
         RangeMissesDeletes,
         // Shards, jobs and semaphores.

@@ -126,18 +126,19 @@ pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
 }
 
 pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
+    // A pipe can be read only once.
+    let info = if args.file.is_file() { Some(Backup::inspect(&args.file).await?) } else { None };
+    out.note(warning_of_later_group(info.map(|it| it.revision), &args.bump));
     let restored = restore_into(&args.file, &args.dir, &args.bump, args.without_auth).await?;
     let flag = if args.without_auth { ", also with --without-auth" } else { "" };
+    let new = args.dir.display();
     let mut steps = vec![
-        format!(
-            "Restore the same file on the founders that lack it{flag}. All show the same new state hash."
-        ),
         "Stop the old group, if it still runs.".to_owned(),
         format!(
-            "Start the service on the new folders, here {}, with `form` and the addresses of all \
-             founders.",
-            args.dir.display()
+            "Fixed members: restore the same file on the other founders{flag}. All show the same \
+             new state hash. Start them on the new folders, here {new}, with `form`."
         ),
+        step_for_replicas(&args.dir),
     ];
     steps.extend(args.without_auth.then(|| {
         "Every client may do everything in the new group, until you run `quorate user passwd root` \
@@ -166,7 +167,7 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
         let written = Backup::from_folder(data_dir, log_dir.as_deref(), file).await;
         written.map_err(hint_if_open("stop that member first"))
     });
-    written.await?;
+    out.note(warning_of_later_group(Some(written.await?.revision), bump));
     let restored = restore_into(draft.path(), into, bump, false).await?;
     if let Some(file) = backup {
         let kept = draft.persist(file, false);
@@ -209,6 +210,7 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
             );
         }
     }
+    steps.push(step_for_replicas(&args.into));
     steps.push(format!("Restart the remote clients. Keep {old} until the new group works."));
     steps
 }
@@ -242,28 +244,38 @@ fn is_within(path: &Path, folder: &Path) -> bool {
     existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
-/// Replicas begin the revisions of each new group at the clock, in microseconds. So a later group
-/// can be far above the restored one. The default bump cannot follow the clock, because all
-/// founders need the same revision.
-fn warning_of_later_group(restored: &Restored) -> Option<String> {
-    let clock = u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok()?;
-    let last = restored.backup.revision.get();
-    let behind = clock.checked_sub(restored.revision.get())?;
-    (last >= CLOCK_REVISION_MIN).then(|| {
-        format!(
-            "warning: if replicas have founded a group in the last {}, also through an anchor, \
-             fencing tokens go back. In that case stop all replicas, and use another new folder \
-             with --bump {}, the same on all founders",
-            HumanDuration(Duration::from_micros(behind)),
-            clock - last
-        )
-    })
+/// Says what the command cannot know about the groups after the revision `last`. Fixed members
+/// cannot begin at the clock as replicas do, because all founders need the same state.
+fn warning_of_later_group(last: Option<Revision>, bump: &Bump) -> String {
+    let clock = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64);
+    let last = last.map_or(0, Revision::get);
+    let behind = clock.checked_sub(last.saturating_add(bump.revisions));
+    let (cause, remedy) = match behind.filter(|_| last >= CLOCK_REVISION_MIN) {
+        Some(behind) => {
+            let time = HumanDuration(Duration::from_micros(behind));
+            (format!("a group was founded in the last {time}"), format!("--bump {}", clock - last))
+        }
+        None => ("another group has run since this state".to_owned(), "a larger bump".to_owned()),
+    };
+    let replicas = match last < clock {
+        true => "Replicas begin at the clock, and need no bump",
+        false => "That also holds for replicas, because this state is ahead of the clock",
+    };
+    format!(
+        "warning: no safe revision is known for fixed members. If {cause}, fencing tokens can go \
+         back: use a new folder with {remedy}, the same on all founders. {replicas}"
+    )
+}
+
+fn step_for_replicas(folder: &Path) -> String {
+    format!(
+        "Replicas instead: start one on {}, and the others with empty folders. With an anchor, \
+         first delete both of its objects, and start the others when that one is ready.",
+        folder.display()
+    )
 }
 
 fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<(), Failure> {
-    if let Some(warning) = warning_of_later_group(restored) {
-        out.note(warning);
-    }
     if out.is_json() {
         return out.json(&json!({
             "backup": info_json(&restored.backup),

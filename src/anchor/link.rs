@@ -170,6 +170,10 @@ impl AnchorLink {
         if writes == self.writes.load(Ordering::SeqCst) {
             self.rules().note_record(Instant::now(), record, Some(version));
         }
+        if self.rules().needs_backup(Instant::now()) {
+            // A claim reads the backup again, and reports a failure.
+            _ = self.read_backup().await;
+        }
         Ok(())
     }
 
@@ -195,7 +199,9 @@ impl AnchorLink {
     #[boxed]
     pub(crate) async fn read_backup(&self) -> Result<Option<AnchorBackup>, AnchorError> {
         let found = self.call(self.store.read(AnchorSlot::Backup)).await?;
-        found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()
+        let backup = found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()?;
+        self.rules().note_backup(backup.as_ref().map(|it| it.position.group));
+        Ok(backup)
     }
 
     /// Brings the backup to at least `position`. Never replaces a newer one.

@@ -8,6 +8,7 @@
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../tooling/fuzz/anchor.rs"]
 pub(crate) mod fuzz;
+mod joiners;
 pub(crate) mod link;
 pub(crate) mod objects;
 pub(crate) mod rules;

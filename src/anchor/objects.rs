@@ -105,6 +105,11 @@ impl AnchorRecord {
         self.group.is_some_and(|it| it.id == group)
     }
 
+    /// The last saved entry, if it is in the log of `group`.
+    pub(crate) fn saved_in(&self, group: u128) -> Option<LastEntry> {
+        self.saved?.entry_of(group)
+    }
+
     pub(crate) fn permit(&self) -> Duration {
         Duration::from_millis(self.permit_ms.into())
     }
@@ -196,6 +201,12 @@ fn read_id<'de, D: Deserializer<'de>>(input: D) -> Result<u128, D::Error> {
 impl From<GroupOrigin> for RecordedGroup {
     fn from(origin: GroupOrigin) -> Self {
         Self { first_revision: origin.revision, id: origin.id }
+    }
+}
+
+impl From<RecordedGroup> for GroupOrigin {
+    fn from(group: RecordedGroup) -> Self {
+        Self { id: group.id, revision: group.first_revision }
     }
 }
 

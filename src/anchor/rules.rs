@@ -15,12 +15,16 @@
 //! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
 //! | 8 | A missing record proves nothing. It becomes a blank, which only a group with a permit overwrites |
 //! | 9 | A write is saved when the backup has it, and its group has swapped the record after that |
+//! | 10 | A copy counts only if it descends from the anchor's data, or if the anchor has none |
+//! | 11 | A replica joins only after it has read a write of the record that followed its request |
 //!
 //! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
 //! serves at once, also during an outage of the store.
 
+use super::joiners::{Joiners, NONCES_KEPT};
 use super::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase, RecordedGroup};
 use crate::api::founding::{EarlierRevisions, Tail};
+use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
 use crate::types::LostWrites;
 use std::time::Duration;
@@ -30,8 +34,6 @@ use tokio::time::Instant;
 pub(super) const PERIODS: u32 = 6;
 /// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
 const CLOCK_PART: u32 = 20;
-/// How many of the latest nonces a replica remembers.
-const NONCES_KEPT: usize = 16;
 /// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
 const EARLIER_MEMBERS_MAX: usize = 7;
 
@@ -44,6 +46,27 @@ pub(crate) struct AnchorRules {
     /// The id of a group, and the end of its permit.
     held: Option<(u128, Instant)>,
     nonces: Vec<u64>,
+    joiners: Joiners,
+    /// Set if the folder of the replica's present member was put back to an older state.
+    pub(crate) setback: Option<Setback>,
+}
+
+/// What the record shows, and the leader's own data lacks. Such a leader gets no permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setback {
+    /// The copy does not count.
+    SavedWrites,
+    /// The copy counts, but only a successor is above all tokens.
+    Revisions,
+}
+
+/// Whether a copy counts under rule 10.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Descent {
+    /// The replica has not read enough of the anchor.
+    Unknown,
+    Counts,
+    Foreign,
 }
 
 /// The latest record that the replica has read or written.
@@ -59,6 +82,8 @@ pub(crate) struct Sighting {
     watched: Duration,
     /// When the replica has last reached a newer copy than its own.
     outranked: Option<Instant>,
+    /// Set if the replica has read the backup since this record: the group of that backup, if any.
+    backup: Option<Option<RecordedGroup>>,
 }
 
 /// A write of the record.
@@ -94,14 +119,24 @@ pub(crate) struct Claimant {
     pub(crate) address: String,
     /// The group and the revision of its source. `None` if the source is empty.
     pub(crate) copy: Option<(RecordedGroup, u64)>,
+    /// Set if its source is a restored folder.
+    pub(crate) restored: Option<EarlierRevisions>,
     /// The wall clock, in microseconds since 1970.
     pub(crate) clock: u64,
     pub(crate) random: u128,
 }
 
 impl AnchorRules {
-    pub(super) fn new(name: String, permit: Duration) -> Self {
-        Self { name, permit, sighting: None, held: None, nonces: Vec::new() }
+    pub(crate) fn new(name: String, permit: Duration) -> Self {
+        Self {
+            name,
+            permit,
+            sighting: None,
+            held: None,
+            nonces: Vec::new(),
+            joiners: Joiners::default(),
+            setback: None,
+        }
     }
 
     pub(crate) fn permit(&self) -> Duration {
@@ -127,12 +162,15 @@ impl AnchorRules {
     }
 
     /// Takes a record that was read with `version`, or that this replica has written.
-    pub(super) fn note_record(
+    pub(crate) fn note_record(
         &mut self,
         now: Instant,
         record: AnchorRecord,
         version: Option<String>,
     ) {
+        if version.is_none() {
+            self.joiners.note_write(record.nonce);
+        }
         let read = version.map(|it| (it, now));
         if let Some(same) = self.sighting.as_mut().filter(|it| it.record.nonce == record.nonce) {
             // The limit keeps a pause of all processes, such as that of their host, from counting.
@@ -145,7 +183,48 @@ impl AnchorRules {
         self.nonces.insert(0, record.nonce);
         self.nonces.truncate(NONCES_KEPT);
         let watched = Duration::ZERO;
-        self.sighting = Some(Sighting { record, read, since: now, watched, outranked: None });
+        self.sighting =
+            Some(Sighting { record, read, since: now, watched, outranked: None, backup: None });
+    }
+
+    /// Whether only the backup can show to which group the anchor's data belongs.
+    pub(super) fn needs_backup(&self, now: Instant) -> bool {
+        let has_permit = self.held.is_some_and(|(_, until)| now < until);
+        !has_permit
+            && self.current().is_some_and(|it| it.record.saved.is_none() && it.backup.is_none())
+    }
+
+    pub(crate) fn note_backup(&mut self, group: Option<RecordedGroup>) {
+        self.sighting.iter_mut().for_each(|it| it.backup = Some(group));
+    }
+
+    /// Rule 10 for a copy of `group`.
+    ///
+    /// A clone of the store founds successors too, so a related group that is later than the
+    /// record's needs proof: this replica has held its permit, or has a list of peers
+    /// (`is_adopting`), which may have refounded the group without the anchor.
+    pub(crate) fn descent(&self, group: RecordedGroup, is_adopting: bool) -> Descent {
+        let Some(Sighting { record, backup, .. }) = &self.sighting else { return Descent::Unknown };
+        let saved = match record.saved.map(|it| Some(it.group)).or(*backup) {
+            _ if record.names(group.id) || bug(Bug::ForeignCopyCounts) => return Descent::Counts,
+            None => return Descent::Unknown,
+            Some(None) => return Descent::Counts,
+            Some(Some(saved)) => saved,
+        };
+        let is_related = family_of(group.id) == family_of(saved.id)
+            || GroupOrigin::from(group).is_related_to(saved.into());
+        let is_later =
+            record.group.is_some_and(|named| named < group) && !bug(Bug::LaterGroupCounts);
+        let has_proof = is_adopting || self.held.is_some_and(|(id, _)| id == group.id);
+        if is_related && (!is_later || has_proof) { Descent::Counts } else { Descent::Foreign }
+    }
+
+    /// Rule 11: the nonces with which `process` can join. `None` if it has not asked before.
+    pub(crate) fn nonces_for_joiner(&mut self, now: Instant, process: u64) -> Option<Vec<u64>> {
+        match bug(Bug::OldNonceAdmits) {
+            false => self.joiners.ask(now, process, self.permit),
+            true => Some(self.nonces.clone()),
+        }
     }
 
     pub(super) fn note_failed_read(&mut self) {
@@ -206,7 +285,7 @@ impl AnchorRules {
         RecordSwap { version: old.read.clone().map(|it| it.0), record }
     }
 
-    /// Rules 2 and 8: the write that would give `group` a permit, right after a read. With
+    /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. With
     /// `is_adopting`, the group has run without an anchor, and a list of peers shows it to be unique.
     pub(crate) fn renewal(
         &self,
@@ -217,12 +296,16 @@ impl AnchorRules {
     ) -> Option<RecordSwap> {
         let old = self.current()?;
         let has_permit = !self.permit_left(now, group.id).is_zero();
+        let may_replace = match self.descent(group, is_adopting) {
+            Descent::Counts => has_permit || is_adopting,
+            Descent::Unknown => has_permit,
+            Descent::Foreign => false,
+        };
         let may_write = match old.record.group {
-            None => has_permit || is_adopting || bug(Bug::BlankNeedsNoPermit),
+            _ if self.setback.is_some() => false,
+            None => may_replace || bug(Bug::BlankNeedsNoPermit),
             Some(named) if named == group => old.record.phase != RecordPhase::Closed,
-            Some(named) => {
-                (named < group && (has_permit || is_adopting)) || bug(Bug::RenewsOtherGroup)
-            }
+            Some(named) => (named < group && may_replace) || bug(Bug::RenewsOtherGroup),
         };
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Serving);
         swap.record.group = Some(group);
@@ -279,7 +362,7 @@ impl AnchorRules {
 
     /// Rule 7: the write that names a successor. It gives no permit.
     pub(crate) fn claim(&self, now: Instant, old: &Sighting, claimant: Claimant) -> RecordSwap {
-        let Claimant { ground, address, copy, clock, random } = claimant;
+        let Claimant { ground, address, copy, restored, clock, random } = claimant;
         let kept = copy.map_or(0, |(_, revision)| revision);
         let has_waited = ground == ClaimGround::Expired;
         // A group makes less than one revision per microsecond of its last permit. The clock keeps
@@ -287,7 +370,7 @@ impl AnchorRules {
         let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
         let last = old.record.revision.saturating_add(unknown).max(kept);
         let first_revision = match bug(Bug::ClaimRepeatsRevisions) {
-            false => EarlierRevisions::up_to(last).first_revision(clock),
+            false => restored.unwrap_or_default().and_up_to(last).first_revision(clock),
             true => old.record.revision.max(kept) + 2,
         };
         let predecessor = old.record.group.or(copy.map(|(group, _)| group));

@@ -4,6 +4,9 @@
 use super::locate::LastEntry;
 use crate::error::{Error, Reason};
 
+/// The default distance between the revision of a backup and that of its restored state.
+pub(crate) const REVISION_BUMP: u64 = 1_000_000_000;
+
 /// The first revision of a group whose predecessor has reached `last`, and may have gone on.
 ///
 /// It is the `clock`, in microseconds since 1970. A group makes less than one revision in a
@@ -20,7 +23,7 @@ pub(crate) fn first_revision(last: u64, clock: u64) -> Result<u64, Error> {
 }
 
 /// What an anchor's record or an operator's restore says about the revisions of earlier groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EarlierRevisions {
     /// The first revision has to be above this one.
     pub(crate) last: u64,
@@ -29,9 +32,9 @@ pub(crate) struct EarlierRevisions {
 }
 
 impl EarlierRevisions {
-    /// No earlier group is known to have passed `last`.
-    pub(crate) fn up_to(last: u64) -> Self {
-        Self { last, fallback: last.saturating_add(1) }
+    /// Keeps the first revision above `last` too.
+    pub(crate) fn and_up_to(self, last: u64) -> Self {
+        Self { last: self.last.max(last), fallback: self.fallback.max(last.saturating_add(1)) }
     }
 
     pub(crate) fn first_revision(self, clock: u64) -> u64 {
@@ -40,18 +43,28 @@ impl EarlierRevisions {
 }
 
 /// What a new group does with the *tail* of a log: the entries that the member did not know to be
-/// committed.
+/// committed. The lost leader may have acknowledged them. But a later leader may also have
+/// acknowledged other writes with the same revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tail {
+    /// Only for a log that has every acknowledged write.
     Keep,
-    /// Drops the tail, except for the entries up to this one, which an anchor has saved.
+    /// Keeps the writes, and gives their keys revisions just below the first one of the new group.
+    Renumber,
+    /// Drops the tail, except for the entries up to this one. They are in a backup that a leader
+    /// has written, so they are committed.
     DropAfter(Option<LastEntry>),
 }
 
 impl Tail {
+    /// The rule without an anchor. No backup has the tail then, so it is never dropped.
+    pub(crate) fn of_log(has_every_write: bool) -> Self {
+        if has_every_write { Self::Keep } else { Self::Renumber }
+    }
+
     pub(crate) fn takes(self, entry: LastEntry) -> bool {
         match self {
-            Self::Keep => true,
+            Self::Keep | Self::Renumber => true,
             Self::DropAfter(saved) => Some(entry) <= saved,
         }
     }

@@ -7,6 +7,9 @@
 //!           ++ snapshot: "QSNP" …, up to its trailer, and nothing after it
 //! ```
 //!
+//! Version 2 has [`BackupOrigin::confirmed`] as a `u64` after the name. A backup without that
+//! revision is written as version 1, so that all releases can read it.
+//!
 //! [`BackupReader`] produces a backup from a [`View`]. [`BackupVerifier`] checks one that arrives in pieces of any
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that damaged rows are noticed
 //! when the backup is taken and not only when it is restored.
@@ -45,6 +48,7 @@ use bytes::{Bytes, BytesMut};
 
 const MAGIC: &[u8; 4] = b"QBKP";
 const VERSION: u8 = 1;
+const VERSION_WITH_TAIL: u8 = 2;
 /// The size of the fields before the name: magic, version, group, and the length of the name.
 const FIXED_BYTES: usize = MAGIC.len() + 1 + 16 + 4;
 /// The maximum length of a group name. Groups with a longer name cannot be created.
@@ -56,18 +60,26 @@ const SUM_BYTES: usize = 4;
 pub(crate) struct BackupOrigin {
     pub(crate) group: u128,
     pub(crate) name: String,
+    /// Set if the group may have given the revisions after this one to other writes than those in
+    /// the backup. A restore gives the keys of those writes new revisions.
+    pub(crate) confirmed: Option<Revision>,
 }
 
 impl BackupOrigin {
+    pub(crate) fn new(group: u128, name: String) -> Self {
+        Self { group, name, confirmed: None }
+    }
+
     pub(super) fn header(&self) -> Result<Bytes, Fault> {
         if self.name.len() > NAME_BYTES_MAX {
             let detail = "the name of the group is too long for a backup".to_owned();
             return Err(Fault::from_reason(Reason::BadOption { detail }));
         }
         let mut header = MAGIC.to_vec();
-        VERSION.write(&mut header);
+        self.confirmed.map_or(VERSION, |_| VERSION_WITH_TAIL).write(&mut header);
         self.group.write(&mut header);
         self.name.write(&mut header);
+        self.confirmed.iter().for_each(|it| it.get().write(&mut header));
         crc32c::crc32c(&header).write(&mut header);
         Ok(header.into())
     }
@@ -126,6 +138,7 @@ fn of_this_member(fault: Fault) -> Fault {
 pub(super) struct VerifiedBackup {
     pub(super) info: BackupInfo,
     pub(super) head: Head,
+    pub(super) confirmed: Option<Revision>,
     pub(super) membership: Option<MembershipRow>,
 }
 
@@ -185,7 +198,7 @@ impl BackupVerifier {
         self.rows.finish().map_err(|refused| self.refusal(refused))?;
         let checked = self.totals.check();
         let head = checked.map_err(|what| self.refusal(self.rows.damaged(what, None)))?;
-        let BackupOrigin { group, name } = self.origin.unwrap_or_default();
+        let BackupOrigin { group, name, confirmed } = self.origin.unwrap_or_default();
         let info = BackupInfo {
             group_name: name,
             group,
@@ -196,7 +209,7 @@ impl BackupVerifier {
             bytes: self.bytes,
             state_hash: head.state_hash(),
         };
-        Ok(VerifiedBackup { info, head, membership: self.totals.membership })
+        Ok(VerifiedBackup { info, head, confirmed, membership: self.totals.membership })
     }
 
     /// Parses the header when it is complete, and passes the remaining bytes on to the snapshot parser.
@@ -205,9 +218,11 @@ impl BackupVerifier {
         if self.header[..there] != MAGIC[..there] {
             return Err(foreign(&self.header));
         }
-        if let Some(version) = self.header.get(MAGIC.len()).filter(|it| **it != VERSION) {
+        let Some(&version) = self.header.get(MAGIC.len()) else { return Ok(()) };
+        if ![VERSION, VERSION_WITH_TAIL].contains(&version) {
             return Err(Fault::format(format!(
-                "the backup has version {version}, but this program supports only version {VERSION}"
+                "the backup has version {version}, but this program supports only versions \
+                 {VERSION} and {VERSION_WITH_TAIL}"
             )));
         }
         let Some((_, length)) =
@@ -220,7 +235,7 @@ impl BackupVerifier {
         if length > NAME_BYTES_MAX {
             return Err(damaged("the name of the group is too long", offset, None));
         }
-        let header_end = FIXED_BYTES + length;
+        let header_end = header_bytes(length, version == VERSION_WITH_TAIL);
         if self.header.len() < header_end + SUM_BYTES {
             return Ok(());
         }
@@ -233,7 +248,10 @@ impl BackupVerifier {
 
     /// Converts an error of the snapshot parser to a fault whose offset counts from the start of the backup.
     fn refusal(&self, refused: SnapshotRefusal) -> Fault {
-        let header = self.origin.as_ref().map_or(0, |origin| FIXED_BYTES + origin.name.len());
+        let header = self
+            .origin
+            .as_ref()
+            .map_or(0, |it| header_bytes(it.name.len(), it.confirmed.is_some()));
         let begin = (header + SUM_BYTES) as u64;
         match refused {
             SnapshotRefusal::Version(text) => Fault::format(text),
@@ -244,13 +262,20 @@ impl BackupVerifier {
     }
 }
 
+/// The size of a header without its checksum.
+fn header_bytes(name_bytes: usize, has_tail: bool) -> usize {
+    FIXED_BYTES + name_bytes + if has_tail { size_of::<u64>() } else { 0 }
+}
+
 fn read_origin(header: &Bytes, header_end: usize) -> Result<BackupOrigin, Malformed> {
     let mut input = Input::new(header.clone());
-    input.take(MAGIC.len() + 1)?;
+    input.take(MAGIC.len())?;
+    let has_tail = u8::read(&mut input)? == VERSION_WITH_TAIL;
     let (group, name) = (u128::read(&mut input)?, String::read(&mut input)?);
+    let confirmed = has_tail.then(|| u64::read(&mut input).map(Revision::from)).transpose()?;
     let sum = u32::read(&mut input)?;
     if sum == crc32c::crc32c(&header[..header_end]) {
-        Ok(BackupOrigin { group, name })
+        Ok(BackupOrigin { group, name, confirmed })
     } else {
         Err(Malformed)
     }

@@ -73,6 +73,7 @@ mod policy_changes;
 mod read;
 
 mod records;
+mod renumber;
 mod restore;
 mod rights;
 mod snapshot;
@@ -99,6 +100,7 @@ pub(crate) use policy::PolicyState;
 pub(crate) use policy::StoredUser;
 pub(crate) use read::{LISTED_KEY_BYTES, StoredLease};
 pub(crate) use records::LogPosition;
+pub(crate) use renumber::RestoredState;
 pub(crate) use restore::Restorer;
 pub(crate) use rights::Rights;
 pub(crate) use snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};

@@ -16,6 +16,7 @@
 //!
 //! Invariants
 //! - A key keeps its value, lease, revisions and version, and the `sequence` counter that numbers its changes.
+//!   Only revisions that the backup marks as unconfirmed rise with the bump.
 //! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
 //! - The same backup and the same bump always give the same state with the same hash.
 
@@ -26,6 +27,7 @@ use super::policy::PolicyRow;
 use super::records::{
     COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, MetaRow, Table, TableRow,
 };
+use super::renumber::renumber_keys;
 use super::snapshot::{LoadError, SnapshotRow, check_sums};
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables};
@@ -108,7 +110,7 @@ impl Restorer {
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
         let Self { env, tables, verifier, bump, forgotten, policy, disables_auth } = self;
-        let VerifiedBackup { info, head, membership } = verifier.finish()?;
+        let VerifiedBackup { info, head, confirmed, membership } = verifier.finish()?;
         let members = membership.as_ref().map_or(0, MembershipRow::hash);
         let revision = bumped(head.revision.get(), bump)?;
         let mut head = Head {
@@ -128,6 +130,9 @@ impl Restorer {
         let mut txn = env.write_txn()?;
         let at = tables::position_key(Position::start_of(head.revision));
         tables.append(&mut txn, &at, &KeyChange::restore())?;
+        if let Some(confirmed) = confirmed {
+            renumber_keys(&mut txn, tables, &mut head, confirmed, bump as i64 - 1)?;
+        }
         if let Some(policy) = policy {
             head.subtract(policy.hash());
             let policy = if disables_auth { policy.disabled() } else { policy };

@@ -179,10 +179,13 @@ impl Backup {
     /// a watch position or fencing token from the old group could be mistaken for one from the new group. A billion is
     /// enough for a thousand writes a second for eleven days.
     ///
+    /// A [replica](crate::NodeBuilder::autopilot) needs no such estimate. It moves the restored
+    /// state to the clock when it founds its group. Any other bump is a minimum for a replica.
+    ///
     /// ```
     /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);
     /// ```
-    pub const REVISION_BUMP: u64 = 1_000_000_000;
+    pub const REVISION_BUMP: u64 = crate::api::founding::REVISION_BUMP;
 
     /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::backup) of a
     /// group that has lost its majority for good. It needs no network, and no option of the member except its
@@ -190,7 +193,8 @@ impl Backup {
     ///
     /// The backup contains every write in the member's log, including writes that the member does not know to be
     /// committed, because the lost leader may have acknowledged them. So a write whose [outcome was
-    /// unknown](Error::may_have_applied) can take effect in the new group.
+    /// unknown](Error::may_have_applied) can take effect in the new group. A restore gives such
+    /// writes new revisions, because a later leader may have used theirs for other writes.
     ///
     /// The member can still start in its old group afterwards, because the uncommitted writes are not applied to its
     /// own state. They are applied to a temporary copy in the data folder, which can need as much disk space as the

@@ -99,6 +99,8 @@ pub struct NodeBuilder {
     pub(super) level: LevelOption,
     pub(super) detects_exits: bool,
     pub(super) starts_at_clock: bool,
+    /// Like `starts_at_clock`, but accepts a first founder that decides otherwise.
+    pub(super) prefers_clock: bool,
     pub(super) slow_request: Duration,
     pub(super) profile: MemberProfile,
 }
@@ -138,6 +140,7 @@ impl NodeBuilder {
             level: LevelOption::default(),
             detects_exits: bug(Bug::ExitsDetectedByDefault),
             starts_at_clock: false,
+            prefers_clock: false,
             slow_request: SLOW_REQUEST,
             profile: MemberProfile::empty(),
         }
@@ -377,7 +380,8 @@ impl NodeBuilder {
 
     /// Lets a new, empty group begin its revisions at the wall clock, in microseconds since 1970, and not at 1. Its
     /// fencing tokens then exceed those of an earlier group whose data was lost, unless the clock is behind by about the
-    /// age of that group. Set this on all founders. It changes nothing for an existing or restored group.
+    /// age of that group. Set this on all founders. It changes nothing for an existing group. A
+    /// restored group begins at the clock too if it is started with [`solo`](Self::solo).
     /// [Replicas](Self::autopilot) always begin so.
     ///
     /// ```

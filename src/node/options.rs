@@ -161,6 +161,8 @@ pub struct NodeOptions {
     /// Refuses identities that the policy does not name: [`NodeBuilder::strict_identities`].
     pub strict_identities: bool,
     policy: Option<Policy>,
+    /// Makes a first founder begin at the clock. `App` sets it if `revisions_from_clock` is unset.
+    prefers_clock: bool,
     naming: Naming,
     opener: AnchorOpener,
 }

@@ -21,7 +21,7 @@ use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damag
 use crate::member::requests::gateway::Gateway;
 use crate::member::running::{MemberParts, RaftMember};
 use crate::raft::folders::MemberFolders;
-use crate::raft::identity::{Base, BootstrapRecord, Identity, Records};
+use crate::raft::identity::{Base, BootstrapRecord, Identity, Records, wall_clock};
 use crate::raft::log::LogStore;
 use crate::raft::rate_limit::RATE_MIN;
 use crate::raft::replication::addresses::Addresses;
@@ -154,7 +154,14 @@ impl NodeBuilder {
         if let Start::Replica(replica) = &start {
             store_entrance(replica, &log).await?;
         }
-        self.set_first_revision(Records::find(&log)?.as_ref(), &log, map_bytes)?;
+        let found = Records::find(&log)?;
+        self.set_first_revision(found.as_ref(), &log, map_bytes)?;
+        // Several founders need the same state, so only a single one can move a restored state.
+        let founds_alone =
+            matches!(start, Start::Solo) && found.is_none_or(|it| it.founding.is_none());
+        if founds_alone && self.starts_at_clock {
+            member::backup::in_place::begin_at_clock(&self.folder, map_bytes, wall_clock())?;
+        }
         // Do not open a state that is marked as damaged or diverged. The repair below replaces it with the state of
         // another member, once this member knows its id.
         let repair = StateRepair::find(&self.folder, map_bytes)?;
@@ -232,7 +239,8 @@ impl NodeBuilder {
                 self.founders_of(founding.ok_or_else(unknown)?, own)?
             }
         };
-        let bootstrap = BootstrapState::new(founders.on(base, self.starts_at_clock), records);
+        let at_clock = self.starts_at_clock || (self.prefers_clock && founders.is_first());
+        let bootstrap = BootstrapState::new(founders.on(base, at_clock), records);
         handler.begin_bootstrap(bootstrap.clone());
         let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
             Some(identity) => identity,

@@ -42,6 +42,11 @@ pub(crate) fn current_vote(raft: &Raft) -> PlainCall<'_, Vote> {
     quietly(Openraft, raft.with_raft_state(|state| *state.vote_ref()))
 }
 
+/// The log id at `index`, if the log has that entry or if it is the last purged one.
+pub(crate) fn log_id_at(raft: &Raft, index: u64) -> PlainCall<'_, Option<super::LogId>> {
+    quietly(Openraft, raft.with_raft_state(move |state| state.log_ids.get(index)))
+}
+
 pub(crate) fn client_write(raft: &Raft, payload: Payload) -> WriteCall<'_> {
     quietly(Openraft, raft.client_write(payload))
 }

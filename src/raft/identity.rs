@@ -262,6 +262,12 @@ impl Records {
         base.is_empty().then_some(base.revision)
     }
 
+    /// `None` until this member has founded or joined a group.
+    pub(crate) fn member_id(&self) -> Option<u64> {
+        let joined = self.joined.as_ref().map(|(node, _)| *node);
+        joined.or_else(|| self.founding.as_ref()?.id_by_incarnation(self.incarnation))
+    }
+
     /// Reads the records, if the log has any. Writes nothing.
     pub(crate) fn find(log: &LogStore) -> Result<Option<Self>, Fault> {
         read(log, Meta::Identity)?.map(|incarnation| Self::read_with(log, incarnation)).transpose()

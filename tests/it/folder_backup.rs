@@ -78,7 +78,7 @@ fn a_member_that_was_shut_down_is_backed_up_without_a_tokio_runtime() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_backup_includes_an_uncommitted_write_that_the_old_group_later_discards() {
     let (mut group, folder) = (Nodes::start_steady(3).await, tempfile::tempdir().unwrap());
-    group.client(0).put("committed", "").await.unwrap();
+    let committed = group.client(0).put("committed", "").await.unwrap();
     // A second election can follow the first one of a group, so ask for the leader before each step.
     let first = (group.leader().await + 1) % 3;
     group.stop(first).await;
@@ -91,9 +91,10 @@ async fn a_folder_backup_includes_an_uncommitted_write_that_the_old_group_later_
     group.stop(leader).await;
 
     let recovered = recover(&group.data(leader), &folder.path().join("new")).await;
-    for key in ["committed", "uncommitted"] {
-        assert!(recovered.client().get(key).await.unwrap().is_some(), "{key}");
-    }
+    let revision = async |key| recovered.client().get(key).await.unwrap().unwrap().mod_revision;
+    assert_eq!(revision("committed").await, committed);
+    // The old group gives the next revision to another write.
+    assert!(revision("uncommitted").await.get() > Backup::REVISION_BUMP);
     recovered.shutdown().await.unwrap();
 
     for other in others {

@@ -19,6 +19,7 @@ mod log_dir;
 mod majority_lost;
 mod members;
 mod moves;
+mod new_groups;
 mod options;
 mod outage_errors;
 mod public_api;

@@ -185,6 +185,27 @@ async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_
 }
 
 #[tokio::test]
+async fn without_an_anchor_such_a_write_is_kept_under_a_new_revision() {
+    let group = Group::builder(3).start_service(serve).await.unwrap();
+    group.run_for(SECOND * 3).await;
+    let deposed = group.leader().await;
+    let kept = group.on(deposed, async |it| it.put("kept", "").await).await.unwrap();
+    group.isolate(deposed).await;
+    let uncommitted = group.on(deposed, async |it| it.put("limit", "2").timeout(SECOND / 3).await);
+    assert!(uncommitted.await.unwrap_err().may_have_applied());
+    let lost = group.on((deposed + 1) % 3, async |it| it.put("limit", "3").await).await.unwrap();
+    outlive(&group, &MemoryAnchor::default(), deposed).await;
+    group.on(deposed, async |it| it.refound().await).await.unwrap();
+    group.run_for(SECOND * 15).await;
+    let check = group.on(deposed, async |client| {
+        assert_eq!(client.get("kept").await?.unwrap().mod_revision, kept);
+        assert_eq!(client.get("limit").await?.unwrap().value, "2");
+        client.update_if("limit", lost, "4").await
+    });
+    assert_eq!(check.await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn a_surviving_follower_keeps_the_last_unsaved_write() {
     let anchor = MemoryAnchor::default();
     let group = start(3, &anchor).await.unwrap();

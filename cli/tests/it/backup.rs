@@ -78,6 +78,8 @@ fn a_restore_behind_the_clock_names_the_bump_that_keeps_tokens_rising() {
     older.run(&["backup", &file, "--force"]).ok();
     let warning = restore(&first.path("behind"), &[]).stderr;
     assert!(warning.contains("in the last 5 hours"), "{warning}");
+    // The warning comes before the command finds that it cannot write.
+    run(&mut quorate(&["restore", &file, &first.path("behind")])).exits(2, "no safe revision");
     let (bump, _) = warning.split_once("--bump ").unwrap().1.split_once(',').unwrap();
     let repeated = restore(&first.path("repeated"), &["--json", "--bump", bump]).json();
     assert!(repeated["revision"].as_u64().unwrap() > clock, "{repeated}");

@@ -1,7 +1,7 @@
 //! The rules that the simulation cannot show, because its wall clocks agree, or no check fails.
 
 use super::*;
-use crate::api::locate::{GroupOrigin, LastEntry};
+use crate::api::locate::LastEntry;
 use crate::api::member_leases::MemberLeases;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -55,7 +55,14 @@ fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions(
     watcher.read(1);
     let claim = |ground| {
         let copy = Some((GROUP.into(), 600));
-        let claimant = Claimant { ground, address: "a:1".into(), copy, clock: 0, random: 5 << 64 };
+        let claimant = Claimant {
+            ground,
+            address: "a:1".into(),
+            copy,
+            restored: None,
+            clock: 0,
+            random: 5 << 64,
+        };
         watcher.rules.claim(watcher.now, watcher.rules.current().unwrap(), claimant).record
     };
     let waited = claim(ClaimGround::Expired);
@@ -95,9 +102,49 @@ fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
 fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group() {
     let mut watcher = Watcher::new();
     watcher.read(1);
+    watcher.rules.note_backup(None);
     let may_renew = |first_revision, is_adopting| {
         let group = RecordedGroup { first_revision, id: 1 };
         watcher.rules.renewal(watcher.now, group, is_adopting, 1).is_some()
     };
     assert!(may_renew(200, true) && !may_renew(200, false) && !may_renew(50, true));
+}
+
+#[test]
+fn a_group_that_adopts_an_anchor_does_not_overwrite_the_data_of_another_one() {
+    let mut watcher = Watcher::new();
+    watcher.read(1);
+    let may_renew = |watcher: &Watcher, id| {
+        let group = RecordedGroup { first_revision: 200, id };
+        watcher.rules.renewal(watcher.now, group, true, 1).is_some()
+    };
+    assert!(!may_renew(&watcher, 1), "the backup is not read yet");
+    watcher.rules.note_backup(Some(GROUP.into()));
+    assert!(!may_renew(&watcher, 1));
+    assert!(may_renew(&watcher, GROUP.successor_id(3)));
+}
+
+#[test]
+fn a_successor_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
+    let mut watcher = Watcher::new();
+    watcher.read(1);
+    watcher.rules.note_backup(Some(GROUP.into()));
+    let later = RecordedGroup { first_revision: 200, id: successor_id(GROUP.id, 3) };
+    assert_eq!(watcher.rules.descent(later, false), Descent::Foreign);
+    watcher.rules.note_permit(later.id, watcher.now);
+    assert_eq!(watcher.rules.descent(later, false), Descent::Counts);
+}
+
+#[test]
+fn a_joiner_is_told_only_the_nonces_that_the_leader_has_written_since_its_request() {
+    let Watcher { mut rules, now } = Watcher::new();
+    let record = |nonce| AnchorRecord { nonce, ..Default::default() };
+    rules.note_record(now, record(1), None);
+    assert_eq!(rules.nonces_for_joiner(now, 77), None);
+    rules.note_record(now, record(2), Some("written by an earlier leader".into()));
+    assert_eq!(rules.nonces_for_joiner(now, 77), Some(vec![]));
+    rules.note_record(now, record(3), None);
+    assert_eq!(rules.nonces_for_joiner(now, 77), Some(vec![3]));
+    assert_eq!(rules.nonces_for_joiner(now, 78), None);
+    assert_eq!(rules.nonces_for_joiner(now + SECOND * 30, 77), None);
 }

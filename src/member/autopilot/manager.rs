@@ -154,20 +154,46 @@ pub(crate) async fn answer_locate(
     let mut located = context.locate(&locate.caller).await?;
     if let Some(roster) = &context.roster {
         note_longest_session(context, roster);
+        let nonces = nonces_to_show(context, roster, &locate.caller);
+        let has_read = |nonce| locate.caller.anchor().is_some_and(|it| it.nonces.contains(nonce));
+        let is_same_service = nonces.as_ref().is_none_or(|it| it.iter().any(has_read));
         // If the policy was never changed, no administrator has switched authentication off.
-        if context.state.version().is_ok_and(|it| it.policy().revision() == 0) {
+        if is_same_service && context.state.version().is_ok_and(|it| it.policy().revision() == 0) {
             roster.learn_protection(&locate.caller);
         }
         located.callee = replica_presence(context);
+        let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
+        if let Some((report, nonces)) = report.zip(nonces) {
+            report.nonces = nonces;
+        }
         roster.look_for_two_groups(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {
-            located.instruction = instruct(context, roster, &locate.caller);
+            located.instruction = match is_same_service {
+                true => instruct(context, roster, &locate.caller),
+                false => Some(Instruction::Wait),
+            };
             if let Some(report) = &mut located.callee.replica {
                 report.details.silent = roster.reports().silences().collect();
             }
         }
     }
     Ok(Response::Located(Arc::new(located)))
+}
+
+/// The nonces with which `caller` can show that it reads this member's anchor, and no copy of it.
+/// `None` if the caller belongs to the group, or if one of the two has no anchor.
+fn nonces_to_show(context: &MemberContext, roster: &Roster, caller: &Presence) -> Option<Vec<u64>> {
+    let is_joiner = caller.name == roster.name && !caller.is_in(context.identity.group);
+    let anchor = context.anchor().filter(|_| is_joiner && caller.anchor().is_some())?;
+    if !context.leader.current().is_me {
+        return Some(Vec::new());
+    }
+    let written = anchor.rules().nonces_for_joiner(Instant::now(), caller.process);
+    if written.is_none() {
+        // The keeper renews the permit at once, which writes a new nonce.
+        anchor.prompted.notify_one();
+    }
+    Some(written.unwrap_or_default())
 }
 
 /// Records the report of a replica, and returns what the leader wants it to do.

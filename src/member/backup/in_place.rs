@@ -10,16 +10,16 @@
 
 use super::for_anchor::last_entry;
 use super::running_member::{inspect, restore};
-use super::stopped_member::{StoppedMember, send_backup};
-use crate::api::founding::{Tail, first_revision};
+use super::stopped_member::{StoppedMember, send_backup, voters};
+use crate::api::founding::{EarlierRevisions, Tail, first_revision};
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock};
-use crate::mvcc::{Generations, View};
+use crate::mvcc::{BackupOrigin, Generations, RestoredState, View};
+use crate::raft::folders::refusal;
 use crate::raft::folders::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
-use crate::raft::state::state_machine::applied;
 use crate::types::limits::ANCHOR_BYTES_MAX;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -49,27 +49,63 @@ pub(crate) struct StoppedCopy {
 
 impl StoppedCopy {
     fn of(view: &View) -> Result<Self, Fault> {
-        let (_, members) = applied(view)?;
-        let sets = members.membership().get_joint_config().iter();
-        let voters = sets.map(|set| set.iter().copied().collect()).collect();
+        let voters = voters(view)?;
         Ok(Self { revision: view.revision().get(), last_entry: last_entry(view.applied()), voters })
     }
 }
 
 impl ReplicaFiles {
-    fn open(&self) -> Result<StoppedMember, Fault> {
-        StoppedMember::open(&self.data, self.log_dir.as_deref(), self.map_bytes)
+    /// Gives `work` the member's data. Fails if its log lacks the entry `saved`.
+    fn read<T>(
+        &self,
+        tail: Tail,
+        saved: Option<LastEntry>,
+        work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
+    ) -> Result<T, Error> {
+        let member = StoppedMember::open(&self.data, self.log_dir.as_deref(), self.map_bytes)?;
+        let has_saved = saved.map_or(Ok(true), |entry| member.has_entry(entry));
+        member.read(tail, &|| true, |view, origin| {
+            if has_saved? {
+                return work(view, origin);
+            }
+            let folder = self.data.display();
+            Err(refusal(format!(
+                "{folder} lacks saved writes, so it is an older copy of the folder"
+            )))
+        })
+    }
+
+    /// What the restored state in the folder says about the revisions of earlier groups.
+    pub(crate) fn restored_revisions(&self) -> Result<EarlierRevisions, Fault> {
+        let found = RestoredState::in_folder(&self.data, self.map_bytes)?.earlier_revisions()?;
+        let earlier = found.ok_or_else(|| Fault::assertion("the folder has a restored state"))?;
+        match bug(Bug::RestoreIgnoresClock) {
+            false => Ok(earlier),
+            true => Ok(EarlierRevisions { last: u64::MAX, ..earlier }),
+        }
+    }
+
+    /// Makes the restored state in the folder begin at the revision `first`.
+    pub(crate) fn renumber(&self, first: u64) -> Result<Base, Fault> {
+        let _lock = FolderLock::take(&self.data)?;
+        let hash = RestoredState::in_folder(&self.data, self.map_bytes)?.begin_at(first)?;
+        point(Point::RestoreRenumbered);
+        Ok(Base { revision: first, hash })
     }
 
     /// Writes the member's data to the backup file. The member can still be started again.
-    pub(crate) fn stage_member(&self, tail: Tail) -> Result<StoppedCopy, Error> {
+    pub(crate) fn stage_member(
+        &self,
+        tail: Tail,
+        saved: Option<LastEntry>,
+    ) -> Result<StoppedCopy, Error> {
         let path = self.data.join(BACKUP);
         let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
         let failure = RefCell::new(None);
         let write = |chunk: Bytes| {
             (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
         };
-        let copy = self.open()?.read(tail, &|| true, |view, origin| {
+        let copy = self.read(tail, saved, |view, origin| {
             let copy = StoppedCopy::of(&view)?;
             send_backup(view, origin, CHUNK_BYTES, &write).map(|_| copy)
         });
@@ -107,11 +143,20 @@ impl ReplicaFiles {
     }
 
     /// The member's data as a backup for an anchor.
-    pub(crate) fn excerpt(&self) -> Result<(StoppedCopy, Bytes), Error> {
-        let (copy, excerpt) = self.open()?.read(Tail::Keep, &|| true, |view, origin| {
+    pub(crate) fn excerpt(&self, saved: Option<LastEntry>) -> Result<(StoppedCopy, Bytes), Error> {
+        let (copy, excerpt) = self.read(Tail::Keep, saved, |view, origin| {
             Ok((StoppedCopy::of(&view)?, view.excerpt(origin, &|_| false, ANCHOR_BYTES_MAX)?))
         })?;
         Ok((copy, excerpt.ok_or(Reason::TooLargeToSave)?.bytes))
+    }
+}
+
+/// Moves a restored state in the locked folder `data`, if there is one, to the `clock`. Blocks.
+pub(crate) fn begin_at_clock(data: &Path, map_bytes: usize, clock: u64) -> Result<(), Fault> {
+    let state = RestoredState::in_folder(data, map_bytes)?;
+    match state.earlier_revisions()? {
+        Some(earlier) => state.begin_at(earlier.first_revision(clock)).map(drop),
+        None => Ok(()),
     }
 }
 
@@ -122,7 +167,8 @@ fn bump(last: u64, clock: u64) -> Result<u64, Error> {
 
 /// If a refounding was interrupted after it had retired the member's files, restores their backup at the revision
 /// `clock`. Otherwise the folder would look empty, and the replicas could found an empty group. A replica with
-/// an anchor passes no `clock`, and begins again from the anchor's backup. Blocks.
+/// an anchor passes no `clock`, because its next claim chooses the revision. That claim uses the
+/// restored state only if the anchor has no data. Blocks.
 pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Result<(), Error> {
     let path = data.join(BACKUP);
     if !path.exists() {
@@ -134,13 +180,17 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
         // The incomplete state is a copy. The member's own files were retired before the restore began.
         retire(data, None, Disposal::Delete)?;
     }
-    if let Some(clock) = clock
-        && retire::is_empty(data)?
+    // A claim can go on without its copy, and leave an incomplete file.
+    if retire::is_empty(data)?
+        && (clock.is_some() || inspect(&path, &|| true).is_ok())
         && !bug(Bug::InterruptedRefoundingIsEmpty)
     {
         tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
-        let bump = bump(inspect(&path, &|| true)?.revision.get(), clock)?;
+        let bump = match clock {
+            Some(clock) => bump(inspect(&path, &|| true)?.revision.get(), clock)?,
+            None => 1,
+        };
         restore(&path, data, (bump, false), map_bytes, &|| true)?;
     }
     Ok(remove(&path)?)

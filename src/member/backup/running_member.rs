@@ -13,12 +13,13 @@
 //! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
 //! incomplete folder, but the restore can be repeated in it.
 
+use crate::api::founding::REVISION_BUMP;
 use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::member::local_member::LocalMember;
 use crate::mvcc::{
-    BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, Restorer,
+    BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, RestoredState, Restorer,
 };
 use crate::raft::state::running_backups::Reading;
 use crate::types::{BackupInfo, Restored};
@@ -43,7 +44,7 @@ impl LocalMember {
     /// If the future is dropped, no backup was begun.
     #[boxed]
     pub(crate) async fn backup(&self) -> Result<Arc<Reading>, Error> {
-        let origin = BackupOrigin { group: self.identity.group, name: self.bootstrap.name() };
+        let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
         let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
         let reader = BackupReader::new(view, &origin)?;
         let file_max = self.state.file_max(&reader.store())?;
@@ -118,7 +119,11 @@ pub(crate) fn restore(
         Restorer::new(&state, map_bytes, bump).map(|it| it.disabling_auth(disables_auth));
     let loaded = restorer.and_then(|mut restorer| {
         read(file, path, go_on, |chunk| restorer.push(chunk))?;
-        finish(restorer, &state)
+        let restored = finish(restorer, &state)?;
+        if bump == REVISION_BUMP {
+            RestoredState::note_backup(&state, restored.backup.revision)?;
+        }
+        Ok(restored)
     });
     match loaded {
         Ok(restored) => {

@@ -3,7 +3,7 @@
 //! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
 //! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
 //! clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
-//! A caller that prefers losing a write to keeping an uncommitted one passes a [`Tail`].
+//! The caller's [`Tail`] says what becomes of the entries that are not known to be committed.
 //!
 //! ```text
 //! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
@@ -18,9 +18,12 @@
 //! - Nothing is created in a folder that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
-use super::for_anchor::last_entry;
+use super::for_anchor::{has_entry, last_entry};
+use crate::anchor::rules::is_needed;
 use crate::api::founding::Tail;
+use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
+use crate::fault::{Bug, bug};
 use crate::lmdb::{FolderLock, MAP_STEP};
 use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
 use crate::raft::Entry;
@@ -29,7 +32,7 @@ use crate::raft::folders::{MemberFolders, refusal};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::identity::{Base, Records, random_u64};
 use crate::raft::log::LogStore;
-use crate::raft::state::state_machine::plain;
+use crate::raft::state::state_machine::{applied, plain};
 use crate::types::{BackupInfo, Revision};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -99,7 +102,9 @@ impl StoppedMember {
         go_on: &dyn Fn() -> bool,
         send: &dyn Fn(Bytes) -> bool,
     ) -> Result<BackupInfo, Error> {
-        self.read(Tail::Keep, go_on, |view, origin| send_backup(view, origin, chunk_bytes, send))
+        self.read(Tail::Renumber, go_on, |view, origin| {
+            send_backup(view, origin, chunk_bytes, send)
+        })
     }
 
     /// Gives `work` the state after the log, as far as `tail` allows, and releases the folders.
@@ -111,14 +116,29 @@ impl StoppedMember {
     ) -> Result<T, Error> {
         let draft = self.generations.draft();
         let done = self.origin().and_then(|origin| {
-            let store = self.with_log(&draft, tail, go_on)?;
-            work(store.view()?, &origin)
+            let (store, before_tail) = self.with_log(&draft, tail, go_on)?;
+            let view = store.view()?;
+            let is_doubtful =
+                tail == Tail::Renumber && !self.is_needed(&view)? && !bug(Bug::TailKeepsRevisions);
+            let confirmed = before_tail.filter(|it| is_doubtful && *it < view.revision());
+            work(view, &BackupOrigin { confirmed, ..origin })
         });
         // If the draft cannot be deleted now, the next start deletes it.
         let _ = fs::remove_dir_all(&draft);
         self.store.close(CLOSE_LIMIT);
         self.log.close(CLOSE_LIMIT);
         Ok(done?)
+    }
+
+    /// Whether every majority includes this member, so that its log has every acknowledged write.
+    fn is_needed(&self, view: &View) -> Result<bool, Fault> {
+        let voters = voters(view)?;
+        let id = Records::find(&self.log)?.and_then(|it| it.member_id());
+        Ok(id.is_some_and(|id| is_needed(id, &voters)))
+    }
+
+    pub(super) fn has_entry(&self, entry: LastEntry) -> Result<bool, Fault> {
+        Ok(has_entry(entry, self.log.id_at(entry.index)?, self.store.view()?.applied()))
     }
 
     /// The id and name of the member's group, for the backup's metadata. Fails if the member has never received the
@@ -148,7 +168,7 @@ impl StoppedMember {
                 return Err(empty());
             }
         }
-        Ok(BackupOrigin { group: founding.group, name: founding.name.clone() })
+        Ok(BackupOrigin::new(founding.group, founding.name.clone()))
     }
 
     /// The indexes of the log entries that are not applied to the tables yet.
@@ -170,14 +190,21 @@ impl StoppedMember {
     }
 
     /// Returns tables in which the log is applied: the member's own tables if they lack no entry, and otherwise
-    /// an updated copy in the folder `draft`. `tail` can end the log early.
-    fn with_log(&self, draft: &Path, tail: Tail, go_on: &dyn Fn() -> bool) -> Result<Store, Fault> {
+    /// an updated copy in the folder `draft`. `tail` can end the log early. Also returns the
+    /// revision before the first applied entry that was not known to be committed.
+    fn with_log(
+        &self,
+        draft: &Path,
+        tail: Tail,
+        go_on: &dyn Fn() -> bool,
+    ) -> Result<(Store, Option<Revision>), Fault> {
         let mut missing = self.missing_entries()?;
         if missing.is_empty() {
-            return Ok(self.store.clone());
+            return Ok((self.store.clone(), None));
         }
         let mut core = Core::new(self.store.copy_to(draft, self.map_bytes)?, random_u64())?;
         let committed = self.log.committed();
+        let mut before_tail = None;
         'log: while !missing.is_empty() {
             go_on().then_some(()).ok_or_else(cancelled)?;
             for entry in self.read_entries(&missing)? {
@@ -185,6 +212,10 @@ impl StoppedMember {
                     && !tail.takes(last_entry(Some(position(&entry.log_id))))
                 {
                     break 'log;
+                }
+                if Some(entry.log_id) > committed && before_tail.is_none() {
+                    flush(&mut core)?;
+                    before_tail = Some(core.store().view()?.revision());
                 }
                 // Check the memory use after each entry, because even a small entry can delete a range of many keys.
                 core.charge(entry_bytes(&entry));
@@ -196,7 +227,7 @@ impl StoppedMember {
             }
         }
         flush(&mut core)?;
-        Ok(core.store().clone())
+        Ok((core.store().clone(), before_tail))
     }
 
     /// Reads log entries from the start of `range`: about a mebibyte of them, but at least one entry.
@@ -211,6 +242,13 @@ impl StoppedMember {
             _ => Err(Fault::corrupt(format!("the log lacks entry {}", range.start))),
         }
     }
+}
+
+/// There are two sets of voters during joint consensus.
+pub(super) fn voters(view: &View) -> Result<Vec<Vec<u64>>, Fault> {
+    let (_, members) = applied(view)?;
+    let sets = members.membership().get_joint_config().iter();
+    Ok(sets.map(|set| set.iter().copied().collect()).collect())
 }
 
 pub(super) fn send_backup(

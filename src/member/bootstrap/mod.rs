@@ -144,7 +144,7 @@ impl Founders {
         self.addresses.iter().filter(|address| **address != self.own)
     }
 
-    fn is_first(&self) -> bool {
+    pub(crate) fn is_first(&self) -> bool {
         self.addresses.first() == Some(&self.own)
     }
 
@@ -331,11 +331,9 @@ impl BootstrapState {
 
     /// The identity that the records give this member, whatever its address is.
     pub(crate) fn identity(&self) -> Option<Identity> {
-        let Records { incarnation, founding, joined } = self.records();
-        let founding = founding?;
-        let node =
-            joined.map(|(node, _)| node).or_else(|| founding.id_by_incarnation(incarnation))?;
-        Some(Identity { group: founding.group, node, incarnation })
+        let records = self.records();
+        let node = records.member_id()?;
+        Some(Identity { group: records.founding?.group, node, incarnation: records.incarnation })
     }
 
     /// Founds a group of one.

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const BUMP: u64 = 1000;
 
 fn origin() -> BackupOrigin {
-    BackupOrigin { group: 0x11, name: "jobs".into() }
+    BackupOrigin::new(0x11, "jobs".into())
 }
 
 /// A state with keys, leases, members, current and replaced large values, and a partly compacted history.
@@ -178,7 +178,7 @@ fn the_error_for_a_damaged_backup_names_the_table_and_the_row() {
 
 #[test]
 fn a_backup_of_another_version_is_refused_as_unreadable_and_not_as_damaged() {
-    for bytes in [&b"QBKP\x02"[..], b"QBKP\x00anything"] {
+    for bytes in [&b"QBKP\x03"[..], b"QBKP\x00anything"] {
         let error = Error::from(inspect(bytes, 999).unwrap_err());
         assert!(matches!(error.reason(), Reason::UnreadableFormat { .. }), "{error}");
     }
@@ -211,7 +211,7 @@ fn a_wrong_length_reserves_no_memory() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
     let row = [&whole()[..header + 5], b"\x01\x00\x01k\xff\xff\xff\xff"].concat();
     assert_eq!(refusal_of(inspect(&row, 999)).0, header as u64 + 5);
-    let name = BackupOrigin { group: 1, name: "x".repeat((1 << 20) + 1) };
+    let name = BackupOrigin::new(1, "x".repeat((1 << 20) + 1));
     let refused = BackupReader::new(lab().view(), &name).unwrap_err();
     assert!(matches!(refused.reason(), Reason::BadOption { .. }), "{refused}");
 }
@@ -487,5 +487,53 @@ proptest! {
         edits.into_iter().for_each(|(at, byte)| input[at + 1] = byte);
         let folder = tempfile::tempdir().unwrap();
         crate::mvcc::fuzz::backup(folder.path(), &input);
+    }
+}
+
+fn with_tail_after(confirmed: u64) -> Vec<u8> {
+    let origin = BackupOrigin { confirmed: Some(confirmed.into()), ..origin() };
+    let rows = whole().windows(4).position(|it| it == b"QSNP").unwrap();
+    [&origin.header().unwrap()[..], &whole()[rows..]].concat()
+}
+
+#[test]
+fn a_backup_with_a_tail_keeps_its_byte_encoding() {
+    let bytes = with_tail_after(3);
+    let header =
+        [&b"QBKP\x02"[..], &0x11u128.to_be_bytes(), b"\0\0\0\x04jobs", &3u64.to_be_bytes()];
+    assert!(bytes.starts_with(&header.concat()));
+    assert_eq!(inspect(&bytes, 1).unwrap().state_hash, inspect(whole(), 1).unwrap().state_hash);
+}
+
+#[test]
+fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
+    use crate::mvcc::{RestoreFolder, RestoredState};
+    let revisions_of_a = |store: Store| {
+        let view = store.view().unwrap();
+        view.verify().unwrap();
+        let image = view.reader().image(b"a").unwrap().unwrap();
+        backup(view);
+        assert!(store.close(std::time::Duration::from_secs(10)));
+        [image.create_revision.get(), image.modified.revision.get()]
+    };
+    // With a bump of 6, the large value of `a` moves to the position of another one.
+    for bump in [1, 6, BUMP] {
+        let data = tempfile::tempdir().unwrap();
+        let restoring = RestoreFolder::begin(data.path()).unwrap();
+        let folder = restoring.state();
+        let store = restore_in(&folder, &with_tail_after(2), 999, bump).unwrap();
+        assert_eq!(revisions_of_a(store), [2, 2 + bump]);
+        if bump != BUMP {
+            continue;
+        }
+        RestoredState::note_backup(&folder, 9.into()).unwrap();
+        restoring.publish().unwrap();
+        let state = RestoredState::in_folder(data.path(), MAP_BYTES).unwrap();
+        let earlier = state.earlier_revisions().unwrap().unwrap();
+        assert_eq!([9, 500, 5000].map(|clock| earlier.first_revision(clock)), [1009, 500, 5000]);
+        for first in [500, 495, 5000] {
+            state.begin_at(first).unwrap();
+            assert_eq!(revisions_of_a(Store::open(&folder, MAP_BYTES).unwrap()), [2, first - 7]);
+        }
     }
 }

@@ -3,7 +3,8 @@
 
 use super::saver::save_while_leading;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::AnchorError;
+use crate::anchor::objects::{AnchorError, AnchorRecord};
+use crate::anchor::rules::Setback;
 use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
@@ -37,6 +38,7 @@ pub(super) async fn keep_anchor(
     let mut keeper = Keeper { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
     loop {
         let context = member.borrow_and_update().clone();
+        anchor.rules().setback = None;
         let mut saver =
             OptionFuture::from(context.as_ref().map(|it| save_while_leading(anchor, it).fuse()));
         select_biased! {
@@ -53,10 +55,21 @@ impl Keeper<'_> {
         let leader = || member.filter(|it| it.leader.current().is_me);
         loop {
             let began = Instant::now();
+            let nonce = self.anchor.rules().record().map(|it| it.nonce);
             let outcome = match (self.anchor.read_record().await, leader()) {
                 (Ok(()), Some(leader)) => self.renew(leader, began).await,
                 (read, _) => read.map(|()| true),
             };
+            // A joiner waits for a new nonce.
+            let group = self.roster.own().group.map_or(0, |it| it.id);
+            if self
+                .anchor
+                .rules()
+                .record()
+                .is_some_and(|it| Some(it.nonce) != nonce && !it.names(group))
+            {
+                self.roster.prompted.notify_one();
+            }
             let next = began + self.anchor.period();
             let is_done = outcome == Ok(true);
             self.report(outcome.err());
@@ -110,6 +123,8 @@ impl Keeper<'_> {
     async fn renew(&self, leader: &MemberContext, began: Instant) -> Result<bool, AnchorError> {
         let anchor = self.anchor;
         let group = leader.origin();
+        let is_named = anchor.rules().record().is_some_and(|it| it.names(group.id));
+        let is_resuming = is_named && anchor.permit_left(group.id).is_zero();
         let (swap, ends_sessions) = {
             let rules = anchor.rules();
             // Replicas without an anchor may have renewed sessions for longer than a permit.
@@ -123,6 +138,10 @@ impl Keeper<'_> {
         let Ok(Some(term)) = timeout(anchor.period(), confirmed_term(leader)).await else {
             return Ok(false);
         };
+        let is_current = || timeout(anchor.period(), self.is_current(leader, &swap.record));
+        if is_resuming && is_current().await != Ok(true) {
+            return Ok(false);
+        }
         point(Point::PermitConfirmed);
         let stored = anchor.saving.borrow().stored.filter(|it| it.group.id == group.id);
         swap.record.saved = swap.record.saved.max(stored);
@@ -138,6 +157,30 @@ impl Keeper<'_> {
         anchor.rules().note_permit(group.id, from + anchor.permit);
         anchor.saving.send_modify(|it| it.saved = stored);
         Ok(true)
+    }
+
+    /// Whether the confirmed `leader` has all that its group has written into `record`. Raft cannot
+    /// notice that the folders of a majority, such as a single voter, were put back.
+    async fn is_current(&self, leader: &MemberContext, record: &AnchorRecord) -> bool {
+        let has_saved = match record.saved_in(leader.identity.group) {
+            Some(entry) => leader.has_entry(entry).await,
+            None => Some(true),
+        };
+        let setback = match has_saved {
+            _ if bug(Bug::RevertedFolderCounts) => return true,
+            None => return false,
+            Some(false) => Setback::SavedWrites,
+            Some(true) if leader.progress().revision.get() < record.revision => Setback::Revisions,
+            Some(true) => return true,
+        };
+        tracing::error!(
+            group = self.roster.name,
+            "the data folder is older than the anchor's record, as after a restore of its volume: \
+             a successor group with all saved writes begins after one permit"
+        );
+        self.anchor.rules().setback = Some(setback);
+        self.roster.prompted.notify_one();
+        false
     }
 }
 

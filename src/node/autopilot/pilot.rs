@@ -3,7 +3,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`asking`] | chooses the replicas to ask, and asks them |
+//! | [`asking`], [`contacts`] | choose the replicas to ask, and ask them |
 //! | [`founding`] | founds a group |
 //! | [`claiming`] | claims or closes the record of an anchor |
 //! | [`own_member`] | starts and stops the member, and leaves a group |
@@ -14,20 +14,22 @@
 mod asking;
 mod awaited;
 mod claiming;
+mod contacts;
 mod founding;
 mod leaving;
 mod own_member;
 mod probing;
 
 use super::course::steps::{
-    Departure, Finding, Following, LeaderContact, Observed, PilotStep, ServedBy,
+    Conclusion, Departure, Following, LeaderContact, Observed, PilotStep, ServedBy,
 };
 use super::course::{Course, CourseOptions};
 use super::options::Autopilot;
-use super::rollout::RolloutCheck;
+use super::rollout::{RolloutCheck, RolloutState};
 use super::round::Round;
 use super::route::CallRoute;
 use super::vacancy::Vacancy;
+use crate::api::founding::EarlierRevisions;
 use crate::api::locate::{GroupOrigin, Presence};
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
@@ -44,12 +46,11 @@ use crate::member::roster::Roster;
 use crate::node::builder::{Entrance, NodeBuilder};
 use crate::node::{Authenticator, Node};
 use crate::raft::folders::retire::Disposal;
-use crate::raft::identity::Base;
 use crate::types::{Consistency, GroupEvent, Problem, TxnOp};
 use crate::wire::Service;
-use asking::Contacts;
+use contacts::Contacts;
 use futures::{FutureExt, select_biased};
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -104,8 +105,8 @@ pub(super) struct Pilot {
     vacancy: Option<Vacancy>,
     /// The task that passes the member's events on.
     forwarding: Tasks,
-    /// The restored backup in the folder, if the replica is not a member.
-    restored: Option<Base>,
+    /// Set if the folder has a restored backup, and no member.
+    restored: Option<EarlierRevisions>,
     logged: PilotConditions,
 }
 
@@ -258,6 +259,7 @@ impl Pilot {
             revision: self.context().map_or(0, |it| it.progress().revision.get()),
             served_by,
             has_started: *self.shared.has_started.borrow(),
+            has_joined: self.shared.rollout.state() == RolloutState::Joined,
             is_stopping: *self.shared.stops.borrow(),
             record_error: trouble.map(|(error, _)| error),
             unanchored_caller,
@@ -266,7 +268,7 @@ impl Pilot {
 
     /// Records what a round that has begun at `asked` shows, and returns the steps that follow.
     fn decide(&mut self, round: &Round, asked: Instant) -> Vec<PilotStep> {
-        // A member knows better: an administrator may have switched authentication off since.
+        // A member has the policy itself, which can be newer than the reports of other replicas.
         if self.node.is_none() {
             round.nodes().for_each(|node| self.roster.learn_protection(node));
         }
@@ -281,7 +283,16 @@ impl Pilot {
     async fn take(&mut self, step: PilotStep, round: &Round) -> Result<()> {
         match step {
             PilotStep::Found(ground) => self.try_founding(ground, round).await?,
-            PilotStep::Enter(group) => self.set_group(Some(group))?,
+            PilotStep::Enter(group) => {
+                self.set_group(Some(group))?;
+                if self.restored.is_some() {
+                    self.retire(Disposal::KeepForeign).await?;
+                    self.vacate().await?;
+                }
+            }
+            PilotStep::ReadRecord => {
+                self.roster.anchor.iter().for_each(|it| it.prompted.notify_one())
+            }
             PilotStep::Follow(leader, following) => self.follow(&leader, following).await?,
             PilotStep::LeaveGroup(why) => self.leave_group(why).await?,
             PilotStep::ServeWithoutLeader => self.serve_by_member(),
@@ -294,9 +305,9 @@ impl Pilot {
         Ok(())
     }
 
-    fn report(&mut self, finding: Finding) {
+    fn report(&mut self, finding: Conclusion) {
         match finding {
-            Finding::Leader(details) => {
+            Conclusion::Leader(details) => {
                 details.iter().for_each(|it| self.roster.note_leader(it));
                 self.logged.majority_lost.ends();
                 self.logged.waiting.ends();
@@ -305,11 +316,11 @@ impl Pilot {
                 own.majority_lost = None;
                 own.told_to_refound = None;
             }
-            Finding::NoLeader => {
+            Conclusion::NoLeader => {
                 self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
             }
-            Finding::Majority => self.roster.own().majority_lost = None,
-            Finding::NoMajority { copies, obstacle } => self.report_loss(copies, obstacle),
+            Conclusion::Majority => self.roster.own().majority_lost = None,
+            Conclusion::NoMajority { copies, obstacle } => self.report_loss(copies, obstacle),
         }
     }
 
@@ -340,7 +351,9 @@ impl Pilot {
     }
 
     fn look_for_two_groups(&mut self, round: &Round) {
-        round.nodes().for_each(|node| self.roster.look_for_two_groups(node));
+        // Without a list, another group can only be at an address that has passed to it.
+        let counts = |it: &&Presence| self.autopilot.has_list() || it.group == self.group();
+        round.nodes().filter(counts).for_each(|node| self.roster.look_for_two_groups(node));
         if !self.roster.report().sees_two_groups {
             self.logged.two_groups.ends();
         } else if self.logged.two_groups.holds().is_some() {
@@ -363,9 +376,6 @@ impl Pilot {
                 failed => failed,
             },
             Following::Join => {
-                if self.restored.is_some() {
-                    self.retire(Disposal::Keep).await?;
-                }
                 self.shared.awaited.set(format!("the data of the group at {address}"));
                 match self.start(Entrance::Join(address.to_owned())).await {
                     Err(error) if error.kind() != ErrorKind::Storage => {
@@ -393,13 +403,23 @@ impl Pilot {
         let others =
             leader.members.iter().filter(|(id, _)| Some(*id) != own).map(|(_, it)| it.clone());
         let endpoints = others.chain([leader.address.clone()]).collect();
-        let (autopilot, listen) =
-            (self.autopilot.clone(), self.builder.listen.clone().unwrap_or_default());
+        let autopilot = self.autopilot.clone();
+        let listen = self.builder.listen.clone().unwrap_or_default();
+        let anchor = self.roster.anchor.clone().filter(|it| !it.is_adopting);
+        let group = self.group().map_or(0, |it| it.id);
         let lookup: Lookup = Arc::new(move || {
-            let (autopilot, listen) = (autopilot.clone(), listen.clone());
+            // The record of another group may be a copy, with the addresses of another service.
+            if anchor
+                .as_ref()
+                .is_some_and(|it| it.rules().record().is_none_or(|it| !it.names(group)))
+            {
+                return ready(Vec::new()).boxed();
+            }
+            let autopilot = autopilot.clone();
+            let listen = listen.clone();
             async move { autopilot.look_up(&listen).await.addresses.into_iter().collect() }.boxed()
         });
-        let (group, timeout) = (self.group().map_or(0, |it| it.id), self.builder.timing.patience());
+        let timeout = self.builder.timing.patience();
         let members =
             connect_router(endpoints, group, self.builder.security.clone(), timeout, lookup)
                 .await?;

@@ -25,6 +25,8 @@ pub(crate) struct Round {
     pub(super) gaps: Vec<String>,
     /// Whether the asked addresses are not those of the list, for example after a failed lookup.
     pub(super) lacks_list: bool,
+    /// Whether the round has waited for all known addresses, so that silence means something.
+    pub(super) has_asked_all: bool,
     /// The addresses whose request has failed. Each is also one of the gaps.
     pub(super) unanswered: Vec<String>,
     /// The number of addresses at which a node with another group name has answered.
@@ -144,10 +146,10 @@ impl Round {
         ours.map(|node| (node.member.as_ref().and_then(|it| it.last_entry), node.process)).max()
     }
 
-    /// Whether a replica without a group has a restored backup that begins after the first revision of `group`.
-    pub(super) fn has_backup_after(&self, group: GroupOrigin) -> bool {
+    /// Whether a replica without a group has a restored backup.
+    pub(super) fn has_restored_backup(&self) -> bool {
         let vacant = self.nodes().filter(|node| node.group.is_none());
-        vacant.filter_map(|node| node.replica.as_ref()).any(|it| it.restored > group.revision)
+        vacant.filter_map(|node| node.replica.as_ref()).any(|it| it.restored > 0)
     }
 
     /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.

@@ -77,6 +77,8 @@ impl StartMode {
         if !options.form.is_empty() || !options.join.is_empty() {
             drop(options.builder()?);
             options.check_start()?;
+            // The service may have run as replicas, whose tokens have begun at the clock.
+            options.prefers_clock = variables.get("REVISIONS_FROM_CLOCK", |_| Ok(()))?.is_none();
             return Ok(Self::Member(options));
         }
         let endpoints = endpoints.ok_or_else(|| bad_option(WAYS_TO_START.to_owned()))??;

@@ -60,7 +60,7 @@ impl NodeOptions {
             .with_if(self.hold_format_level, NodeBuilder::hold_format_level);
         #[cfg(feature = "tls")]
         let builder = builder.with(self.tls()?, NodeBuilder::tls);
-        Ok(builder)
+        Ok(NodeBuilder { prefers_clock: self.prefers_clock, ..builder })
     }
 
     /// Starts the member with [`NodeBuilder::form`], [`NodeBuilder::join`] or [`NodeBuilder::solo`], whichever is set.

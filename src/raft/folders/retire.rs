@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! raft, CURRENT, state-… ── rename, one by one ──▶ retiring/ ── rename ─┬─▶ retired-<time>/   is kept
+//!                                                                       ├─▶ foreign-<time>/   is kept
 //!                                                                       └─▶ discarded/        is deleted
 //! ```
 //!
@@ -19,6 +20,8 @@ use crate::raft::identity::wall_clock;
 use std::path::{Path, PathBuf};
 
 const RETIRING: &str = "retiring";
+/// A file in `retiring`, so that the next start does not take foreign files for the group's own.
+const FOREIGN: &str = "FOREIGN";
 const DISCARDED: &str = "discarded";
 /// The files of a member in a log folder of its own.
 const OF_LOG_FOLDER: [&str; 2] = ["OWNER", "raft-log"];
@@ -28,6 +31,8 @@ const OF_LOG_FOLDER: [&str; 2] = ["OWNER", "raft-log"];
 pub(crate) enum Disposal {
     /// The files may have the last copy of an acknowledged write.
     Keep,
+    /// The files are not those of the group, so no later copy makes them needless.
+    KeepForeign,
     Delete,
 }
 
@@ -40,8 +45,13 @@ pub(crate) fn retire(
 ) -> Result<Option<PathBuf>, Fault> {
     let name = match disposal {
         Disposal::Keep => format!("retired-{}", wall_clock()),
+        Disposal::KeepForeign => format!("foreign-{}", wall_clock()),
         Disposal::Delete => DISCARDED.to_owned(),
     };
+    if disposal == Disposal::KeepForeign {
+        lmdb::make_folder(&data.join(RETIRING))?;
+        lmdb::replace_file(&data.join(RETIRING).join(FOREIGN), b"")?;
+    }
     gather(data, Generations::files_of_member(data)?)?;
     if let Some(log_dir) = log_dir {
         let files = OF_LOG_FOLDER.iter().filter(|name| log_dir.join(name).exists());
@@ -53,7 +63,7 @@ pub(crate) fn retire(
     }
     rename(&data.join(RETIRING), &data.join(&name))?;
     delete_discarded(data, log_dir)?;
-    Ok((disposal == Disposal::Keep).then(|| data.join(name)))
+    Ok((disposal != Disposal::Delete).then(|| data.join(name)))
 }
 
 /// Deletes all but the newest `count` retired folders in `folder`.
@@ -74,7 +84,10 @@ pub(crate) fn is_empty(data: &Path) -> Result<bool, Fault> {
 /// Completes a retirement that a crash has interrupted. The caller holds the lock of the data folder.
 pub(crate) fn complete(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault> {
     delete_discarded(data, log_dir)?;
-    if data.join(RETIRING).exists() {
+    if data.join(RETIRING).join(FOREIGN).exists() {
+        let folder = retire(data, log_dir, Disposal::KeepForeign)?.unwrap_or_default();
+        tracing::error!("the data folder is not used, and is set aside in {}", folder.display());
+    } else if data.join(RETIRING).exists() {
         retire(data, log_dir, Disposal::Keep)?;
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! One and two processes whose anchor is in their own database. `--nocapture` shows the times.
 
-use super::{SETTINGS, Service, check_data};
-use quorate::Client;
-use quorate_test_kit::Signal;
+use super::{SETTINGS, Service, check_data, number};
+use quorate::{Backup, Client};
+use quorate_test_kit::{Signal, free_address};
 use tokio::time::Instant;
 
 impl Service {
@@ -54,4 +54,34 @@ async fn one_process_with_an_anchor_needs_no_operator() {
 #[tokio::test]
 async fn two_processes_with_an_anchor_need_no_operator() {
     survives(2).await;
+}
+
+/// The relay and the charges work only with tokens above those in the table `fences`.
+#[tokio::test]
+async fn the_fences_accept_a_service_that_is_restored_after_a_restart_and_restored_again() {
+    let mut service = Service::start(1, true).await;
+    let db = service.database().await;
+    let file = service.folder.path().join("backup");
+    let client = Client::connect(&service.peers).await.unwrap();
+    client.put("billing/settings", SETTINGS).await.unwrap();
+    client.backup(tokio::fs::File::create(&file).await.unwrap()).await.unwrap();
+    client.delete("billing/settings").await.unwrap();
+    service.replace(1, Signal::TERM).await;
+
+    for _ in 0..2 {
+        let mut old = service.pods.remove(0);
+        old.process.signal(Signal::TERM);
+        assert!(old.process.ended().await.success());
+        let highest = number(&db, "SELECT max(token) FROM fences").await;
+        let address = free_address();
+        Backup::restore(&file, service.folder_of(&address)).await.unwrap();
+        db.batch_execute("DELETE FROM quorate_anchor WHERE name = 'billing'").await.unwrap();
+        service.pods.push(service.spawn(&address, &service.postgres.url()));
+        service.peers = vec![address];
+        service.works().await;
+        assert!(number(&db, "SELECT min(token) FROM fences").await > highest);
+    }
+    let client = Client::connect(&service.peers).await.unwrap();
+    assert_eq!(client.get("billing/settings").await.unwrap().unwrap().value, SETTINGS);
+    service.postgres.stop().await;
 }

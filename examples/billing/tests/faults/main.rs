@@ -7,6 +7,7 @@ use quorate_test_kit::{
     ChildProcess, Postgres, Signal, eventually, free_address, free_addresses, until,
 };
 use std::io;
+use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -70,9 +71,13 @@ impl Service {
         client
     }
 
+    fn folder_of(&self, address: &str) -> PathBuf {
+        self.folder.path().join(address.replace([':', '.'], "-"))
+    }
+
     fn spawn(&self, address: &str, database: &str) -> Pod {
         let http = free_address();
-        let folder = self.folder.path().join(address.replace([':', '.'], "-"));
+        let folder = self.folder_of(address);
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-billing"));
         command.env_clear().env("HTTP", &http).env("DATABASE_URL", database);
         match self.has_anchor {

@@ -4,10 +4,10 @@
 //! without one, and serve without a permit. It follows such a leader too, and claims an expired or
 //! closed record only while all listed replicas answer, and all members have the anchor.
 
-use super::Course;
-use super::steps::{Awaiting, Departure, Finding, Ground, Observed, PilotStep};
-use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
-use crate::anchor::rules::{AnchorRules, ClaimGround, is_needed};
+use super::steps::{Awaiting, Conclusion, Departure, Ground, Observed, PilotStep};
+use super::{Course, is_leader_for};
+use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase};
+use crate::anchor::rules::{AnchorRules, ClaimGround, Descent, Setback, is_needed};
 use crate::api::locate::Presence;
 use crate::error::{Error, Reason};
 use crate::node::autopilot::round::Round;
@@ -36,27 +36,56 @@ impl Course {
         seen: &Observed<'_>,
         rules: &mut AnchorRules,
     ) -> Vec<PilotStep> {
-        if let Some(error) = self.refusal(seen).and_then(|it| start_error(seen.has_started, &it)) {
+        let refusal = self.refusal(seen, rules);
+        if let Some(error) = refusal.and_then(|it| start_error(seen.has_started, &it)) {
             return vec![PilotStep::Fail(error)];
         }
-        if let Some(departure) = replacement(seen, rules) {
+        // Replicas without the anchor may need the member. So an adopting replica keeps it until
+        // the anchor's group takes over.
+        let is_foreign =
+            seen.own.member.is_some() && self.own_descent(seen, rules) == Descent::Foreign;
+        let replacement = replacement(seen, rules);
+        if is_foreign && (!self.options.has_list || replacement.is_some()) {
+            return vec![PilotStep::LeaveGroup(Departure::Foreign)];
+        }
+        if let Some(departure) = replacement {
             return vec![PilotStep::LeaveGroup(departure)];
         }
         let admitted = self.admitted(seen, rules.record());
-        for leader in admitted.nodes().filter(|it| it.leads()) {
+        for leader in admitted.nodes().filter(|it| it.leads() && !seen.own.leads()) {
             if let Some((group, report)) = leader.group.zip(leader.anchor()) {
                 let left = report.permit_left.min(rules.permit());
                 rules.note_permit(group.id, seen.asked + left);
             }
         }
-        if let Some(ground) = self.claim_ground(seen, rules) {
-            return vec![PilotStep::Found(ground)];
+        match self.claim_ground(seen, rules) {
+            Some(_) if is_foreign => return vec![PilotStep::LeaveGroup(Departure::Foreign)],
+            Some(ground) => return vec![PilotStep::Found(ground)],
+            None => {}
         }
-        if let Some(steps) = self.follow_group(&Observed { round: &admitted, ..seen.clone() }) {
-            return steps;
+        let followed = self.follow_group(&Observed { round: &admitted, ..seen.clone() });
+        let mut steps = followed.unwrap_or_else(|| self.await_anchor(seen, rules));
+        if seen.own.member.is_some() && !seen.has_joined && !self.may_serve(seen, rules) {
+            for step in &mut steps {
+                if matches!(step, PilotStep::ServeIfCaughtUp | PilotStep::ServeWithoutLeader) {
+                    *step = PilotStep::Wait(Awaiting::Anchor);
+                }
+            }
         }
-        let mut steps =
-            vec![PilotStep::Report(Finding::NoLeader), PilotStep::Wait(Awaiting::Anchor)];
+        let offered =
+            leader_to_join(seen, rules).and_then(|it| it.anchor()?.nonces.first().copied());
+        if offered.is_some() && offered != self.offered_nonce {
+            self.offered_nonce = offered;
+            steps.insert(0, PilotStep::ReadRecord);
+        }
+        steps
+    }
+
+    /// The steps of a replica that has no leader, and may not claim yet.
+    fn await_anchor(&self, seen: &Observed<'_>, rules: &AnchorRules) -> Vec<PilotStep> {
+        let awaiting =
+            leader_to_join(seen, rules).map_or(Awaiting::Anchor, |_| Awaiting::LeadersWrite);
+        let mut steps = vec![PilotStep::Report(Conclusion::NoLeader), PilotStep::Wait(awaiting)];
         // The permit may be longer than the patience, and a restart would begin the wait anew.
         if rules.current().is_some() {
             steps.push(PilotStep::RenewPatience);
@@ -67,13 +96,55 @@ impl Course {
         steps
     }
 
+    fn descent(&self, node: &Presence, rules: &AnchorRules) -> Descent {
+        node.group.map_or(Descent::Unknown, |it| rules.descent(it.into(), self.options.has_list))
+    }
+
+    fn own_descent(&self, seen: &Observed<'_>, rules: &AnchorRules) -> Descent {
+        match rules.setback {
+            Some(Setback::SavedWrites) => Descent::Foreign,
+            Some(Setback::Revisions) | None => self.descent(&seen.own, rules),
+        }
+    }
+
+    /// Whether the application may read from the replica's member. It would otherwise open its
+    /// configurations from a foreign or outdated folder. In an outage, no check is possible.
+    fn may_serve(&self, seen: &Observed<'_>, rules: &AnchorRules) -> bool {
+        if seen.record_error.is_some() || seen.round.unanchored_leader().is_some() {
+            return true;
+        }
+        let Some((record, group)) = rules.record().zip(seen.own.group) else { return false };
+        if record.phase == RecordPhase::Blank {
+            return self.own_descent(seen, rules) == Descent::Counts;
+        }
+        let has_saved_writes = match seen.own.leader() {
+            // A leader compares its log with the record before it takes a permit.
+            Some(_) => !rules.permit_left(seen.now, group.id).is_zero(),
+            None => CopyPosition::of(&seen.own) >= record.saved,
+        };
+        record.names(group.id) && has_saved_writes
+    }
+
     /// What is wrong with the store, or with the settings of this replica.
-    fn refusal(&self, seen: &Observed<'_>) -> Option<AnchorError> {
+    fn refusal(&self, seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError> {
         let would_found = !self.options.has_list && seen.own.group.is_none();
         if let Some(address) = seen.unanchored_caller.as_ref().filter(|_| would_found) {
             return Some(AnchorError::Refused(format!(
                 "{address} leads a group of this name without an anchor, and this replica would \
                  found a second one: set both the peers and the anchor for one rolling update"
+            )));
+        }
+        let adopter = seen.round.unanchored_leader().unwrap_or(&seen.own);
+        let serves = |node: &Presence| rules.record().is_some_and(|it| has_permit(it, node));
+        if self.options.has_list
+            && !seen.round.nodes().any(serves)
+            && self.descent(adopter, rules) == Descent::Foreign
+        {
+            return Some(AnchorError::Refused(format!(
+                "the anchor has the data of another group than the one at {}: delete both objects \
+                 of the anchor to keep the data of the peers, or stop all replicas and unset the \
+                 peers to keep that of the anchor",
+                adopter.address
             )));
         }
         seen.record_error.clone()
@@ -102,11 +173,15 @@ impl Course {
         let has_unanchored = round.nodes().any(|it| it.member.is_some() && it.anchor().is_none());
         let may_serve_unseen = has_unanchored || (self.options.has_list && !is_list_whole);
         let leads_named = own.leads() && rules.record()?.names(own.group?.id);
-        if may_serve_unseen || leads_named {
+        if may_serve_unseen || (leads_named && rules.setback.is_none()) {
             rules.restart_watch();
         }
         let usable = CopyPosition::of(own).max(rules.record()?.saved);
-        if round.nodes().any(|it| CopyPosition::of(it) > usable) {
+        let is_newer = |it: &Presence| {
+            CopyPosition::of(it) > usable && self.descent(it, rules) != Descent::Foreign
+        };
+        // If a leader keeps its permit while this record expires, its group uses another store.
+        if round.nodes().any(is_newer) && leader_to_join(seen, rules).is_none() {
             rules.note_newer_copy(now);
         }
         let can_found = !own.address.is_empty() && !seen.is_stopping;
@@ -131,25 +206,37 @@ pub(crate) fn start_error(has_started: bool, error: &AnchorError) -> Option<Erro
 fn replacement(seen: &Observed<'_>, rules: &AnchorRules) -> Option<Departure> {
     let old = seen.own.group?;
     let record = rules.record().filter(|it| !it.names(old.id))?;
-    let new = seen.round.nodes().find(|it| serves(record, it))?.group?;
+    let new = seen.round.nodes().find(|it| leads(record, it) && has_permit(record, it))?.group?;
     Some(Departure::Replaced(new, Box::new(record.clone())))
 }
 
-/// Whether `node` leads the group that `record` names, and uses the same store. A store that was
-/// copied into another environment has the same addresses, but an old nonce.
+/// Whether `node` leads the group that `record` names, and uses the same store. A leader tells
+/// a joiner only new nonces, which a copy of the store lacks.
 fn leads(record: &AnchorRecord, node: &Presence) -> bool {
     let has_seen = node.anchor().is_some_and(|it| it.nonces.contains(&record.nonce));
     node.leads() && has_seen && node.group.is_some_and(|it| record.names(it.id))
 }
 
-pub(crate) fn serves(record: &AnchorRecord, node: &Presence) -> bool {
-    leads(record, node) && node.anchor().is_some_and(|it| !it.permit_left.is_zero())
+/// Whether `node` leads the group that `record` names, with a permit from any store.
+pub(crate) fn has_permit(record: &AnchorRecord, node: &Presence) -> bool {
+    let is_named = node.group.is_some_and(|it| record.names(it.id));
+    node.leads() && is_named && node.anchor().is_some_and(|it| !it.permit_left.is_zero())
 }
 
-/// Whether every majority needs the replica's member, and no majority has answered.
+/// The serving leader of the record's group, if this replica has yet to read a write of it.
+fn leader_to_join<'a>(seen: &Observed<'a>, rules: &AnchorRules) -> Option<&'a Presence> {
+    let record = rules.record()?;
+    let mut others = seen.round.nodes().filter(|it| it.group != seen.own.group);
+    others.find(|it| has_permit(record, it) && !leads(record, it))
+}
+
+/// Whether every majority needs the replica's member, and no majority has answered. A leader asks
+/// no other replica, so its round proves nothing after it has handed the leadership over.
 pub(super) fn is_left_alone(seen: &Observed<'_>) -> bool {
     let Some((member, group)) = seen.own.member.as_ref().zip(seen.own.group) else { return false };
-    seen.own.leader().is_none()
+    seen.round.has_asked_all
+        && seen.own.leader().is_none()
+        && !seen.round.nodes().any(|it| is_leader_for(&seen.own, it))
         && is_needed(member.id, &member.voters)
         && seen.with_own().lost_majority(group).is_some()
 }

@@ -13,10 +13,10 @@
 //! - Without an operator, no new group begins while a session of the old one can still run, as far
 //!   as the replicas know, unless it has every write. It could lack a lock, and grant it again.
 
-use super::CourseOptions;
+use super::options::CourseOptions;
 use super::seeking::Stability;
-use super::steps::{Awaiting, Departure, Finding, Ground, Observed, PilotStep, ServedBy};
-use crate::api::founding::first_revision;
+use super::steps::{Awaiting, Conclusion, Departure, Ground, Observed, PilotStep, ServedBy};
+use crate::api::founding::{Tail, first_revision};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::fault::{Bug, bug};
 use crate::member::roster::REMEMBERED_HEARTBEATS;
@@ -80,7 +80,7 @@ impl LostGroup {
         let is_led = seen.round.nodes().any(|it| it.is_in(group.id) && it.leader().is_some());
         let Some(copies) = known.lost_majority(group).filter(|_| !is_led) else {
             self.lost_since = None;
-            return steps.push(PilotStep::Report(Finding::Majority));
+            return steps.push(PilotStep::Report(Conclusion::Majority));
         };
         self.time_loss(seen);
         let has_other = seen.round.nodes().any(|node| leads_other_group(node, group, copies));
@@ -90,8 +90,9 @@ impl LostGroup {
         let is_survivor = self.is_survivor(options, seen, &known);
         let first = self.first_revision(options, seen, &known, is_survivor);
         let obstacle = first.clone().err();
-        steps.push(PilotStep::Report(Finding::NoMajority { copies, obstacle }));
-        let ground = |first_revision| Ground::Survivor { group, first_revision };
+        steps.push(PilotStep::Report(Conclusion::NoMajority { copies, obstacle }));
+        let tail = Tail::of_log(known.has_every_write(group));
+        let ground = |first_revision| Ground::Survivor { group, first_revision, tail };
         let refounding = first.ok().filter(|_| is_survivor).map(ground).map(PilotStep::Found);
         steps.extend(self.replace(options, seen, &known, copies, refounding));
     }
@@ -126,7 +127,7 @@ impl LostGroup {
         let wait =
             may_have_sessions.then_some(PilotStep::Wait(Awaiting::Sessions { left, copies }));
         // A replica with a restored backup founds the next group, rather than an empty one.
-        if copies == 0 && (!known.refounds_by_itself() || known.has_backup_after(group)) {
+        if copies == 0 && (!known.refounds_by_itself() || known.has_restored_backup()) {
             let awaits_folders =
                 options.is_folder_durable && seen.has_started && !known.is_due_for_refounding();
             if !is_settled || awaits_folders {

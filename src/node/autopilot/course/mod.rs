@@ -15,55 +15,26 @@
 mod anchored;
 pub(super) mod leaving;
 mod lost_group;
+mod options;
 mod seeking;
 pub(super) mod steps;
 
-pub(super) use anchored::{serves, start_error};
+pub(super) use anchored::{has_permit, start_error};
+pub(super) use options::{CourseOptions, SETTLED_HEARTBEATS};
 
 use super::round::Round;
 use crate::anchor::objects::AnchorError;
 use crate::anchor::rules::AnchorRules;
-use crate::api::locate::{GroupOrigin, Instruction, Located, Presence, ReplicaOptions};
+use crate::api::locate::{GroupOrigin, Instruction, Located, Presence};
 use crate::error::{Error, Reason, Result};
-use crate::fault::{Bug, bug};
 use crate::raft::identity::BootstrapRecord;
 use lost_group::LostGroup;
 use seeking::{Seeking, Stability};
-use std::time::Duration;
 use steps::{
-    Awaiting, Departure, Finding, Following, Ground, LeaderContact, Observed, PilotStep, ServedBy,
+    Awaiting, Conclusion, Departure, Following, Ground, LeaderContact, Observed, PilotStep,
+    ServedBy,
 };
 use tokio::time::Instant;
-
-/// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by
-/// default. A group that has a majority has elected a leader by then.
-pub(super) const SETTLED_HEARTBEATS: u32 = 25;
-
-/// The options that the decisions depend on.
-#[derive(Clone, Debug)]
-pub(super) struct CourseOptions {
-    pub(super) replica: ReplicaOptions,
-    pub(super) is_folder_durable: bool,
-    /// Whether the replica has a list of peers. With an anchor, it is then adopting that anchor.
-    pub(super) has_list: bool,
-    /// The name of that list, for messages.
-    pub(super) source: String,
-}
-
-impl CourseOptions {
-    fn heartbeats(&self, count: u32) -> Duration {
-        self.replica.heartbeat * count
-    }
-
-    fn settled(&self) -> Duration {
-        self.heartbeats(SETTLED_HEARTBEATS)
-    }
-
-    /// Whether as many replicas have answered as it takes to found a group.
-    fn is_enough(&self, round: &Round) -> bool {
-        round.answers.len() >= self.replica.expect as usize || bug(Bug::FoundsWithTooFew)
-    }
-}
 
 #[derive(Debug)]
 enum CoursePhase {
@@ -86,6 +57,8 @@ pub(super) struct Course {
     forgotten: Option<GroupOrigin>,
     /// Why and when the latest claim of the anchor's record has failed.
     claim_failure: Option<(AnchorError, Instant)>,
+    /// The latest nonce that a leader has written for this joiner.
+    offered_nonce: Option<u64>,
 }
 
 impl Course {
@@ -98,6 +71,7 @@ impl Course {
             is_told_to_wait: false,
             forgotten: None,
             claim_failure: None,
+            offered_nonce: None,
         }
     }
 
@@ -122,7 +96,9 @@ impl Course {
         if let Some(PilotStep::LeaveGroup(why)) = steps.last() {
             self.leader = None;
             match why {
-                Departure::Lost(_) => self.forgotten = seen.own.group.filter(|_| seen.has_started),
+                Departure::Lost(_) | Departure::Foreign | Departure::RemovedEarlier => {
+                    self.forgotten = seen.own.group.filter(|_| seen.has_started);
+                }
                 Departure::Replaced(..) => self.members.clear(),
                 Departure::Removed | Departure::Unfounded | Departure::Refounded(_) => {}
             }
@@ -133,6 +109,11 @@ impl Course {
     /// The pilot has started a member, which needs time to find its leader.
     pub(super) fn note_new_member(&mut self) {
         self.phase = CoursePhase::Following;
+    }
+
+    /// The pilot founds a successor of `old`, or goes on in `old` if that fails.
+    pub(super) fn note_refounding(&mut self, old: GroupOrigin) {
+        self.forgotten = Some(old);
     }
 
     /// Whether `new` replaces a group that the application has used, and that the replica has given
@@ -169,9 +150,13 @@ impl Course {
             return None;
         }
         self.phase = CoursePhase::Following;
+        let is_removed = leader.is_some_and(|(_, it)| it.instruction == Some(Instruction::Stop));
+        if is_removed && own.anchor().is_some() && !seen.has_joined {
+            return Some(vec![PilotStep::LeaveGroup(Departure::RemovedEarlier)]);
+        }
         let mut steps = match leader.filter(|_| !own.leads()) {
             Some((address, located)) => self.follow(seen, address, located),
-            None => vec![PilotStep::Report(Finding::Leader(None))],
+            None => vec![PilotStep::Report(Conclusion::Leader(None))],
         };
         if !self.is_told_to_wait || own.leads() || seen.has_started {
             steps.push(PilotStep::ServeIfCaughtUp);
@@ -189,11 +174,11 @@ impl Course {
             }
             if report.is_some_and(|it| it.sees_two_groups) {
                 let wait = PilotStep::Wait(Awaiting::OneGroup);
-                return vec![PilotStep::Report(Finding::Leader(None)), wait];
+                return vec![PilotStep::Report(Conclusion::Leader(None)), wait];
             }
             steps.extend(leader.callee.group.map(PilotStep::Enter));
         }
-        steps.push(PilotStep::Report(Finding::Leader(report.map(|it| it.details.clone()))));
+        steps.push(PilotStep::Report(Conclusion::Leader(report.map(|it| it.details.clone()))));
         self.is_told_to_wait =
             matches!(leader.instruction, Some(Instruction::Join | Instruction::Wait));
         let following = match (leader.instruction, seen.own.member.is_some()) {
@@ -220,7 +205,7 @@ impl Course {
     /// The steps of a replica that has neither a leader nor an anchor.
     fn lack_leader(&mut self, seen: &Observed<'_>) -> Vec<PilotStep> {
         let mut steps =
-            vec![PilotStep::Report(Finding::NoLeader), PilotStep::Wait(Awaiting::Peers)];
+            vec![PilotStep::Report(Conclusion::NoLeader), PilotStep::Wait(Awaiting::Peers)];
         self.enter_phase_without_leader(seen.own.group);
         match &mut self.phase {
             CoursePhase::Seeking(seeking) => steps.extend(seeking.next(&self.options, seen)),
@@ -261,3 +246,6 @@ pub(super) fn is_of_group(own: &Presence, node: &Presence) -> bool {
 pub(super) fn is_leader_for(own: &Presence, node: &Presence) -> bool {
     node.leads() && is_of_group(own, node)
 }
+
+#[cfg(test)]
+mod tests;

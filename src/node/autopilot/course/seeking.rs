@@ -3,7 +3,7 @@
 //! The first founder founds a group when the same replicas have answered for 25 heartbeats: all
 //! that are listed, at least `expect`, and none with a group.
 
-use super::CourseOptions;
+use super::options::CourseOptions;
 use super::steps::{Ground, Observed, PilotStep};
 use crate::error::{Reason, Result};
 use std::collections::BTreeSet;

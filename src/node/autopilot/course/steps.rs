@@ -2,6 +2,7 @@
 
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::{ClaimGround, Sighting};
+use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails};
 use crate::error::Error;
 use crate::node::autopilot::round::Round;
@@ -23,6 +24,8 @@ pub(crate) struct Observed<'a> {
     pub(crate) served_by: Option<ServedBy>,
     /// Whether the start has returned, or may return.
     pub(crate) has_started: bool,
+    /// Whether a working group has served this process.
+    pub(crate) has_joined: bool,
     pub(crate) is_stopping: bool,
     /// Why the latest read or renewal of the anchor's record has failed.
     pub(crate) record_error: Option<AnchorError>,
@@ -61,22 +64,25 @@ pub(crate) enum PilotStep {
     ServeWithoutLeader,
     /// Sends the client's calls to the own member, if that has caught up.
     ServeIfCaughtUp,
+    /// Reads the anchor's record at once.
+    ReadRecord,
     Wait(Awaiting),
     /// Gives the start its whole `patience` again.
     RenewPatience,
-    Report(Finding),
+    Report(Conclusion),
     Fail(Error),
 }
 
 /// Why a replica may found a group.
 #[derive(Debug)]
 pub(crate) enum Ground {
-    /// No listed replica has a group. The founder has to reserve all of them first.
+    /// No listed replica has a group. The founder first makes sure that none of them takes part
+    /// in another founding.
     AllVacant,
     /// The first founder has named this replica in its record.
     Named(BootstrapRecord),
     /// The replica has the newest log of a group without a majority.
-    Survivor { group: GroupOrigin, first_revision: u64 },
+    Survivor { group: GroupOrigin, first_revision: u64, tail: Tail },
     /// The replica may replace this version of the anchor's record.
     Anchor(ClaimGround, Box<Sighting>),
 }
@@ -86,6 +92,11 @@ pub(crate) enum Ground {
 pub(crate) enum Departure {
     /// The group has removed the member. The replica stays a client of that group.
     Removed,
+    /// The group has removed the member before this process started. The folder may have been
+    /// cloned with the store, so the replica has to join like a new one.
+    RemovedEarlier,
+    /// The folder does not descend from the anchor's data.
+    Foreign,
     /// The founding was not completed.
     Unfounded,
     /// The group has lost its majority. The text says why the replica stops waiting for it.
@@ -108,9 +119,11 @@ pub(crate) struct LeaderContact {
 pub(crate) enum Following {
     Stay,
     Join,
-    /// Sends the client's calls to remote members. The next two do that first.
+    /// Sends the client's calls to remote members.
     Connect,
+    /// Connects, and then reports to the leader that the member is leaving.
     AskForRemoval,
+    /// Connects, and then deletes the files of the removed member.
     DeleteMember,
 }
 
@@ -119,6 +132,8 @@ pub(crate) enum Following {
 pub(crate) enum Awaiting {
     Peers,
     Anchor,
+    /// A write of the leader that the record names.
+    LeadersWrite,
     OneGroup,
     OwnAddress,
     Voters,
@@ -131,7 +146,7 @@ pub(crate) enum Awaiting {
 
 /// What the replica tells other replicas, its health check and its log.
 #[derive(Debug)]
-pub(crate) enum Finding {
+pub(crate) enum Conclusion {
     /// The group has a leader, with this report if the leader is another replica.
     Leader(Option<ReplicaDetails>),
     NoLeader,

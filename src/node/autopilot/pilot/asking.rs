@@ -10,14 +10,11 @@ use crate::api::address;
 use crate::api::locate::{Locate, Located, Presence};
 use crate::erased::{boxed, sort_by_key};
 use crate::fault::{Bug, bug};
-use crate::member::addresses::locator::Locator;
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
-use crate::node::autopilot::course::{is_leader_for, is_of_group, serves};
-use crate::node::autopilot::list_history::ListHistory;
+use crate::node::autopilot::course::{has_permit, is_leader_for, is_of_group};
 use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::wire;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,33 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 /// A replica that is not a member asks all listed replicas so rarely that it sends about this many requests per
 /// heartbeat.
 const REQUESTS_PER_HEARTBEAT: usize = 5;
-
-/// What the pilot knows about the addresses of the replicas.
-pub(super) struct Contacts {
-    pub(super) locator: Locator,
-    /// The addresses of the latest lookup.
-    pub(super) listed: Vec<String>,
-    pub(super) list_history: ListHistory,
-    /// When each address has last refused a connection, as long as the replica has not joined.
-    pub(super) refused: BTreeMap<String, Instant>,
-    /// When this replica has last asked all listed replicas.
-    pub(super) searched: Option<Instant>,
-    /// Set while this replica's address is a guess: when the list has last lacked this replica.
-    guessed_at: Option<Instant>,
-}
-
-impl Contacts {
-    pub(super) fn new(locator: Locator) -> Self {
-        Self {
-            locator,
-            listed: Vec::new(),
-            list_history: ListHistory::default(),
-            refused: BTreeMap::new(),
-            searched: None,
-            guessed_at: None,
-        }
-    }
-}
 
 impl Pilot {
     /// The time until the next round.
@@ -62,7 +32,7 @@ impl Pilot {
             heartbeat
         } else if is_leaderless {
             self.search_pause()
-        } else if self.node.is_some() && !self.is_served_by_member() {
+        } else if self.node.is_some() && !self.is_served_by_member() && !self.doubts_group() {
             heartbeat / URGENT_ROUNDS
         } else if !*self.shared.has_started.borrow() {
             heartbeat
@@ -175,14 +145,17 @@ impl Pilot {
         let seeks_address = self.seeks_address();
         let doubts_group = self.doubts_group();
         // Members join without being listed, so a cached list can lack all of them.
-        let named = hint.iter().filter(|it| doubts_group && !self.course.members().contains(it));
-        let unlisted = self
-            .course
-            .members()
-            .iter()
-            .chain(named)
-            .filter(|it| !self.contacts.listed.contains(it));
-        let addresses = self.contacts.listed.iter().chain(unlisted);
+        let mut unlisted = self.course.members().to_vec();
+        let named = hint.clone().filter(|_| doubts_group);
+        // One voter of two ends its group unless the other answers. The record can lack that voter.
+        let anchored = context.iter().filter(|it| it.anchor().is_some());
+        for address in named.into_iter().chain(anchored.flat_map(|it| it.other_addresses())) {
+            if !unlisted.contains(&address) {
+                unlisted.push(address);
+            }
+        }
+        unlisted.retain(|it| !self.contacts.listed.contains(it));
+        let addresses = self.contacts.listed.iter().chain(&unlisted);
         let requests: Vec<_> = addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
         let count = requests.len();
         let mut is_enough = |Located { callee, .. }: &Located| {
@@ -202,7 +175,8 @@ impl Pilot {
             self.contacts.listed.contains(address)
                 || answer.as_ref().is_ok_and(|it| is_other_member(&it.callee))
         });
-        let round = Round::new(&own.name, asked, failure.or(cut));
+        let has_asked_all = cut.is_none();
+        let round = Round { has_asked_all, ..Round::new(&own.name, asked, failure.or(cut)) };
         if seeks_address {
             self.find_address(&own, &round).await;
         }
@@ -221,7 +195,7 @@ impl Pilot {
 
     /// Whether `node` leads the group that the record names, and has a permit.
     fn serves_record(anchor: Option<&AnchorLink>, node: &Presence) -> bool {
-        anchor.is_some_and(|it| it.rules().record().is_some_and(|it| serves(it, node)))
+        anchor.is_some_and(|it| it.rules().record().is_some_and(|it| has_permit(it, node)))
     }
 
     /// Whether this replica listens on all addresses of its host, and should now look for its own

@@ -19,9 +19,13 @@ impl Pilot {
     pub(super) fn explain(&mut self, awaiting: Awaiting, round: &Round) {
         let text = match awaiting {
             Awaiting::Peers => self.awaited_of_peers(round),
-            Awaiting::Anchor => {
+            Awaiting::Anchor | Awaiting::LeadersWrite => {
                 let Some(anchor) = &self.roster.anchor else { return };
-                let text = self.awaited_of_anchor(anchor);
+                let mut text = self.awaited_of_anchor(anchor);
+                if awaiting == Awaiting::LeadersWrite {
+                    text += ". A leader answers, but this store does not show its latest write. If \
+                             the store is a copy, this replica founds a separate group";
+                }
                 let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
                 let is_long = self.roster.report().leaderless_for >= settled;
                 if is_long && self.logged.waiting.holds().is_some() {

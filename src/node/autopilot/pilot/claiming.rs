@@ -16,7 +16,7 @@ use super::founding::{FirstState, Founding};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
-    ClaimGround, ClaimSource, Claimant, Sighting, choose_source, is_needed, tail,
+    ClaimGround, ClaimSource, Claimant, Descent, Sighting, choose_source, is_needed, tail,
 };
 use crate::api::locate::GroupOrigin;
 use crate::erased::boxed;
@@ -31,6 +31,15 @@ use crate::raft::run_blocking;
 use crate::types::GroupEvent;
 use tokio::time::{Instant, sleep};
 
+/// The known bugs that the comparison of a copy with the record would hide from the simulation.
+const HIDDEN_BY_COMPARISON: [Bug; 5] = [
+    Bug::RevertedFolderCounts,
+    Bug::AnyVoterClaims,
+    Bug::VoterClaimsOtherGroup,
+    Bug::ClaimsWithOlderCopy,
+    Bug::JointStepIsSkipped,
+];
+
 impl Pilot {
     /// Founds a successor if this replica wins the record. Otherwise it goes on as before.
     #[boxed]
@@ -43,8 +52,7 @@ impl Pilot {
             self.course.note_won_claim();
             self.shared.route.send_replace(CallRoute::None);
             self.announce(&record);
-            let group = GroupOrigin { id: new.id, revision: new.first_revision };
-            return self.found(Founding { group, state, reserved: None }).await;
+            return self.found(Founding { group: new.into(), state, reserved: None }).await;
         }
         if self.node.is_none() && self.vacancy.is_none() {
             self.open().await?;
@@ -71,13 +79,21 @@ impl Pilot {
             ClaimGround::NeededVoter => Ok(None),
             _ => anchor.read_backup().await,
         };
+        // The backup may have just shown that the copy is foreign. The next round sets it aside.
+        let descent = |it: CopyPosition| anchor.rules().descent(it.group, anchor.is_adopting);
+        if CopyPosition::of(&own).map(descent) == Some(Descent::Foreign) {
+            return Ok(None);
+        }
         let choose = |own| match ground {
             ClaimGround::NeededVoter => Ok(ClaimSource::OwnCopy),
             _ => choose_source(&old.record, own, backup.clone().map(|it| it.map(|it| it.position))),
         };
+        // The folder may have been put back to an older state, so compare it with the record.
+        let compared = Some(&old.record).filter(|_| !HIDDEN_BY_COMPARISON.into_iter().any(bug));
         let staged = match (choose(CopyPosition::of(&own))?, own.group) {
             (ClaimSource::OwnCopy, Some(group)) => {
-                let staged = self.stage_copy(tail(ground, old.record.saved, group.id)).await;
+                let saved = compared.and_then(|it| it.saved_in(group.id));
+                let staged = self.stage_copy(tail(ground, old.record.saved, group.id), saved).await;
                 if let Err(error) = &staged
                     && self.logged.majority_lost.holds().is_some()
                 {
@@ -88,7 +104,8 @@ impl Pilot {
             _ => None,
         };
         let has_all = |(_, it): &(_, StoppedCopy)| {
-            own.member_id().is_some_and(|id| is_needed(id, &it.voters))
+            let is_reverted = compared.is_some_and(|record| it.revision < record.revision);
+            !is_reverted && own.member_id().is_some_and(|id| is_needed(id, &it.voters))
         };
         if ground == ClaimGround::NeededVoter && !staged.as_ref().is_some_and(has_all) {
             let text =
@@ -97,7 +114,7 @@ impl Pilot {
         }
         let source =
             choose(staged.as_ref().map(|(group, it)| CopyPosition::new(*group, it.last_entry)))?;
-        let restored = self.restored.filter(|_| old.record.revision == 0);
+        let restored = self.restored.filter(|_| source == ClaimSource::Empty);
         let (copy, state) = match (source, staged, backup) {
             (ClaimSource::OwnCopy, Some((group, it)), _) => {
                 (Some((group.into(), it.revision)), FirstState::Staged(it.revision))
@@ -109,20 +126,18 @@ impl Pilot {
                     FirstState::AnchorBackup(revision, backup.data),
                 )
             }
-            _ => (None, restored.map_or(FirstState::Empty, FirstState::Restored)),
+            _ => (None, restored.map_or(FirstState::Empty, |_| FirstState::Restored)),
         };
         point(Point::ClaimPrepared);
         let claimant = Claimant {
             ground,
             address: own.address,
             copy,
+            restored,
             clock: wall_clock(),
             random: random_u128(),
         };
-        let mut swap = anchor.rules().claim(Instant::now(), old, claimant);
-        if let (FirstState::Restored(base), Some(group)) = (&state, &mut swap.record.group) {
-            group.first_revision = base.revision;
-        }
+        let swap = anchor.rules().claim(Instant::now(), old, claimant);
         // A store that refuses writes has also kept the leader from renewing its permit.
         let swapped =
             anchor.swap_record(&swap).await.inspect_err(|_| anchor.rules().restart_watch());
@@ -154,7 +169,8 @@ impl Pilot {
     ) -> Result<()> {
         let files = self.files();
         self.release().await?;
-        let (copy, data) = run_blocking(move || files.excerpt()).await??;
+        let saved = anchor.rules().record().and_then(|it| it.saved_in(group.id));
+        let (copy, data) = run_blocking(move || files.excerpt(saved)).await??;
         if !is_needed(id, &copy.voters) {
             return Err(Reason::MembersAreChanging.into());
         }

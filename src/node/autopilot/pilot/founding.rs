@@ -48,7 +48,7 @@ pub(super) enum FirstState {
     Staged(u64),
     AnchorBackup(u64, Bytes),
     /// An operator has restored a backup into the folder.
-    Restored(Base),
+    Restored,
 }
 
 impl Pilot {
@@ -68,8 +68,10 @@ impl Pilot {
                 }
                 Ok(())
             }
-            Ground::Survivor { group, first_revision } => {
-                let Err(error) = self.refound(group, first_revision).await else { return Ok(()) };
+            Ground::Survivor { group, first_revision, tail } => {
+                let Err(error) = self.refound(group, first_revision, tail).await else {
+                    return Ok(());
+                };
                 // Go on as the old member if its files are still there. Without a volume, an exit
                 // would lose them.
                 tracing::error!(%error, "the group could not be founded again");
@@ -87,6 +89,9 @@ impl Pilot {
         let files = self.files();
         self.shared.route.send_replace(CallRoute::None);
         self.release().await?;
+        if self.restored.is_some() && !matches!(state, FirstState::Restored) {
+            self.retire(Disposal::KeepForeign).await?;
+        }
         let (from, (base, kept)) = match state {
             FirstState::Empty if reserved.is_some() => ("no data", (Base::empty_at(first), None)),
             FirstState::Empty => {
@@ -100,7 +105,9 @@ impl Pilot {
                 let restore = move || files.stage(&data).and_then(|()| files.replace(last, first));
                 ("the anchor's backup", run_blocking(restore).await??)
             }
-            FirstState::Restored(base) => ("the restored folder", (base, None)),
+            FirstState::Restored => {
+                ("the restored folder", (run_blocking(move || files.renumber(first)).await??, None))
+            }
         };
         self.note_retired(kept).await;
         let name = self.roster.name.clone();
@@ -156,29 +163,29 @@ impl Pilot {
         let count = if self.restored.is_some() { 1 } else { self.roster.options.voters as usize };
         let founders: Vec<_> =
             round.founders(self.roster.process, count).into_iter().map(founder).collect();
-        let revision = self.restored.map_or(round.clock(), |base| base.revision);
+        let revision = self.restored.unwrap_or_default().first_revision(round.clock());
         let group = GroupOrigin { id: random_u128(), revision };
         if !self.roster.commit_to(group, founders[0].incarnation) {
             return Ok(());
         }
-        let state = self.restored.map_or(FirstState::Empty, FirstState::Restored);
+        let state = self.restored.map_or(FirstState::Empty, |_| FirstState::Restored);
         self.found(Founding { group, state, reserved: Some(founders) }).await
     }
 
     /// Founds the successor of `old` alone, with this replica's copy of the data if it has one.
     /// The other replicas recognize the successor by its id, and join it.
-    async fn refound(&mut self, old: GroupOrigin, revision: u64) -> Result<()> {
+    async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         let is_empty = self.presence().member.is_none_or(|it| it.last_entry.is_none());
         self.shared.route.send_replace(CallRoute::None);
         let state = match is_empty {
             true => self.retire(Disposal::Keep).await.map(|()| FirstState::Empty)?,
-            false => FirstState::Staged(self.stage_copy(Tail::Keep).await?.revision),
+            false => FirstState::Staged(self.stage_copy(tail, None).await?.revision),
         };
         let group = GroupOrigin { id: old.successor_id(random_u64()), revision };
+        self.course.note_refounding(old);
         self.found(Founding { group, state, reserved: None }).await?;
         let event = GroupEvent::Refounded { group: group.id };
         tracing::warn!(is_empty, "{event}: the latest writes may be missing");
-        self.shared.events.push(event);
         Ok(())
     }
 }

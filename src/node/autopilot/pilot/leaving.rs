@@ -64,7 +64,8 @@ impl Pilot {
         }
         let record = anchor.rules().record().cloned()?;
         let is_last = is_last(context) && !self.roster.awaits_member();
-        let can_save = anchor.status(context.identity.group).error.is_none();
+        let is_reverted = anchor.rules().setback.is_some();
+        let can_save = !is_reverted && anchor.status(context.identity.group).error.is_none();
         Some(Closable { record, is_last, can_save })
     }
 

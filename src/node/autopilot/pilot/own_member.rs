@@ -2,6 +2,7 @@
 
 use super::Pilot;
 use crate::api::founding::Tail;
+use crate::api::locate::LastEntry;
 use crate::erased::boxed;
 use crate::error::{Error, Result};
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
@@ -16,7 +17,7 @@ use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{random_incarnation, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::GroupEvent;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -70,7 +71,11 @@ impl Pilot {
         let node = match builder.open(Start::Replica(start)).await? {
             Opened::Member(node) => node,
             Opened::Vacant(restored) => {
-                self.restored = restored;
+                self.restored = None;
+                if restored.is_some() {
+                    let files = self.files();
+                    self.restored = Some(run_blocking(move || files.restored_revisions()).await??);
+                }
                 return self.vacate().await;
             }
         };
@@ -119,7 +124,8 @@ impl Pilot {
 
     /// Stops the member, if there is one, and empties the folder.
     pub(super) async fn retire(&mut self, disposal: Disposal) -> Result<()> {
-        let has_data = self.node.is_some() || self.restored.take().is_some();
+        let is_restored = self.restored.take().is_some();
+        let has_data = self.node.is_some() || is_restored;
         self.release().await?;
         let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
         let (lock, disposal) =
@@ -132,8 +138,10 @@ impl Pilot {
             }
             retire::retire(&data, log_dir.as_deref(), disposal)
         });
-        if let Some(kept) = kept.await?? {
-            self.note_retired(Some(kept)).await;
+        match kept.await?? {
+            Some(kept) if disposal == Disposal::KeepForeign => self.log_foreign(&kept, is_restored),
+            Some(kept) => self.note_retired(Some(kept)).await,
+            None => {}
         }
         if has_data {
             self.roster.own().incarnation = random_incarnation();
@@ -147,7 +155,7 @@ impl Pilot {
         if crate::world::is_simulated() {
             sleep(Duration::from_millis(1)).await;
         }
-        self.roster.own().restored = self.restored.map_or(0, |base| base.revision);
+        self.roster.own().restored = self.restored.map_or(0, |it| it.fallback);
         self.vacancy = Some(Vacancy::open(&self.builder, &self.roster).await?);
         Ok(())
     }
@@ -158,6 +166,8 @@ impl Pilot {
         let name = self.roster.name.clone();
         let (disposal, next) = match &why {
             Departure::Removed => (Disposal::Delete, self.group()),
+            Departure::RemovedEarlier => (Disposal::Keep, None),
+            Departure::Foreign => (Disposal::KeepForeign, None),
             Departure::Unfounded => {
                 let context = self.context();
                 self.release().await?;
@@ -188,18 +198,50 @@ impl Pilot {
             }
             Departure::Replaced(_, record) => self.announce(record),
             Departure::Lost(_) => self.roster.own().saw_two_groups = None,
-            Departure::Removed | Departure::Unfounded => {}
+            Departure::Removed
+            | Departure::RemovedEarlier
+            | Departure::Foreign
+            | Departure::Unfounded => {}
         }
         self.set_group(next)?;
         self.roster.prompted.notify_one();
         self.vacate().await
     }
 
-    /// Stops the member, and stages its data for a new group.
-    pub(super) async fn stage_copy(&mut self, tail: Tail) -> Result<StoppedCopy> {
+    /// Stops the member, and stages its data for a new group. Its log has to have `saved`.
+    pub(super) async fn stage_copy(
+        &mut self,
+        tail: Tail,
+        saved: Option<LastEntry>,
+    ) -> Result<StoppedCopy> {
         let files = self.files();
         self.release().await?;
-        run_blocking(move || files.stage_member(tail)).await?
+        run_blocking(move || files.stage_member(tail, saved)).await?
+    }
+
+    /// Says where a foreign or restored state is now, and how an operator can use it.
+    fn log_foreign(&self, folder: &Path, is_restored: bool) {
+        let folder = folder.display();
+        let (what, command) = match is_restored {
+            true => (
+                "the restored backup is NOT used, because the service still has its data",
+                "quorate restore FILE NEW_DIR".to_owned(),
+            ),
+            false => (
+                "the data folder is not used, because the anchor does not know its group, or has \
+                 saved writes that the folder lacks",
+                format!("quorate recover {folder} --into NEW_DIR"),
+            ),
+        };
+        let empty = match self.roster.anchor {
+            Some(_) => "delete both objects of the anchor",
+            None => "empty their data folders",
+        };
+        tracing::error!(
+            group = self.roster.name,
+            "{what}. It is set aside in {folder}. To replace the service's data with it: run \
+             `{command}`, stop all replicas, {empty}, and start a replica on NEW_DIR first"
+        );
     }
 
     /// Logs the folder in which files are `kept`. With an anchor, deletes old ones instead.

@@ -78,7 +78,7 @@ fn repaired_backup(bytes: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let stream = super::snapshot::stream_of_everything();
-    let origin = BackupOrigin { group: 1 << 100, name: "group".into() };
+    let origin = BackupOrigin::new(1 << 100, "group".into());
     let header = origin.header().unwrap();
     let whole = [&header, &stream[..]].concat();
     let seed = |how: u8, name: &str, bytes: &[u8]| (name.to_owned(), [&[how], bytes].concat());
@@ -89,7 +89,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed(0, "cut-off", &whole[..whole.len() - 1]),
         seed(0, "header-cut-off", &header[..header.len() - 1]),
         seed(0, "no-header", &stream),
-        seed(0, "a-newer-version", b"QBKP\x02"),
+        seed(0, "a-newer-version", b"QBKP\x03"),
         seed(0, "a-wild-length", &[&header[..21], &[0xff; 40]].concat()),
     ]
 }

@@ -1,0 +1,39 @@
+//! Rule 11 of the [rules](super::rules): how the leader finds out that a joiner uses its store.
+//!
+//! A copy of the store has the leader's address, and a recent nonce. It lacks all later writes.
+//!
+//! ```text
+//! joiner asks ─▶ leader writes the record ─▶ joiner reads it ─▶ joiner asks, with that nonce
+//! ```
+//!
+//! The leader tells a joiner only the nonces that it has written since the first request. A replica
+//! of any version follows a leader only if its own record has one of the nonces that it was told.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How many of the latest nonces a replica remembers.
+pub(super) const NONCES_KEPT: usize = 16;
+
+/// By process: when a joiner has first asked, and the nonces written since then, the newest first.
+#[derive(Debug, Default)]
+pub(super) struct Joiners(BTreeMap<u64, (Instant, Vec<u64>)>);
+
+impl Joiners {
+    pub(super) fn note_write(&mut self, nonce: u64) {
+        for (_, nonces) in self.0.values_mut() {
+            nonces.insert(0, nonce);
+            nonces.truncate(NONCES_KEPT);
+        }
+    }
+
+    /// The nonces written since `process` has first asked. `None` if this is its first request. A
+    /// request counts for the time `valid`, so that a later copy of the store does not pass either.
+    pub(super) fn ask(&mut self, now: Instant, process: u64, valid: Duration) -> Option<Vec<u64>> {
+        self.0.retain(|_, (asked, _)| now - *asked < valid);
+        let written = self.0.get(&process).map(|(_, nonces)| nonces.clone());
+        self.0.entry(process).or_insert((now, Vec::new()));
+        written
+    }
+}

@@ -1,0 +1,98 @@
+//! Transcripts of replicas with an anchor. The permit is 30 s.
+
+use super::rig::{GROUP, OTHER, Transcript, leader, member, record, silent, vacant};
+use crate::anchor::objects::{AnchorRecord, RecordPhase};
+use crate::anchor::rules::Setback;
+use crate::api::locate::Instruction::{Join, Stop, Wait};
+use crate::node::autopilot::course::leaving::Parting;
+
+#[test]
+fn a_joiner_follows_the_leader_only_after_it_has_read_a_new_write() {
+    let mut it = Transcript::anchored(vacant(2), record(1));
+    it.at(0, [leader(1).says(Wait)], "wait for LeadersWrite");
+    it.at(0, [leader(1).says(Wait).offers(2)], "read the record, wait for LeadersWrite");
+    it.record = Some(record(2));
+    it.at(0, [leader(1).says(Join).offers(2)], "enter, Join");
+}
+
+#[test]
+fn a_replica_on_a_copy_of_the_store_founds_its_own_group_after_one_permit() {
+    let mut it = Transcript::anchored(vacant(2), record(1));
+    let production = || [leader(1).at_index(99).says(Wait).offers(2)];
+    it.at(0, production(), "read the record, wait for LeadersWrite");
+    it.at(31, production(), "wait for LeadersWrite");
+    it.at(32, production(), "claim: Expired");
+}
+
+#[test]
+fn a_member_that_was_removed_before_its_start_joins_like_a_new_replica() {
+    let mut it = Transcript::anchored(member(2), record(1));
+    it.at(0, [leader(1).says(Stop)], "leave: RemovedEarlier");
+}
+
+#[test]
+fn a_foreign_folder_serves_nothing_and_is_set_aside_before_a_claim() {
+    let closed = AnchorRecord { phase: RecordPhase::Closed, ..record(1) };
+    let mut it = Transcript::anchored(leader(1).of(OTHER), closed);
+    let unread = it.record.take();
+    it.at(0, [], "wait for Anchor");
+    it.record = unread;
+    it.at(1, [], "leave: Foreign");
+    it.own = vacant(1);
+    it.at(1, [], "claim: Closed");
+}
+
+#[test]
+fn without_a_record_the_backup_decides_whether_a_folder_counts() {
+    let blank = AnchorRecord { permit_ms: 30_000, ..AnchorRecord::default() };
+    let mut it = Transcript::anchored(leader(1).of(OTHER), blank);
+    it.at(0, [], "wait for Anchor");
+    it.rules().note_backup(None);
+    it.at(1, [], "serve");
+    it.at(32, [], "claim: Expired");
+    it.rules().note_backup(Some(GROUP.into()));
+    it.at(33, [], "leave: Foreign");
+}
+
+#[test]
+fn a_newer_copy_delays_a_claim_and_a_foreign_one_does_not() {
+    let mut it = Transcript::anchored(vacant(4), record(1));
+    it.at(0, [], "wait for Anchor");
+    it.at(32, [member(7).of(OTHER)], "claim: Expired");
+    it.at(33, [member(1).at_index(11)], "wait for Anchor");
+}
+
+#[test]
+fn peers_do_not_start_with_the_anchor_of_another_group() {
+    let mut it = Transcript::anchored(leader(1).of(OTHER), record(1));
+    it.course.options.has_list = true;
+    it.at(0, [], "fail: the anchor has the data of another group than the one at h1");
+}
+
+#[test]
+fn a_leader_on_a_reverted_folder_makes_way_for_a_successor() {
+    let mut it = Transcript::anchored(leader(1), record(1));
+    it.at(0, [], "wait for Anchor");
+    it.rules().setback = Some(Setback::Revisions);
+    it.at(32, [], "claim: Expired");
+    it.rules().setback = Some(Setback::SavedWrites);
+    it.at(33, [], "leave: Foreign");
+}
+
+#[test]
+fn one_voter_of_two_claims_after_a_second_unless_the_other_answers() {
+    let mut it = Transcript::anchored(member(1).of_two(), record(1));
+    it.at(0, [silent(2)], "wait for Anchor");
+    it.at(1, [member(2).of_two()], "wait for Anchor");
+    it.at(2, [silent(2)], "claim: NeededVoter");
+}
+
+#[test]
+fn a_leaver_that_has_handed_over_closes_only_after_it_has_asked_the_other_voter() {
+    let it = Transcript::anchored(member(1).of_two(), record(1));
+    assert_eq!(it.leaves(None), Parting::AwaitLeader);
+    assert_eq!(it.leaves(Some(member(2).of_two())), Parting::AwaitLeader);
+    assert_eq!(it.leaves(Some(leader(2).of_two())), Parting::AwaitRemoval);
+    assert_eq!(it.leaves(Some(leader(2).says(Stop))), Parting::Released);
+    assert_eq!(it.leaves(Some(silent(2))), Parting::Close);
+}

@@ -217,6 +217,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::LostGroupIsKept
         | Bug::FailedLookupRestartsWait
         | Bug::InterruptedRefoundingIsEmpty
+        | Bug::TailKeepsRevisions
         | Bug::SecondGroupIsNotSought => "replicas",
         Bug::SwapKeepsNonce
         | Bug::RenewsOtherGroup
@@ -236,6 +237,11 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::SavedDoesNotWait
         | Bug::SavedInEarlierGroup
         | Bug::JointStepIsSkipped
+        | Bug::ForeignCopyCounts
+        | Bug::LaterGroupCounts
+        | Bug::RevertedFolderCounts
+        | Bug::OldNonceAdmits
+        | Bug::RestoreIgnoresClock
         | Bug::JobStartIsNotSaved => "anchor",
         _ => "",
     }

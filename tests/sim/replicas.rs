@@ -13,6 +13,7 @@ pub mod anchored;
 mod anchored_work;
 mod fleet;
 mod healing;
+mod operator;
 mod process;
 mod store;
 mod traps;
@@ -62,7 +63,7 @@ enum Condition {
 type Plot = fn(&mut Run);
 
 /// The seeds take turns through these.
-const PLOTS: [(&str, Condition, Plot); 24] = [
+const PLOTS: [(&str, Condition, Plot); 26] = [
     ("faults during the founding", Condition::A, Run::founding),
     ("faults during the founding", Condition::B, Run::founding),
     ("faults during the founding", Condition::Neither, Run::founding),
@@ -87,6 +88,8 @@ const PLOTS: [(&str, Condition, Plot); 24] = [
     ("dead learner", Condition::A, Run::dead_learner),
     ("no copy is left", Condition::A, Run::no_copy_left),
     ("member of a lost group", Condition::A, Run::late_member),
+    ("restores", Condition::A, Run::restores),
+    ("deposed survivor", Condition::A, Run::deposed_survivor),
 ];
 
 struct Run {
@@ -440,6 +443,9 @@ impl Run {
             return "a lost majority is reported";
         }
         self.fleet.read_back(&self.kept);
+        if self.condition != Condition::Neither {
+            self.check_origins();
+        }
         "ready"
     }
 

@@ -27,7 +27,7 @@ use std::time::Duration;
 /// The shortest permit: 30 heartbeats.
 const PERMIT: Duration = Duration::from_secs(6);
 
-const PLOTS: [(&str, Plot); 12] = [
+const PLOTS: [(&str, Plot); 17] = [
     ("random faults", Run::any_faults),
     ("a hidden group", Run::hidden_group),
     ("random faults", Run::any_faults),
@@ -40,6 +40,11 @@ const PLOTS: [(&str, Plot); 12] = [
     ("permits that differ", Run::shorter_permit),
     ("random faults", Run::any_faults),
     ("a slot in an outage of the store", Run::unsaved_slot),
+    ("restores", Run::restores),
+    ("a copy of the store", Run::cloned_store),
+    ("a foreign folder", Run::foreign_folder),
+    ("a reverted folder", Run::reverted_folder),
+    ("an empty anchor", Run::empty_anchor),
 ];
 
 pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
@@ -53,9 +58,11 @@ pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
         ttl: Duration::from_secs(*run.dice.pick(&[2, 2, 5, 10])),
         holds: *run.dice.pick(&[10, 50, 1000]),
         done: Arc::default(),
+        is_outsider: false,
     });
     plot(&mut run);
     run.await_healing();
+    run.check_origins();
     run.check_writes();
     let mut counts = run.fleet.stop();
     counts.append(&mut run.store().phases);
@@ -81,7 +88,7 @@ impl Run {
         }
     }
 
-    fn any_fault(&mut self) {
+    pub(super) fn any_fault(&mut self) {
         self.add(usize::from(self.fleet.hosts().is_empty()));
         let all = self.fleet.hosts();
         let (some, others) = self.parts();
@@ -226,11 +233,11 @@ impl Run {
 
 /// The parts of the plots, and the checks.
 impl Run {
-    fn work(&mut self) -> &mut AnchoredWork {
+    pub(super) fn work(&mut self) -> &mut AnchoredWork {
         self.fleet.anchored.as_mut().unwrap()
     }
 
-    fn store(&mut self) -> MutexGuard<'_, Store> {
+    pub(super) fn store(&mut self) -> MutexGuard<'_, Store> {
         self.work().store.lock().unwrap()
     }
 

@@ -24,6 +24,8 @@ pub struct AnchoredWork {
     /// For how many heartbeats a replica holds the lock.
     pub holds: u64,
     pub done: Arc<Mutex<Done>>,
+    /// Whether the replicas belong to another service than the checked one. They only write.
+    pub is_outsider: bool,
 }
 
 #[derive(Default)]
@@ -47,6 +49,9 @@ impl AnchoredWork {
         };
         let client = replica.client();
         process.seen.lock().unwrap().replica = Some(replica);
+        if self.is_outsider {
+            return repeat(4, || process.write(&client)).await;
+        }
         tokio::join!(
             repeat(4, || process.write(&client)),
             repeat(15, || self.save(&process, &client)),

@@ -96,6 +96,7 @@ impl Fleet {
             delayed: BTreeMap::new(),
             slow: *dice.pick(&[0, 0, 2, 5]),
             acks: Vec::new(),
+            foreign_acks: Vec::new(),
         };
         Self {
             now: Moment::ZERO,
@@ -140,9 +141,20 @@ impl Fleet {
         host
     }
 
-    pub fn start_copy(&mut self, original: HostId) -> HostId {
-        let (host, folder) = (self.new_host(), self.root.join("copy"));
+    pub fn new_folder(&mut self) -> PathBuf {
+        let number = self.new_host();
+        self.root.join(format!("r{number}"))
+    }
+
+    pub fn copy_of(&mut self, original: HostId) -> PathBuf {
+        let folder = self.new_folder();
         copy_folder(&self.pods[&original].folder, &folder);
+        folder
+    }
+
+    pub fn start_copy(&mut self, original: HostId) -> HostId {
+        let folder = self.copy_of(original);
+        let host = self.new_host();
         self.start(host, folder);
         self.pod(host).is_copy = true;
         host
@@ -156,7 +168,8 @@ impl Fleet {
         self.book.rise(id);
         let (mut host, seen) = (Host::new(id, self.dice.within(0, 20) as i64 - 10), Arc::default());
         let (book, shared) = (self.book.clone(), Arc::clone(&self.shared));
-        let process = Process { host: id, book, shared, seen: Arc::clone(&seen) };
+        let is_outsider = self.anchored.as_ref().is_some_and(|it| it.is_outsider);
+        let process = Process { host: id, is_outsider, book, shared, seen: Arc::clone(&seen) };
         match self.anchored.clone() {
             Some(work) => host.start().spawn(work.run(process, folder.clone(), self.learners)),
             None => host.start().spawn(process.run(
@@ -402,6 +415,11 @@ impl Fleet {
         let pod = &self.pods[&host];
         let known = pod.status(Moment::ZERO).zip(pod.with(Replica::member_id).flatten());
         known.is_some_and(|(status, id)| status.voters.contains(&id))
+    }
+
+    pub fn leads(&self, host: HostId) -> bool {
+        let leads = |it: &Replica| it.status().is_some_and(|own| own.leader == it.member_id());
+        self.pods[&host].with(leads) == Some(true)
     }
 
     pub fn retired_folders(&self, host: HostId) -> usize {

@@ -41,6 +41,8 @@ pub struct Shared {
     pub slow: u64,
     /// In the order of their ends.
     pub acks: Vec<Ack>,
+    /// The writes of other services.
+    pub foreign_acks: Vec<Ack>,
 }
 
 /// What the simulation sees of a process.
@@ -56,6 +58,7 @@ pub struct Seen {
 #[derive(Clone)]
 pub struct Process {
     pub host: HostId,
+    pub is_outsider: bool,
     pub book: Book,
     pub shared: Arc<Mutex<Shared>>,
     pub seen: Arc<Mutex<Seen>>,
@@ -116,7 +119,10 @@ impl Process {
         if status.group == group && !self.book.has_stopped(self.host) {
             let ack = Ack { key, group, revision, start, end: self.book.stamp() };
             self.book.say(|| format!("{ack:?}, voters {:?}", status.voters));
-            self.shared.lock().unwrap().acks.push(ack);
+            match self.is_outsider {
+                false => self.shared.lock().unwrap().acks.push(ack),
+                true => self.shared.lock().unwrap().foreign_acks.push(ack),
+            }
             self.seen.lock().unwrap().wrote = Some((start, status));
         }
         Ok(())

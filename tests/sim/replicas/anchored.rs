@@ -185,6 +185,17 @@ impl Run {
         let count = self.dice.within(1, 3) as usize;
         let hosts = self.found(count);
         self.wait(0, 5);
+        if count == 2 && self.dice.percent(30) {
+            // The follower misses the promotion of a third voter.
+            let follower = hosts[usize::from(self.fleet.leads(hosts[0]))];
+            self.fleet.traps.arm(Point::AutopilotSteps, Effect::IsolateOther(follower));
+            self.add(1);
+            self.fleet.until(30, |it| it.traps.state().armed.is_empty());
+            // A renewal of the permit would make the claim of the follower fail.
+            let leader = hosts[usize::from(follower == hosts[0])];
+            self.break_store(&[leader], StoreFault::Refuses);
+            return self.wait(30, 45);
+        }
         if count > 1 && self.dice.percent(50) {
             self.fleet.shut_down(*self.dice.pick(&hosts));
         }

@@ -258,6 +258,11 @@ impl Fleet {
         }
     }
 
+    fn isolate(&self, host: HostId) {
+        let others: Vec<_> = self.hosts().into_iter().filter(|it| *it != host).collect();
+        self.cut(&[host], &others);
+    }
+
     pub fn hide(&self, from: HostId, hidden: &[HostId]) {
         self.book.say(|| format!("the list of h{from} omits {hidden:?}"));
         self.shared().hidden.insert(from, hidden.to_vec());
@@ -352,11 +357,8 @@ impl Fleet {
                     self.add();
                 }
                 Effect::Pause => self.pause(host, beats),
-                Effect::Isolate => {
-                    let others: Vec<_> =
-                        self.hosts().into_iter().filter(|it| *it != host).collect();
-                    self.cut(&[host], &others);
-                }
+                Effect::Isolate => self.isolate(host),
+                Effect::IsolateOther(other) => self.isolate(other),
             }
         }
     }

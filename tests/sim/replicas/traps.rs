@@ -22,6 +22,8 @@ pub enum Effect {
     Pause,
     /// It is cut off from all others.
     Isolate,
+    /// This other replica is cut off from all others, and gets no message sent after the point.
+    IsolateOther(HostId),
 }
 
 /// The armed points of a run. Clones share them.
@@ -71,6 +73,9 @@ impl Hook for Traps {
         *state.counts.entry(format!("{how}: {point:?}")).or_default() += 1;
         if effect == Effect::Restart {
             copy_folder(&state.folders[&host], &image_of(&state.folders[&host]));
+        }
+        if let Effect::IsolateOther(other) = effect {
+            self.net.cut(host, other);
         }
         if is_killed {
             self.net.power_off(host);

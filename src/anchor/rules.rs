@@ -405,7 +405,8 @@ pub(crate) fn choose_source(
     };
     if own.max(backup) < record.saved {
         let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
-                    replica that still has its folder, or delete the record to accept the loss";
+                    replica that still has its folder, or delete the record to accept the loss or \
+                    to restore. After a shutdown, `quorate recover` reads the folder retired-<time>";
         return Err(AnchorError::Refused(text.to_owned()));
     }
     Ok(match backup {

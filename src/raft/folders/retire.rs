@@ -68,12 +68,23 @@ pub(crate) fn retire(
 
 /// Deletes all but the newest `count` retired folders in `folder`.
 pub(crate) fn keep_newest(folder: &Path, count: usize) -> Result<(), Fault> {
+    let times = retirements(folder)?;
+    times.iter().rev().skip(count).try_for_each(|it| remove(&folder.join(format!("retired-{it}"))))
+}
+
+/// The newest retired folder in `folder`, if that can be listed.
+pub(crate) fn newest(folder: &Path) -> Option<PathBuf> {
+    retirements(folder).ok()?.last().map(|time| folder.join(format!("retired-{time}")))
+}
+
+/// The times in the names of the retired folders in `folder`, the oldest first.
+fn retirements(folder: &Path) -> Result<Vec<u64>, Fault> {
     let entries = std::fs::read_dir(folder).map_err(lmdb::cannot("list", folder))?.flatten();
     let time =
         |it: std::fs::DirEntry| it.file_name().to_str()?.strip_prefix("retired-")?.parse().ok();
     let mut times: Vec<u64> = entries.filter_map(time).collect();
     times.sort_unstable();
-    times.iter().rev().skip(count).try_for_each(|it| remove(&folder.join(format!("retired-{it}"))))
+    Ok(times)
 }
 
 /// Whether the data folder has no file of a member.

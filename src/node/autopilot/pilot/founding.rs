@@ -110,6 +110,9 @@ impl Pilot {
             }
         };
         self.note_retired(kept).await;
+        if base.is_empty() {
+            self.log_earlier_data();
+        }
         let name = self.roster.name.clone();
         let is_first = reserved.is_some();
         let founders = reserved.unwrap_or_else(|| {

@@ -219,8 +219,29 @@ impl Pilot {
         run_blocking(move || files.stage_member(tail, saved)).await?
     }
 
+    /// The command that makes a new data folder from the files that are set aside in `folder`.
+    fn recover_command(&self, folder: &Path) -> String {
+        let log = self.builder.log_dir.as_ref().zip(folder.file_name());
+        let flag =
+            log.map(|(log_dir, name)| format!(" --log-dir {}", log_dir.join(name).display()));
+        format!("quorate recover {}{} --into NEW_DIR", folder.display(), flag.unwrap_or_default())
+    }
+
+    /// Names the newest retired folder, which may have the data that a new, empty group lacks.
+    pub(super) fn log_earlier_data(&self) {
+        if let Some(folder) = retire::newest(&self.builder.folder) {
+            tracing::warn!(
+                group = self.roster.name,
+                "the new group is empty, although this replica has had data. To get that back, run \
+                 `{}`, and follow the printed steps",
+                self.recover_command(&folder)
+            );
+        }
+    }
+
     /// Says where a foreign or restored state is now, and how an operator can use it.
     fn log_foreign(&self, folder: &Path, is_restored: bool) {
+        let recover = self.recover_command(folder);
         let folder = folder.display();
         let (what, command) = match is_restored {
             true => (
@@ -230,7 +251,7 @@ impl Pilot {
             false => (
                 "the data folder is not used, because the anchor does not know its group, or has \
                  saved writes that the folder lacks",
-                format!("quorate recover {folder} --into NEW_DIR"),
+                recover,
             ),
         };
         let empty = match self.roster.anchor {
@@ -239,8 +260,8 @@ impl Pilot {
         };
         tracing::error!(
             group = self.roster.name,
-            "{what}. It is set aside in {folder}. To replace the service's data with it: run \
-             `{command}`, stop all replicas, {empty}, and start a replica on NEW_DIR first"
+            "{what}. It is set aside in {folder}. Only if it should replace the service's data: \
+             run `{command}`, stop all replicas, {empty}, and start a replica on NEW_DIR first"
         );
     }
 

@@ -139,7 +139,8 @@ pub(crate) enum Request {
     /// Ask how many clients the receiving member has. Members before version 0.1.2 refuse this request as unknown.
     Load,
     /// Ask for the status of the group's anchor. With `save`, wait instead until the anchor has that
-    /// revision and all earlier changes. The leader answers.
+    /// revision and all earlier changes. Revision 0 fails, and makes the leader renew the record.
+    /// The leader answers.
     Anchor { save: Option<Revision>, forwarded: bool },
 }
 
@@ -305,6 +306,14 @@ impl Response {
             Arc::make_mut(located).callee.remove_details();
         }
         match &mut self {
+            _ if level >= Level::ANCHOR_USAGE => return self,
+            Self::Events(events) => events.retain(status_layout::is_event_of_level_4),
+            Self::Status(it) => Arc::make_mut(it).alarms.retain(status_layout::is_alarm_of_level_4),
+            Self::Anchor(Some(status)) => Arc::make_mut(status).usage = None,
+            Self::Propose(_) => self.convert_errors(level),
+            _ => {}
+        }
+        match &mut self {
             _ if level >= Level::ANCHOR => {}
             Self::Events(events) => events.retain(status_layout::is_event_of_level_3),
             Self::Status(status) => status_layout::status_at_level_3(Arc::make_mut(status)),
@@ -364,6 +373,13 @@ impl Response {
 impl Error {
     /// Converts the error to one that a caller with this format level handles correctly.
     pub(crate) fn at_level(self, level: Level) -> Self {
+        if level < Level::ANCHOR_USAGE
+            && let Reason::NotSaved { is_too_large, .. } = *self.reason()
+        {
+            // A client puts its own timeout into the error.
+            let late = Reason::DeadlinePassed { waited: Duration::ZERO };
+            return self.for_reason(if is_too_large { Reason::TooLargeToSave } else { late });
+        }
         if level > Level::new(2) {
             return self;
         }

@@ -139,6 +139,7 @@ impl Error {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded)
+            || matches!(self.0.reason, Reason::NotSaved { is_too_large: false, .. })
     }
 
     /// Whether the write may have been applied despite this error.
@@ -153,6 +154,7 @@ impl Error {
     /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or had reached its limit
     ///   of clients;
     /// - the answer was lost and [not stored](Reason::AnswerNotKept) for a retry; in this case the write was applied;
+    /// - the write was applied, but is [not saved](Reason::NotSaved);
     /// - the call was a membership change.
     #[must_use]
     pub fn may_have_applied(&self) -> bool {
@@ -194,7 +196,7 @@ impl fmt::Display for Error {
         if self.0.reason == Reason::SessionLost {
             f.write_str(text::AFTER_SESSION_LOST)?;
         }
-        if self.0.may_have_applied {
+        if self.0.may_have_applied && self.kind() != ErrorKind::NotSaved {
             f.write_str("; the write may have been applied")?;
         }
         Ok(())

@@ -78,6 +78,8 @@ named! {
         RestoreRenumbered,
         // A group with an anchor renews its permit, saves, and is closed or replaced.
         PermitConfirmed, BackupStored, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
+        // A tool replaces the data of an anchor.
+        RecordBlocked,
     }
 }
 
@@ -128,6 +130,8 @@ named! {
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved,
         JointStepIsSkipped,
+        // Saves, and a tool that replaces the data of an anchor.
+        BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
         // The acts of an operator.
         ForeignCopyCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
         RestoreIgnoresClock, TailKeepsRevisions,

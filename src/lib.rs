@@ -95,15 +95,16 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{
-    Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica, SecretText,
+    AnchorContents, AnchorDraft, Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions,
+    RecordInfo, Replica, SecretText, StoredGroup, Takeover,
 };
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{
-    Alarm, AnchorStatus, AutopilotStatus, BackupInfo, Changes, Comparand, Compare, Consistency,
-    Event, FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus,
-    LostWrites, Member, MemberProfile, NodeId, Op, OpResult, Page, Problem, RecentEvent, Revision,
-    Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
+    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, Changes, Comparand, Compare,
+    Consistency, Event, FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId,
+    LeaseStatus, LostWrites, Member, MemberProfile, NodeId, Op, OpResult, Page, Problem,
+    RecentEvent, Revision, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

@@ -36,7 +36,7 @@ mod range;
 mod reads;
 mod status;
 
-pub use anchor::{AnchorStatus, LostWrites};
+pub use anchor::{AnchorStatus, AnchorUsage, LostWrites};
 pub use autopilot::AutopilotStatus;
 pub use backup::BackupInfo;
 #[cfg(feature = "node")]

@@ -1,4 +1,7 @@
-//! Runs the conformance test in a namespace of the cluster that `kubectl` uses.
+//! Runs the conformance test in a namespace of the cluster that `kubectl` uses. With a folder as
+//! the second argument, runs [`many_changes`] instead.
+
+mod many_changes;
 
 use quorate::anchor::AnchorSlot;
 use std::io;
@@ -15,5 +18,9 @@ fn main() -> io::Result<()> {
         assert!(ended.is_ok_and(|it| it.success()), "kubectl cannot delete the {kind}");
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Some(folder) = std::env::args().nth(2) {
+        let address = format!("kubernetes:{namespace}/large");
+        return runtime.block_on(many_changes::survive(&address, folder.as_ref(), 200)).map(drop);
+    }
     runtime.block_on(quorate_anchors::check(&anchor, delete))
 }

@@ -2,7 +2,6 @@
 
 use futures::future::try_join_all;
 use quorate::anchor::{Anchor, AnchorSlot};
-use quorate::limits::ANCHOR_BYTES_MAX;
 use std::io;
 
 /// How many writers race for one version.
@@ -35,6 +34,10 @@ pub async fn check(anchor: &dyn Anchor, mut delete: impl AsyncFnMut(AnchorSlot))
 
         delete(slot).await;
         object.ensure(anchor.read(slot).await?.is_none(), "a deleted object is missing")?;
+        object.ensure(
+            anchor.read_version(slot).await?.is_none(),
+            "a deleted object has no version",
+        )?;
         object.refuses(Some(&last), "a swap of a deleted object fails").await?;
         object.write(None, object.content(1)).await?;
         for old in [&first, &second, &last] {
@@ -65,7 +68,9 @@ impl Object<'_> {
     fn largest(&self) -> Vec<u8> {
         match self.slot {
             AnchorSlot::Record => vec![b'7'; 4096],
-            AnchorSlot::Backup => (0..=u8::MAX).cycle().take(ANCHOR_BYTES_MAX + 4096).collect(),
+            AnchorSlot::Backup => {
+                (0..=u8::MAX).cycle().take(self.anchor.backup_bytes_max() + 4096).collect()
+            }
         }
     }
 
@@ -73,7 +78,9 @@ impl Object<'_> {
     async fn version_of(&self, bytes: &[u8]) -> io::Result<String> {
         let found = self.anchor.read(self.slot).await?.filter(|it| it.bytes == bytes);
         self.ensure(found.is_some(), "a read returns the latest swap")?;
-        Ok(found.map(|it| it.version).unwrap_or_default())
+        let version = self.anchor.read_version(self.slot).await?;
+        self.ensure(version == found.map(|it| it.version), "both reads return one version")?;
+        Ok(version.unwrap_or_default())
     }
 
     async fn write(&self, old: Option<&String>, bytes: Vec<u8>) -> io::Result<String> {

@@ -94,7 +94,7 @@ impl Kubernetes {
             Err(error) => Config::infer().await.map_err(|_| {
                 invalid(format!(
                     "there is neither a service account ({error}) nor a valid kubeconfig: set \
-                     automountServiceAccountToken to true"
+                     automountServiceAccountToken to true in a pod, or else KUBECONFIG"
                 ))
             })?,
         };
@@ -113,18 +113,20 @@ impl Kubernetes {
     }
 
     async fn get<K: Holder>(&self) -> io::Result<Option<StoredObject>> {
-        let object = match self.api::<K>().await?.get(&self.name).await {
-            // The 404 of a proxy has no reason, and proves nothing about the object.
-            Err(kube::Error::Api(status)) if status.reason == "NotFound" => return Ok(None),
-            found => found.map_err(convert)?,
+        let Some(object) = unless_missing(self.api::<K>().await?.get(&self.name).await)? else {
+            return Ok(None);
         };
-        let version =
-            [object.uid(), object.resource_version()].map(Option::unwrap_or_default).join("/");
+        let version = version_of(&object);
         let bytes = object.into_bytes().ok_or_else(|| {
             let what = format!("{} {}", K::kind(&()), self.name);
             invalid(format!("quorate has not made the {what}: delete it, or choose another name"))
         })?;
         Ok(Some(StoredObject { bytes, version }))
+    }
+
+    async fn version<K: Holder>(&self) -> io::Result<Option<String>> {
+        let found = self.api::<K>().await?.get_metadata(&self.name).await;
+        Ok(unless_missing(found)?.as_ref().map(version_of))
     }
 
     async fn put<K: Holder>(&self, old: Option<String>, bytes: Vec<u8>) -> io::Result<bool> {
@@ -164,6 +166,33 @@ impl Anchor for Kubernetes {
             AnchorSlot::Record => Box::pin(self.put::<Lease>(old, new)),
             AnchorSlot::Backup => Box::pin(self.put::<Secret>(old, new)),
         }
+    }
+
+    fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
+        match slot {
+            AnchorSlot::Record => Box::pin(self.version::<Lease>()),
+            AnchorSlot::Backup => Box::pin(self.version::<Secret>()),
+        }
+    }
+
+    fn object_name(&self, slot: AnchorSlot) -> String {
+        let kind = if slot == AnchorSlot::Record { "Lease" } else { "Secret" };
+        match self.client.get().map(Client::default_namespace).or(self.namespace.as_deref()) {
+            Some(namespace) => format!("the {kind} {namespace}/{}", self.name),
+            None => format!("the {kind} {}", self.name),
+        }
+    }
+}
+
+fn version_of(object: &impl ResourceExt) -> String {
+    [object.uid(), object.resource_version()].map(Option::unwrap_or_default).join("/")
+}
+
+fn unless_missing<T>(found: kube::Result<T>) -> io::Result<Option<T>> {
+    match found {
+        // The 404 of a proxy has no reason, and proves nothing about the object.
+        Err(kube::Error::Api(status)) if status.reason == "NotFound" => Ok(None),
+        found => found.map(Some).map_err(convert),
     }
 }
 

@@ -1,5 +1,8 @@
 //! The adapter against a real PostgreSQL: directly, with TLS, and behind PgBouncer.
 
+#[path = "../conformance/many_changes.rs"]
+mod many_changes;
+
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use quorate_anchors::{check, open};
 use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port};
@@ -47,6 +50,15 @@ async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
 
     let broken = conforms(&server, &CreatesAtUpdate(anchor)).await.unwrap_err();
     assert!(broken.to_string().ends_with("a swap of a deleted object fails"), "{broken}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_large_configuration_outlives_its_replica_with_more_than_512_kib_of_history() {
+    let mut server = Postgres::new().await;
+    let changes = if std::env::var_os("THOROUGH").is_some() { 200 } else { 8 };
+    let kept = many_changes::survive(&server.url(), server.folder(), changes).await.unwrap();
+    assert_eq!(kept, 20.min(changes + 1));
     server.stop().await;
 }
 

@@ -3,12 +3,17 @@
 //! A backup gets its name last: it is written to a temporary file, synced and verified first. So a file with the
 //! requested name is always a whole backup.
 
-use crate::connection::Connection;
+use crate::anchor::copy::{self, BackupCopy};
+use crate::anchor::locate::required_group;
+use crate::anchor::replace::{self, Replacing, RestoreSource};
+use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
+use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table, hex};
 use crate::survey::{Survey, confirm_majority};
 use crate::{progress, typed};
 use indicatif::{HumanBytes, HumanDuration};
+use quorate::auth::Permission;
 use quorate::{Backup, BackupInfo, Client, Reason, Restored, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -39,7 +44,17 @@ pub(crate) struct Restore {
     /// The backup
     file: PathBuf,
     /// The new data folder
-    dir: PathBuf,
+    #[arg(required_unless_present = "into_anchor")]
+    #[arg(conflicts_with_all = ["into_anchor", "force", "take_over", "keep_in"])]
+    dir: Option<PathBuf>,
+    /// Replace the data in the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME instead
+    #[arg(long, conflicts_with = "revisions")]
+    into_anchor: bool,
+    /// With --into-anchor: accept the backup of a group with another name, or with none
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    replacing: Replacing,
     /// Switch authentication off in the new group, as after a lost root password; the same on all founders
     #[arg(long)]
     without_auth: bool,
@@ -75,13 +90,10 @@ struct Bump {
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
     check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
     let draft = Draft::create_in(folder_of(&args.file))?;
-    let (client, confirmed) = choose_source(connection, out).await?;
-    let info = draft.fill(async |file| Ok(client.backup(file).await?)).await?;
-    // The client may have changed to a member that lags, after the read.
-    let is_current = confirmed.is_some_and(|revision| info.revision >= revision);
-    if confirmed.is_some() && !is_current {
-        out.note("warning: the backup is from a member that lags, and lacks the latest writes");
-    }
+    let (info, is_current) = match connection.unserved() {
+        Some(unserved) => fill_from_anchor(&draft, unserved, connection, out).await?,
+        None => fill_from_member(&draft, connection, out).await?,
+    };
     let name = args.file.display();
     if !is_current && args.file.exists() {
         let text = format!("{name} is kept, because it may be newer than this backup");
@@ -92,6 +104,35 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
     let mut value = info_json(&info);
     value["is_current"] = is_current.into();
     if out.is_json() { out.json(&value) } else { info_table(&info).print(out) }
+}
+
+/// Also returns whether the backup certainly has all acknowledged writes.
+async fn fill_from_member(
+    draft: &Draft,
+    connection: &Connection,
+    out: Output,
+) -> Result<(BackupInfo, bool), Failure> {
+    let (client, confirmed) = choose_source(connection, out).await?;
+    let info = draft.fill(async |file| Ok(client.backup(file).await?)).await?;
+    // The client may have changed to a member that lags, after the read.
+    let is_current = confirmed.is_some_and(|revision| info.revision >= revision);
+    if confirmed.is_some() && !is_current {
+        out.note("warning: the backup is from a member that lags, and lacks the latest writes");
+    }
+    Ok((info, is_current))
+}
+
+async fn fill_from_anchor(
+    draft: &Draft,
+    unserved: &Unserved,
+    connection: &Connection,
+    out: Output,
+) -> Result<(BackupInfo, bool), Failure> {
+    let (stored, contents) = BackupCopy::to_read(unserved, out).await?;
+    copy::require(&stored.node, connection, Permission::Backup).await?;
+    let written = fs::write(draft.path(), copy::data_of(&contents).unwrap_or_default());
+    written.and_then(|()| draft.0.as_file().sync_all()).map_err(cannot("write", draft.path()))?;
+    Ok((Backup::inspect(draft.path()).await?, copy::is_current(&contents)))
 }
 
 /// Returns a client, and the revision that a majority has confirmed. Without a majority, the client uses the member
@@ -125,20 +166,40 @@ pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
     if out.is_json() { out.json(&info_json(&info)) } else { info_table(&info).print(out) }
 }
 
-pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
+pub(crate) async fn restore(
+    args: Restore,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let Some(dir) = args.dir.as_ref().filter(|_| !args.into_anchor) else {
+        let group = required_group(connection).await?;
+        let source = RestoreSource {
+            file: &args.file,
+            without_auth: args.without_auth,
+            allows_other_name: args.force,
+        };
+        return until_interrupted(replace::restore(
+            &group,
+            source,
+            &args.replacing,
+            connection,
+            out,
+        ))
+        .await;
+    };
     // A pipe can be read only once.
     let info = if args.file.is_file() { Some(Backup::inspect(&args.file).await?) } else { None };
     out.note(warning_of_later_group(info.map(|it| it.revision), &args.bump));
-    let restored = restore_into(&args.file, &args.dir, &args.bump, args.without_auth).await?;
+    let restored = restore_into(&args.file, dir, &args.bump, args.without_auth).await?;
     let flag = if args.without_auth { ", also with --without-auth" } else { "" };
-    let new = args.dir.display();
+    let new = dir.display();
     let mut steps = vec![
         "Stop the old group, if it still runs.".to_owned(),
         format!(
             "Fixed members: restore the same file on the other founders{flag}. All show the same \
              new state hash. Start them on the new folders, here {new}, with `form`."
         ),
-        step_for_replicas(&args.dir),
+        step_for_replicas(dir),
     ];
     steps.extend(args.without_auth.then(|| {
         "Every client may do everything in the new group, until you run `quorate user passwd root` \
@@ -270,7 +331,8 @@ fn warning_of_later_group(last: Option<Revision>, bump: &Bump) -> String {
 fn step_for_replicas(folder: &Path) -> String {
     format!(
         "Replicas instead: start one on {}, and the others with empty folders. With an anchor, \
-         first delete both of its objects, and start the others when that one is ready.",
+         no folder is needed: run `quorate restore FILE --into-anchor`. `recover --backup FILE` \
+         writes such a file.",
         folder.display()
     )
 }

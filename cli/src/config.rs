@@ -3,8 +3,11 @@
 //! The command line has neither the application's type nor its check. So it never writes to the history, which is in
 //! `quorate/config/<escaped key>/<revision>`: the application's processes add a value there once they have accepted it.
 
+use crate::anchor::locate::required_group;
+use crate::anchor::replace::{self, Replacing};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
+use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table};
 use crate::{escape, input, keys, syntax, typed};
 use quorate::auth::recipe_prefix;
@@ -55,6 +58,8 @@ struct Set {
     /// Store it only if the last write of the key was at this revision; 0 if it must not exist
     #[arg(long, value_name = "REVISION", value_parser = typed::number)]
     if_revision: Option<u64>,
+    #[command(flatten)]
+    replacing: Replacing,
 }
 
 #[derive(Debug, clap::Args)]
@@ -64,41 +69,95 @@ struct Rollback {
     /// A revision that `config history` lists
     #[arg(value_parser = typed::number)]
     revision: u64,
+    #[command(flatten)]
+    replacing: Replacing,
+}
+
+impl Args {
+    fn replacing(&self) -> Option<&Replacing> {
+        match &self.action {
+            Action::Set(Set { replacing, .. }) | Action::Rollback(Rollback { replacing, .. }) => {
+                Some(replacing)
+            }
+            Action::Get(_) | Action::History(_) => None,
+        }
+    }
+
+    pub(crate) fn only_reads(&self) -> bool {
+        self.replacing().is_none()
+    }
+
+    pub(crate) fn takes_over(&self) -> bool {
+        self.replacing().is_some_and(|it| it.take_over)
+    }
 }
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
-    let connect = async || {
-        let prefix = args.namespace.as_deref().unwrap_or_default();
-        Ok::<_, Failure>(connection.connect().await?.namespace(prefix.as_encoded_bytes()))
-    };
-    match args.action {
-        Action::Get(Key { key }) => get(&connect().await?, &key, out).await,
-        Action::Set(Set { key: Key { key }, value, file, if_revision }) => {
+    let prefix = args.namespace.as_deref().unwrap_or_default().as_encoded_bytes();
+    let connect = async || Ok::<_, Failure>(connection.connect().await?.namespace(prefix));
+    let revision = match args.action {
+        Action::Get(Key { key }) => return get(&connect().await?, &key, out).await,
+        Action::History(Key { key }) => return history(&connect().await?, &key, out).await,
+        Action::Set(Set { key: Key { key }, value, file, if_revision, replacing }) => {
             // A missing endpoint is reported before the operator has typed a value.
-            connection.endpoints()?;
+            if connection.unserved().is_none() {
+                connection.endpoints()?;
+            }
             let value = match value.filter(|it| it != "-") {
                 Some(value) => value.into_encoded_bytes(),
                 None => read_value(file.as_deref().unwrap_or(Path::new("-")), out)?,
             };
-            let value = clean_json(&value)?;
-            let client = connect().await?;
-            let compares =
-                Vec::from_iter(if_revision.map(|it| Compare::mod_revision(&key).equals(it)));
-            let (revision, _) =
-                keys::write_if(&client, key.as_bytes(), compares, Op::put(&key, value)).await?;
-            report_write(&client, revision, out).await
-        }
-        Action::History(Key { key }) => history(&connect().await?, &key, out).await,
-        Action::Rollback(Rollback { key: Key { key }, revision }) => {
-            let client = connect().await?;
-            let Some(copy) = copy_of(&client, &key, revision.into()).await? else {
-                let error =
-                    quorate::Error::from(Reason::NotInHistory { revision: revision.into() });
-                return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
+            let put = Op::put(&key, clean_json(&value)?);
+            let write = async |client: Client| {
+                let compares =
+                    Vec::from_iter(if_revision.map(|it| Compare::mod_revision(&key).equals(it)));
+                Ok(keys::write_if(&client.namespace(prefix), key.as_bytes(), compares, put.clone())
+                    .await?
+                    .0)
             };
-            report_write(&client, client.put(key, copy.value).await?, out).await
+            save(&replacing, connection, out, write).await?
         }
-    }
+        Action::Rollback(Rollback { key: Key { key }, revision, replacing }) => {
+            let write = async |client: Client| {
+                roll_back(&client.namespace(prefix), &key, revision.into()).await
+            };
+            save(&replacing, connection, out, write).await?
+        }
+    };
+    out.note(
+        "the command line cannot run the application's check: `quorate config history KEY` lists the value once \
+         a process has accepted it",
+    );
+    out.either(format!("written at revision {revision}"), &json!({ "revision": revision }))
+}
+
+/// Makes a write, and waits until it is saved. Changes the anchor itself if no member serves.
+async fn save(
+    flags: &Replacing,
+    connection: &Connection,
+    out: Output,
+    write: impl AsyncFn(Client) -> Result<Revision, Failure>,
+) -> Result<Revision, Failure> {
+    let group = match connection.unserved() {
+        Some(unserved) => {
+            out.note(format!("{}: the command changes the anchor's backup", unserved.cause));
+            unserved.group.clone()
+        }
+        None if flags.take_over => required_group(connection).await?,
+        None => {
+            let client = connection.connect().await?;
+            return client.saving(write(client.clone())).await;
+        }
+    };
+    until_interrupted(replace::change(&group, flags, connection, out, write)).await
+}
+
+async fn roll_back(client: &Client, key: &str, revision: Revision) -> Result<Revision, Failure> {
+    let Some(copy) = copy_of(client, key, revision).await? else {
+        let error = quorate::Error::from(Reason::NotInHistory { revision });
+        return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
+    };
+    Ok(client.put(key, copy.value).await?)
 }
 
 /// The history's copy of the value of `revision`. A write of the same bytes shares the copy before
@@ -119,20 +178,6 @@ async fn copy_of(
     let before =
         copies.into_iter().rfind(|it| revision_of(key, it).is_some_and(|it| it < revision));
     Ok(before.filter(|copy| written.is_some_and(|it| it.value == copy.value)))
-}
-
-async fn report_write(client: &Client, revision: Revision, out: Output) -> Result<(), Failure> {
-    match client.saved(revision).await {
-        Err(error) if *error.reason() == Reason::TooLargeToSave => {
-            out.note(error.reason().to_string())
-        }
-        saved => saved?,
-    }
-    out.note(
-        "the command line cannot run the application's check: `quorate config history KEY` lists the value once \
-         a process has accepted it",
-    );
-    out.either(format!("written at revision {revision}"), &json!({ "revision": revision }))
 }
 
 async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {

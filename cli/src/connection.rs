@@ -3,20 +3,29 @@
 use crate::failure::{Exit, Failure};
 use crate::login::Login;
 use crate::paths::{file, given};
-use crate::typed;
-use quorate::{Client, ClientBuilder, Tls, limits};
+use crate::{input, typed};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate::{Client, ClientBuilder, StoredGroup, Tls, limits};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const ENDPOINT_DEFAULT: &str = "127.0.0.1:7401";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+const MEMBER_NAME_DEFAULT: &str = "member.quorate.internal";
+
+/// A group with an anchor, of which no member serves this command.
+#[derive(Clone, Debug)]
+pub(crate) struct Unserved {
+    pub(crate) group: StoredGroup,
+    pub(crate) cause: String,
+}
 
 /// An empty variable of the environment counts as not set, as it does for most programs. The endpoints are the exception.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection", about = None, long_about = None)]
 pub(crate) struct Connection {
-    /// Addresses of members, as host:port, separated by commas [default: 127.0.0.1:7401]
+    /// Addresses of members, as host:port, separated by commas [default: those in QUORATE_ANCHOR, or 127.0.0.1:7401]
     #[arg(long, global = true, env = "QUORATE_ENDPOINTS", value_name = "ADDRESSES")]
     #[arg(hide_env_values = true)] // a mistyped address can contain a password
     endpoints: Vec<String>,
@@ -48,13 +57,38 @@ pub(crate) struct Connection {
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", value_name = "TIME")]
     #[arg(alias = "command-timeout", default_value = "5s", value_parser = timeout)]
     timeout: Duration,
+    #[arg(skip)]
+    unserved: Option<Unserved>,
+    /// The client of a copy of the anchor's backup.
+    #[arg(skip)]
+    copy: Option<Client>,
 }
 
 impl Connection {
+    pub(crate) fn at(&self, address: String) -> Self {
+        Self { endpoints: vec![address], ..self.clone() }
+    }
+
+    pub(crate) fn without_members(&self, unserved: Unserved) -> Self {
+        Self { unserved: Some(unserved), ..self.clone() }
+    }
+
+    pub(crate) fn to_copy(&self, client: Client) -> Self {
+        Self { copy: Some(client), ..self.clone() }
+    }
+
+    pub(crate) fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
+    pub(crate) fn unserved(&self) -> Option<&Unserved> {
+        self.unserved.as_ref()
+    }
+
     /// The given endpoints, or the default. An empty value is refused: a script whose variable is empty must not
     /// write to another group.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
-        if self.endpoints.is_empty() {
+        if self.endpoints.is_empty() && self.unserved.is_none() {
             Ok(vec![ENDPOINT_DEFAULT.to_owned()])
         } else {
             self.given_endpoints()
@@ -64,6 +98,7 @@ impl Connection {
     /// Adds the next step if the default endpoint was unavailable.
     pub(crate) fn hint_default(&self, failure: Failure) -> Failure {
         if !self.endpoints.is_empty()
+            || self.unserved.is_some()
             || !failure.is(Exit::Unavailable)
             || failure.to_string().is_empty()
         {
@@ -74,6 +109,11 @@ impl Connection {
 
     /// The endpoints as single addresses, without duplicates. The library checks each one when it connects.
     pub(crate) fn given_endpoints(&self) -> Result<Vec<String>, Failure> {
+        if let Some(Unserved { cause, .. }) = &self.unserved {
+            return Err(Failure::new(Exit::Unavailable, cause).hint(
+                "without members, only `anchor`, `get`, `export`, `config`, `backup` and `restore` work",
+            ));
+        }
         let mut seen = BTreeSet::new();
         let all = self.endpoints.iter().flat_map(|text| typed::list(text));
         let all: Vec<_> = all.filter(|it| seen.insert(typed::canonical_address(it))).collect();
@@ -127,12 +167,37 @@ impl Connection {
         given(&self.cert).is_some()
     }
 
+    /// The first certificate in the file of `--cert`, in DER.
+    pub(crate) fn certificate(&self) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(path) = given(&self.cert) else { return Ok(None) };
+        let text = input::text(&path, "certificate", limits::REQUEST_BYTES_MAX)?;
+        let encoded = text.split("-----").skip_while(|it| *it != "BEGIN CERTIFICATE").nth(1);
+        let decode =
+            |it: &str| BASE64_STANDARD.decode(String::from_iter(it.split_whitespace())).ok();
+        let invalid = || input::unreadable(&path, "certificate", "it is not in the format PEM");
+        encoded.and_then(decode).map(Some).ok_or_else(invalid)
+    }
+
+    /// Whether `certificate` has one of the names of members as a DNS name.
+    pub(crate) fn names_member(&self, certificate: &[u8]) -> bool {
+        const DNS_NAME_TAG: u8 = 0x82;
+        let mut names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
+        names.extend(names.is_empty().then_some(MEMBER_NAME_DEFAULT));
+        names.into_iter().any(|name| {
+            let encoded = [&[DNS_NAME_TAG, name.len() as u8], name.as_bytes()].concat();
+            certificate.windows(encoded.len()).any(|it| it.eq_ignore_ascii_case(&encoded))
+        })
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// Connects to the group through the endpoint that answers first.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
+        if let Some(client) = &self.copy {
+            return Ok(client.clone());
+        }
         let endpoints = self.endpoints()?;
         Ok(self.builder()?.endpoints(endpoints).connect().await?)
     }

@@ -18,6 +18,7 @@ pub(crate) enum Exit {
     NoSpace = 9,
     Denied = 10,
     ConditionFailed = 11,
+    NotSaved = 12,
     // `lock` and `elect` pass on the code of their command, so their own codes are ones that commands seldom use.
     SessionLost = 123,
     NotAcquired = 124,
@@ -93,7 +94,8 @@ impl From<io::Error> for Failure {
 }
 
 /// Words in the library's messages, which name Rust methods and not flags, and the hint for each.
-const HINTS: [(&str, &str); 4] = [
+const HINTS: [(&str, &str); 5] = [
+    ("feature `kubernetes`", "install this program with --features kubernetes"),
     ("CertificateRequired", "give this client a certificate with --cert and --key"),
     ("plaintext()", "the flag for plaintext() is --plaintext"),
     ("tls()", "the flags for tls() are --cacert, --cert and --key, or --secret-file"),
@@ -157,6 +159,7 @@ fn to_grant(needed: &Permission) -> String {
 
 fn exit_of(error: &quorate::Error) -> Exit {
     match error.kind() {
+        ErrorKind::NotSaved => Exit::NotSaved,
         _ if error.may_have_applied() => Exit::OutcomeUnknown,
         _ if error.is_retryable() => Exit::Unavailable,
         _ if matches!(error.reason(), Reason::QuorumAtRisk { .. }) => Exit::Refused,

@@ -4,9 +4,9 @@ use crate::failure::Failure;
 
 /// Drops `work` on SIGHUP, SIGINT or SIGTERM, so that its destructors run.
 #[cfg(unix)]
-pub(crate) async fn until_interrupted(
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+pub(crate) async fn until_interrupted<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     use futures::stream::{FuturesUnordered, StreamExt};
     use tokio::signal::unix::{SignalKind, signal};
     // A handler for SIGHUP would undo `nohup`, so it is installed only if the signal is known not to be ignored.
@@ -27,9 +27,9 @@ pub(crate) async fn until_interrupted(
 }
 
 #[cfg(not(unix))]
-pub(crate) async fn until_interrupted(
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+pub(crate) async fn until_interrupted<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     work.await
 }
 

@@ -197,6 +197,12 @@ pub(crate) struct Get {
     consistency: Option<String>,
 }
 
+impl Get {
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.serializable || self.consistency.as_deref() == Some("s")
+    }
+}
+
 pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Result<(), Failure> {
     if (args.value_only || args.print_value_only) && out.is_json() {
         return Err(Failure::usage("printing only values and --json exclude each other"));
@@ -205,7 +211,7 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
     let client = connection.connect().await?;
     let read = |at: Option<Revision>| {
         let mut read = client.range(range.clone()).sort(args.sort_by.into());
-        if args.serializable || args.consistency.as_deref() == Some("s") {
+        if args.is_serializable() {
             read = read.consistency(Consistency::Serializable);
         }
         if args.keys_only {

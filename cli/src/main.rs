@@ -5,6 +5,7 @@
     allow(dead_code, reason = "only Linux has `lock` and `elect`")
 )]
 
+mod anchor;
 mod auth;
 mod backup;
 mod check;
@@ -46,6 +47,8 @@ mod txn;
 mod typed;
 mod ui;
 
+use anchor::copy::{BackupCopy, client_of};
+use anchor::locate::{Need, locate};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use connection::Connection;
 use failure::{Exit, Failure};
@@ -57,7 +60,7 @@ use std::process::ExitCode;
 const AFTER_HELP: &str = "Examples:\n  quorate serve --solo --data-dir data\n  quorate put greeting hello\n\n\
     Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
     5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied, \
-    11 condition failed.";
+    11 condition failed,\n12 in force but not saved.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
@@ -147,11 +150,14 @@ enum Command {
     /// Switch authentication on or off, get a token, or keep users and roles in a file
     #[command(subcommand)]
     Auth(auth::Action),
+    /// Show the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME, or accept that it has lost data
+    #[command(subcommand)]
+    Anchor(anchor::Action),
     /// Write the state of the group into a file
     Backup(backup::Save),
     /// Verify a backup, and show what it contains
     Inspect(backup::Inspect),
-    /// Make the data folder of a founder of a new group from a backup
+    /// Make the data folder of a founder of a new group from a backup, or replace an anchor's data
     Restore(backup::Restore),
     /// Make a new group from the folder of a stopped member, after a majority is lost for good
     Recover(backup::Recover),
@@ -168,14 +174,63 @@ enum Command {
 }
 
 impl Command {
-    async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
-        let has_no_client = match &self {
-            Self::Serve(_) | Self::Secret | Self::Completions(_) => true,
+    fn has_no_client(&self) -> bool {
+        match self {
+            Self::Anchor(_) | Self::Serve(_) | Self::Secret | Self::Completions(_) => true,
             Self::Inspect(_) | Self::Restore(_) | Self::Recover(_) => true,
             Self::Import(args) => args.dry_run,
             Self::Etcdctl(spelling) => !spelling.has_client(),
+            Self::Config(args) => args.takes_over(),
             _ => false,
+        }
+    }
+
+    /// What the command needs of the members that an anchor names. `None` if it looks for none.
+    fn need(&self) -> Option<Need> {
+        use etcdctl::Spelling::{Endpoint, Snapshot};
+        match self {
+            _ if self.has_no_client() => None,
+            // The keeper of `lock` and `elect` looks for the members by itself.
+            Self::Lock(_) | Self::Elect(_) | Self::Check(_) => None,
+            Self::Status | Self::Health | Self::Events | Self::Ui(_) | Self::Backup(_) => {
+                Some(Need::AnyMember)
+            }
+            Self::Etcdctl(Endpoint(_) | Snapshot(_)) => Some(Need::AnyMember),
+            Self::Get(args) if args.is_serializable() => Some(Need::AnyMember),
+            _ => Some(Need::Majority),
+        }
+    }
+
+    fn only_reads_keys(&self) -> bool {
+        match self {
+            Self::Config(args) => args.only_reads(),
+            other => matches!(other, Self::Get(_) | Self::Export(_)),
+        }
+    }
+
+    async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
+        let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
+        // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
+        if !self.has_no_client() && !has_keeper && connection.endpoints().is_ok() {
+            connection.login().credentials()?;
+        }
+        let connection = match self.need() {
+            Some(need) => locate(connection, need, out).await?,
+            None => connection.clone(),
         };
+        let Some(unserved) = connection.unserved().filter(|_| self.only_reads_keys()) else {
+            return Box::pin(self.dispatch(&connection, out)).await;
+        };
+        let read = async {
+            let (copy, _) = BackupCopy::to_read(unserved, out).await?;
+            let connection = connection.to_copy(client_of(&copy.node, &connection).await?);
+            Box::pin(self.dispatch(&connection, out)).await
+        };
+        until_interrupted(read).await
+    }
+
+    async fn dispatch(self, connection: &Connection, out: Output) -> Result<(), Failure> {
+        let has_no_client = self.has_no_client();
         // These cannot be undone, so they must not reach a group that happens to run at the default endpoint.
         if matches!(
             self,
@@ -184,11 +239,6 @@ impl Command {
                 | Self::Etcdctl(etcdctl::Spelling::Member(etcdctl::Member::Remove(_)))
         ) {
             connection.given_endpoints()?;
-        }
-        let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
-        // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
-        if !has_no_client && !has_keeper && connection.endpoints().is_ok() {
-            connection.login().credentials()?;
         }
         let result = match self {
             Self::Serve(args) => serve::run(args).await,
@@ -221,8 +271,9 @@ impl Command {
             Self::Role(action) => auth::roles::run(action, connection, out).await,
             Self::Auth(action) => auth::run(action, connection, out).await,
             Self::Backup(args) => until_interrupted(backup::save(args, connection, out)).await,
+            Self::Anchor(action) => until_interrupted(anchor::run(action, connection, out)).await,
             Self::Inspect(args) => backup::inspect(args, out).await,
-            Self::Restore(args) => backup::restore(args, out).await,
+            Self::Restore(args) => backup::restore(args, connection, out).await,
             Self::Recover(args) => until_interrupted(backup::recover(args, out)).await,
             Self::Refound(args) => replicas::refound(args, connection, out).await,
             Self::Check(args) => check::run(args, connection, out).await,

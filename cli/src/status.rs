@@ -1,5 +1,6 @@
 //! `status`, `health` and `events`: the commands that show how a group is, also without a majority.
 
+use crate::anchor::usage_json;
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::names::{self, Names};
@@ -10,7 +11,7 @@ use crate::resilience::WITHOUT_MAJORITY;
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::select_ok;
 use indicatif::HumanBytes;
-use quorate::{AutopilotStatus, GroupEvent, RecentEvent, Status};
+use quorate::{Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, RecentEvent, Status};
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
@@ -25,6 +26,8 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
         None => None,
     };
     let autopilot = autopilot(&survey).await;
+    let anchor = anchor(&survey).await;
+    let usage = anchor.as_ref().and_then(|it| it.usage.as_ref());
     if out.is_json() {
         let members = survey.rows.iter().map(|row| {
             let mut member = member_json(row);
@@ -41,7 +44,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             "stray_endpoints": survey.stray_endpoints,
             "is_majority_lost": is_majority_lost(&survey),
             "autopilot": autopilot.as_ref().map(autopilot_json),
-            "anchor": anchor_json(&survey).await,
+            "anchor": anchor.as_ref().map(anchor_json),
         }));
     }
     let mut header = vec![
@@ -55,7 +58,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
     for row in &survey.rows {
         let mut cells = vec![row.id.to_string(), row.address.clone()];
         cells.extend(match &row.answer {
-            Ok(answer) => member_cells(&answer.status),
+            Ok(answer) => member_cells(&answer.status, usage),
             Err(_) => vec!["-".to_owned(), "no answer".to_owned()],
         });
         if !names.is_empty() {
@@ -89,16 +92,20 @@ async fn autopilot(survey: &Survey) -> Option<(AutopilotStatus, Vec<RecentEvent>
     Some((status, decisions))
 }
 
+async fn anchor(survey: &Survey) -> Option<AnchorStatus> {
+    replicas::anchor(&nearest_to_leader(survey)?.client).await
+}
+
 /// The text has these figures in the leader's summary.
-async fn anchor_json(survey: &Survey) -> Option<Value> {
-    let status = replicas::anchor(&nearest_to_leader(survey)?.client).await?;
-    Some(json!({
+fn anchor_json(status: &AnchorStatus) -> Value {
+    json!({
         "permit_ms": millis(status.permit),
         "permit_left_ms": millis(status.permit_left),
         "backup_age_ms": status.backup_age.map(millis),
         "lost": status.lost,
         "error": status.error,
-    }))
+        "usage": status.usage.as_ref().map(usage_json),
+    })
 }
 
 /// If this host does not reach the leader, another member forwards a request.
@@ -133,7 +140,8 @@ async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
     Survey::take(connection).await
 }
 
-fn member_cells(status: &Status) -> Vec<String> {
+/// With an anchor, its limit takes the place of the quota, because the group reaches it first.
+fn member_cells(status: &Status, usage: Option<&AnchorUsage>) -> Vec<String> {
     let state = status.health.as_ref().map(|it| if it.is_ready { "ready" } else { "not ready" });
     vec![
         or_dash(status.role),
@@ -141,8 +149,8 @@ fn member_cells(status: &Status) -> Vec<String> {
         status.term.to_string(),
         or_dash(status.applied_index),
         status.revision.to_string(),
-        HumanBytes(status.bytes_in_use).to_string(),
-        HumanBytes(status.quota).to_string(),
+        HumanBytes(usage.map_or(status.bytes_in_use, |it| it.bytes)).to_string(),
+        HumanBytes(usage.map_or(status.quota, |it| it.bytes_max)).to_string(),
         status.version.clone(),
     ]
 }
@@ -220,7 +228,17 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
                 next_step = MAJORITY_LOST;
             }
             let failed_read = read_through_any(&survey).await.err();
-            (failed_read.is_none(), failed_read.into_iter().chain(problems(&survey)).collect())
+            let mut problems = problems(&survey);
+            if !problems.is_empty() {
+                let has_trouble = |it: &AnchorStatus| {
+                    it.error.is_some()
+                        || survey
+                            .answers()
+                            .any(|it| it.status.alarms.contains(&Alarm::AnchorNearlyFull))
+                };
+                problems.extend(anchor(&survey).await.filter(has_trouble).map(|it| it.to_string()));
+            }
+            (failed_read.is_none(), failed_read.into_iter().chain(problems).collect())
         }
         Err(failure) if failure.is(Exit::Unavailable) => (false, vec![failure.to_string()]),
         Err(failure) => return Err(failure),
@@ -234,7 +252,7 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
     if !out.is_json() {
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }
-    if !has_majority {
+    if !has_majority && connection.unserved().is_none() {
         out.note(next_step);
     }
     exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))

@@ -75,6 +75,9 @@ pub(crate) fn to_status(error: Error) -> Status {
         FailedPrecondition, InvalidArgument, NotFound, OutOfRange, ResourceExhausted, Unavailable,
     };
     let (code, text) = match error.reason() {
+        Reason::NotSaved { is_too_large: true, .. } => {
+            return Status::new(ResourceExhausted, format!("quorate: {error}"));
+        }
         // If a write may have been applied, report a timeout, whatever the cause. After "no leader", some clients
         // assume that the write was not applied, and send it again.
         _ if error.may_have_applied() && error.kind() != ErrorKind::Conflict => {

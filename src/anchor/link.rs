@@ -6,12 +6,12 @@
 
 use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use super::rules::{AnchorRules, PERIODS, RecordSwap};
-use super::store::{Anchor, AnchorFuture, AnchorSlot};
+use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use crate::backoff::random;
 use crate::erased::boxed;
 use crate::error::with_causes;
 use crate::poison::IgnorePoison;
-use crate::types::AnchorStatus;
+use crate::types::{AnchorStatus, AnchorUsage};
 use bytes::Bytes;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,11 +20,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+/// The alarm for a nearly full anchor rises at the first percentage, and ends below the second.
+const NEARLY_FULL_PERCENT: [u64; 2] = [75, 73];
+
 #[derive(Debug)]
 pub(crate) struct AnchorLink {
     store: Arc<dyn Anchor>,
     name: String,
     pub(crate) permit: Duration,
+    /// The time limit of each call of the store.
+    pub(crate) call_limit: Duration,
+    pub(crate) bytes_max: usize,
     /// Whether the replica also has a list of peers, among which some may lack the anchor.
     pub(crate) is_adopting: bool,
     rules: Mutex<AnchorRules>,
@@ -40,10 +46,46 @@ pub(crate) struct AnchorLink {
 pub(crate) struct AnchorTroubles {
     /// The latest error with the record, and since when each attempt has failed.
     pub(crate) record: Option<(AnchorError, Instant)>,
-    /// Why this leader's latest backup has failed.
-    pub(crate) backup: Option<String>,
+    pub(crate) backup: BackupReport,
     /// The address of a leader of this name that has no anchor, and so needs no permit.
     pub(crate) unanchored_leader: Option<String>,
+}
+
+/// What the leader knows about the backup. It is empty on other replicas.
+#[derive(Debug, Default)]
+pub(crate) struct BackupReport {
+    /// Whether the store had a backup of this leader at the latest write or check.
+    pub(crate) is_in_store: bool,
+    /// When the store has last had all data apart from sessions, or else when the leadership began.
+    pub(crate) current_at: Option<Instant>,
+    pub(crate) write_error: Option<String>,
+    pub(crate) check_error: Option<String>,
+    pub(crate) usage: Option<AnchorUsage>,
+    pub(crate) is_nearly_full: bool,
+}
+
+impl BackupReport {
+    /// Returns whether the anchor is nearly full.
+    pub(crate) fn note_usage(&mut self, usage: AnchorUsage) -> bool {
+        let percent = NEARLY_FULL_PERCENT[usize::from(self.is_nearly_full)];
+        self.is_nearly_full = usage.bytes * 100 / percent >= usage.bytes_max;
+        self.usage = Some(usage);
+        self.is_nearly_full
+    }
+
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.current_at.map(|at| at.elapsed())
+    }
+
+    fn error(&self) -> Option<&String> {
+        self.write_error.as_ref().or(self.check_error.as_ref())
+    }
+}
+
+impl AnchorTroubles {
+    pub(crate) fn error(&self) -> Option<String> {
+        self.record.as_ref().map(|it| it.0.to_string()).or_else(|| self.backup.error().cloned())
+    }
 }
 
 /// How far the backups of this replica have got.
@@ -57,8 +99,6 @@ pub(crate) struct SaveProgress {
     pub(crate) saved: Option<CopyPosition>,
     /// The latest position at which the state was too large.
     pub(crate) too_large: Option<CopyPosition>,
-    /// When the backup has last had all data, apart from sessions.
-    pub(crate) current_at: Option<Instant>,
 }
 
 impl AnchorLink {
@@ -69,6 +109,8 @@ impl AnchorLink {
         is_adopting: bool,
     ) -> Self {
         Self {
+            bytes_max: store.backup_bytes_max().max(1),
+            call_limit: permit / PERIODS,
             store,
             name: name.to_owned(),
             permit,
@@ -89,7 +131,7 @@ impl AnchorLink {
         self.troubles.lock().ignore_poison()
     }
 
-    /// The interval of renewals, and the time limit of each call.
+    /// The interval of renewals.
     pub(crate) fn period(&self) -> Duration {
         self.permit / PERIODS
     }
@@ -116,14 +158,39 @@ impl AnchorLink {
     pub(crate) fn status(&self, group: u128) -> AnchorStatus {
         let lost = self.rules().record().and_then(|it| it.lost);
         let permit_left = self.permit_left(group);
-        let backup_age = self.saving.borrow().current_at.map(|at| at.elapsed());
         let troubles = self.troubles();
-        let error = troubles.record.as_ref().map(|it| it.0.to_string()).or(troubles.backup.clone());
-        AnchorStatus { permit: self.permit, permit_left, backup_age, lost, error }
+        let backup_age = troubles.backup.age().filter(|_| troubles.backup.is_in_store);
+        let usage = troubles.backup.usage.clone();
+        let error = troubles.error();
+        AnchorStatus { permit: self.permit, permit_left, backup_age, lost, error, usage }
+    }
+
+    /// Whether this leader has failed to save, or has not seen a current backup for too long. The
+    /// last period of the permit is left for the monitor to raise the alarm.
+    pub(crate) fn lacks_backup(&self) -> bool {
+        let report = &self.troubles().backup;
+        report.error().is_some() || report.age() > Some(self.permit - self.period())
+    }
+
+    /// Confirms no save until the saver has found the backup in the store again.
+    pub(crate) fn doubt_backup(&self) {
+        self.saving.send_modify(|it| *it = SaveProgress { stored: None, saved: None, ..*it });
+    }
+
+    /// Adds the names of the objects to an error that needs an operator.
+    pub(crate) fn explain(&self, error: AnchorError) -> AnchorError {
+        if let AnchorError::Away(_) = error {
+            return error;
+        }
+        let record = self.store.object_name(AnchorSlot::Record);
+        let backup = self.store.object_name(AnchorSlot::Backup);
+        AnchorError::Refused(format!(
+            "{error}. The record is {record}, and the backup is {backup}: see `quorate anchor show`"
+        ))
     }
 
     async fn call<T>(&self, call: AnchorFuture<'_, T>) -> Result<T, AnchorError> {
-        let answer = timeout(self.period(), call).await.unwrap_or_else(|late| Err(late.into()));
+        let answer = timeout(self.call_limit, call).await.unwrap_or_else(|late| Err(late.into()));
         answer.map_err(|error| {
             let cause = with_causes(&error);
             match error.kind() {
@@ -141,8 +208,15 @@ impl AnchorLink {
         })
     }
 
-    async fn fetch_record(&self) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
-        let Some(found) = self.call(self.store.read(AnchorSlot::Record)).await? else {
+    pub(crate) async fn fetch(
+        &self,
+        slot: AnchorSlot,
+    ) -> Result<Option<StoredObject>, AnchorError> {
+        self.call(self.store.read(slot)).await
+    }
+
+    pub(crate) async fn fetch_record(&self) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
+        let Some(found) = self.fetch(AnchorSlot::Record).await? else {
             return Ok(None);
         };
         Ok(Some((AnchorRecord::decode(&found.bytes, &self.name)?, found.version)))
@@ -152,6 +226,7 @@ impl AnchorLink {
     #[boxed]
     pub(crate) async fn read_record(&self) -> Result<(), AnchorError> {
         let writes = self.writes.load(Ordering::SeqCst);
+        let saved = self.saving.borrow().saved;
         let found = self.fetch_record().await;
         if !matches!(found, Ok(Some(_))) {
             self.rules().note_failed_read();
@@ -163,9 +238,9 @@ impl AnchorLink {
             }
             return Ok(());
         };
-        if record.phase == RecordPhase::Blank {
-            // The backup may have been deleted with the record. The leader writes it again.
-            self.saving.send_modify(|it| *it = SaveProgress { stored: None, saved: None, ..*it });
+        // A store that has lost a write of the record may have lost the backup too.
+        if record.phase == RecordPhase::Blank || record.saved < saved {
+            self.doubt_backup();
         }
         if writes == self.writes.load(Ordering::SeqCst) {
             self.rules().note_record(Instant::now(), record, Some(version));
@@ -198,33 +273,56 @@ impl AnchorLink {
 
     #[boxed]
     pub(crate) async fn read_backup(&self) -> Result<Option<AnchorBackup>, AnchorError> {
-        let found = self.call(self.store.read(AnchorSlot::Backup)).await?;
+        let found = self.fetch(AnchorSlot::Backup).await?;
         let backup = found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()?;
         self.rules().note_backup(backup.as_ref().map(|it| it.position.group));
         Ok(backup)
     }
 
-    /// Brings the backup to at least `position`. Never replaces a newer one.
+    pub(crate) async fn backup_version(&self) -> Result<Option<String>, AnchorError> {
+        self.call(self.store.read_version(AnchorSlot::Backup)).await
+    }
+
+    /// The version of the stored object, and the backup in it unless that is damaged.
+    pub(crate) async fn fetch_backup(
+        &self,
+    ) -> Result<(Option<String>, Option<AnchorBackup>), AnchorError> {
+        let Some(found) = self.fetch(AnchorSlot::Backup).await? else { return Ok((None, None)) };
+        match AnchorBackup::decode(&found.bytes, &self.name) {
+            Err(AnchorError::DamagedBackup) => Ok((Some(found.version), None)),
+            backup => Ok((Some(found.version), Some(backup?))),
+        }
+    }
+
+    pub(crate) fn backup_at(&self, position: CopyPosition, data: Bytes) -> AnchorBackup {
+        AnchorBackup { name: self.name.clone(), position, data }
+    }
+
+    pub(crate) async fn swap_backup(
+        &self,
+        version: Option<String>,
+        new: &AnchorBackup,
+    ) -> Result<bool, AnchorError> {
+        self.call(self.store.swap(AnchorSlot::Backup, version, new.encode())).await
+    }
+
+    /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
+    /// backup of a group replaces one of the same position, which may lack the sessions.
     #[boxed]
     pub(crate) async fn store_backup(
         &self,
-        position: CopyPosition,
-        data: Bytes,
+        new: &AnchorBackup,
+        is_last: bool,
     ) -> Result<(), AnchorError> {
-        let old = self.call(self.store.read(AnchorSlot::Backup)).await?;
-        match old.as_ref().map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose() {
-            Ok(Some(old)) if old.position.group > position.group => {
+        let (version, old) = self.fetch_backup().await?;
+        match old.map(|it| it.position) {
+            Some(old) if old.group > new.position.group => {
                 let text = "the anchor has the backup of a later group: if this lasts, delete it";
-                return Err(AnchorError::Refused(text.to_owned()));
+                Err(AnchorError::Refused(text.to_owned()))
             }
-            Ok(Some(old)) if old.position >= position => return Ok(()),
-            Ok(_) | Err(AnchorError::DamagedBackup) => {}
-            Err(error) => return Err(error),
-        }
-        let new = AnchorBackup { name: self.name.clone(), position, data }.encode();
-        match self.call(self.store.swap(AnchorSlot::Backup, old.map(|it| it.version), new)).await? {
-            true => Ok(()),
-            false => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
+            Some(old) if old > new.position || (old == new.position && !is_last) => Ok(()),
+            _ if self.swap_backup(version, new).await? => Ok(()),
+            _ => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
         }
     }
 }

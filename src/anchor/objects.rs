@@ -26,6 +26,7 @@ pub(crate) enum AnchorError {
     /// Only an operator can remove the cause.
     Refused(String),
     DamagedBackup,
+    DamagedRecord,
 }
 
 /// Names the only group that may serve.
@@ -132,17 +133,18 @@ impl AnchorRecord {
 
     /// Fails unless the record is intact, and belongs to the group `name`.
     pub(super) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
+        let record = Self::decode_any(bytes)?;
+        check_name("record", &record.name, name).map(|()| record)
+    }
+
+    pub(crate) fn decode_any(bytes: &[u8]) -> Result<Self, AnchorError> {
         if let Ok(FormatOnly { format }) = serde_json::from_slice(bytes) {
             check_format("record", format)?;
         }
         let is_intact =
             |it: &SealedRecord| crc32c::crc32c(it.record.json().as_bytes()) == it.checksum;
-        let Some(sealed) = serde_json::from_slice(bytes).ok().filter(is_intact) else {
-            let text = "the anchor's record is damaged: delete the record, and keep the backup";
-            return Err(AnchorError::Refused(text.to_owned()));
-        };
-        check_name("record", &sealed.record.name, name)?;
-        Ok(sealed.record)
+        let sealed = serde_json::from_slice(bytes).ok().filter(is_intact);
+        sealed.map(|it| it.record).ok_or(AnchorError::DamagedRecord)
     }
 }
 
@@ -156,7 +158,7 @@ impl AnchorBackup {
     }
 
     /// Fails unless the backup is intact, and belongs to the group `name`.
-    pub(super) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
+    pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
         let is_intact = |it: &(&[u8], &[u8; 4])| crc32c::crc32c(it.0).to_be_bytes() == *it.1;
         let checked = bytes.split_last_chunk().filter(is_intact);
         let Some([format, body @ ..]) = checked.and_then(|it| it.0.strip_prefix(MAGIC)) else {
@@ -233,7 +235,12 @@ impl fmt::Display for AnchorError {
             Self::Away(text) | Self::Refused(text) => f.write_str(text),
             Self::DamagedBackup => f.write_str(
                 "the anchor's backup is damaged: start a replica that still has its folder, or \
-                 delete the backup and the record, which loses the data",
+                 restore a file with `quorate restore FILE --into-anchor`, or give up all data with \
+                 `quorate anchor accept-loss`",
+            ),
+            Self::DamagedRecord => f.write_str(
+                "the anchor's record is damaged: delete the record, which loses nothing, or go on \
+                 from the backup with `quorate anchor accept-loss`",
             ),
         }
     }

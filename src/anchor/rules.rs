@@ -17,6 +17,7 @@
 //! | 9 | A write is saved when the backup has it, and its group has swapped the record after that |
 //! | 10 | A copy counts only if it descends from the anchor's data, or if the anchor has none |
 //! | 11 | A replica joins only after it has read a write of the record that followed its request |
+//! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |
 //!
 //! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
 //! serves at once, also during an outage of the store.
@@ -31,7 +32,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The leader renews the permit this often in one permit.
-pub(super) const PERIODS: u32 = 6;
+pub(crate) const PERIODS: u32 = 6;
 /// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
 const CLOCK_PART: u32 = 20;
 /// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
@@ -76,7 +77,7 @@ pub(crate) struct Sighting {
     /// The version, and the time of the answer. `None` unless the latest call was a successful read.
     read: Option<(String, Instant)>,
     /// A time after the write of this nonce.
-    since: Instant,
+    pub(crate) since: Instant,
     /// The sum of the times between two successful reads of this nonce. An outage of the store does
     /// not count, or replicas would replace a healthy group when the store returns.
     watched: Duration,
@@ -124,6 +125,13 @@ pub(crate) struct Claimant {
     /// The wall clock, in microseconds since 1970.
     pub(crate) clock: u64,
     pub(crate) random: u128,
+}
+
+impl Sighting {
+    /// When all permits have ended that this record covers.
+    pub(crate) fn permit_ends(&self) -> Instant {
+        self.since + self.record.permit() + self.record.permit() / CLOCK_PART
+    }
 }
 
 impl AnchorRules {
@@ -252,7 +260,7 @@ impl AnchorRules {
 
     /// Rule 8: replaces a missing record. It keeps what this replica remembers, except the saved
     /// position: an operator deletes the record to accept the loss of the backup.
-    pub(super) fn blank(&self, nonce: u64) -> RecordSwap {
+    pub(crate) fn blank(&self, nonce: u64) -> RecordSwap {
         let last = self.record().cloned().unwrap_or_default();
         let record = AnchorRecord {
             name: self.name.clone(),
@@ -268,7 +276,7 @@ impl AnchorRules {
 
     /// Rule 1: the start of any write over `old`. If replicas differ in their permits, the record
     /// still covers the rest of a longer one.
-    fn swap_over(
+    pub(crate) fn swap_over(
         &self,
         now: Instant,
         old: &Sighting,
@@ -360,6 +368,24 @@ impl AnchorRules {
         }
     }
 
+    /// Rule 12: the write that names a later group without members. Replicas in a crash loop would
+    /// otherwise renew the record at each start, and it would never expire.
+    pub(crate) fn block(
+        &self,
+        now: Instant,
+        old: &Sighting,
+        clock: u64,
+        random: u128,
+    ) -> RecordSwap {
+        let named = old.record.group;
+        let last = old.record.revision.max(named.map_or(0, |it| it.first_revision));
+        let first_revision = EarlierRevisions::default().and_up_to(last).first_revision(clock);
+        let id = named.map_or(random, |it| successor_id(it.id, (random >> 64) as u64));
+        let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
+        swap.record.group = Some(RecordedGroup { first_revision, id });
+        swap
+    }
+
     /// Rule 7: the write that names a successor. It gives no permit.
     pub(crate) fn claim(&self, now: Instant, old: &Sighting, claimant: Claimant) -> RecordSwap {
         let Claimant { ground, address, copy, restored, clock, random } = claimant;
@@ -405,8 +431,9 @@ pub(crate) fn choose_source(
     };
     if own.max(backup) < record.saved {
         let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
-                    replica that still has its folder, or delete the record to accept the loss or \
-                    to restore. After a shutdown, `quorate recover` reads the folder retired-<time>";
+                    replica that still has its folder, or go on without those writes with \
+                    `quorate anchor accept-loss`. After a shutdown, `quorate recover` reads the \
+                    folder retired-<time>";
         return Err(AnchorError::Refused(text.to_owned()));
     }
     Ok(match backup {

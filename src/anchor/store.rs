@@ -24,6 +24,22 @@ pub trait Anchor: Send + Sync + 'static {
     /// Writes an object durably if it has the version `old`, or if it is missing and `old` is
     /// `None`. Otherwise returns `false`. A call that fails may have written the object.
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool>;
+
+    /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
+    /// three times in a permit. By default this reads the whole object.
+    fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
+        Box::pin(async move { Ok(self.read(slot).await?.map(|it| it.version)) })
+    }
+
+    /// How much data the store keeps. The backup can have up to 4 KiB more.
+    fn backup_bytes_max(&self) -> usize {
+        crate::types::limits::ANCHOR_BYTES_MAX
+    }
+
+    /// Tells an operator where an object is, such as "the Lease billing-anchor".
+    fn object_name(&self, slot: AnchorSlot) -> String {
+        format!("the store's object {slot:?}")
+    }
 }
 
 /// The two objects of an anchor.
@@ -31,7 +47,7 @@ pub trait Anchor: Send + Sync + 'static {
 pub enum AnchorSlot {
     /// A short JSON text, which the leader writes six times in a permit.
     Record,
-    /// Up to [`ANCHOR_BYTES_MAX`](crate::limits::ANCHOR_BYTES_MAX) of data, and a header. It
+    /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It
     /// contains all values and the hashes of passwords, unencrypted.
     Backup,
 }
@@ -52,6 +68,18 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
         (**self).swap(slot, old, new)
+    }
+
+    fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
+        (**self).read_version(slot)
+    }
+
+    fn backup_bytes_max(&self) -> usize {
+        (**self).backup_bytes_max()
+    }
+
+    fn object_name(&self, slot: AnchorSlot) -> String {
+        (**self).object_name(slot)
     }
 }
 

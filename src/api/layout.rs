@@ -481,6 +481,7 @@ reasons! {
     75 => NotInHistory { revision },
     76 => TooLargeToSave,
     77 => GroupReplaced,
+    78 => NotSaved { revision, is_too_large, cause },
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
 //! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame, `Anchor` with its errors, alarms and problem, `PolicyChange::Protect`, two alarms about authentication, nested transactions with 128 items in each list |
+//! | 5 | 0.1.4 | the error `NotSaved`, the alarm `AnchorNearlyFull`, the usage of an anchor |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -40,7 +41,7 @@ impl Level {
     /// The level of a new group, and of every group of version 0.1.0.
     pub(crate) const FIRST: Self = Self(1);
     /// The newest level that this version supports.
-    pub(crate) const NEWEST: Self = Self(4);
+    pub(crate) const NEWEST: Self = Self(5);
     /// The first level with users and roles.
     pub(crate) const AUTH: Self = Self(3);
     /// The first level at which a write may compare the number of keys in a range.
@@ -57,6 +58,8 @@ impl Level {
     pub(crate) const ANCHOR: Self = Self(4);
     /// The first level with `PolicyChange::Protect`, and with full-length nested transactions.
     pub(crate) const FOURTH: Self = Self(4);
+    /// The first level whose callers know `Reason::NotSaved`, and the usage of an anchor.
+    pub(crate) const ANCHOR_USAGE: Self = Self(5);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

@@ -5,8 +5,8 @@
 use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
-    Alarm, AnchorStatus, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss, LostWrites,
-    MemberProfile, Problem, RecentEvent, Role, Status,
+    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss,
+    LostWrites, MemberProfile, Problem, RecentEvent, Role, Status,
 };
 
 layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
@@ -14,6 +14,7 @@ layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
     11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved, 14 => AuthIsOff, 15 => LooseIdentity,
+    16 => AnchorNearlyFull,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
@@ -32,10 +33,47 @@ layout!(enum GroupEvent {
 });
 layout!(struct MemberProfile { id, name, client_addresses });
 layout!(struct AutopilotStatus { voters_wanted, learners_wanted, clients, zones, leaving, summary });
-layout!(struct AnchorStatus { permit, permit_left, backup_age, lost, error });
+layout!(struct AnchorUsage { bytes, bytes_max, largest });
 layout!(struct LostWrites { after, before });
 layout!(struct RecentEvent { number, age, event });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
+
+/// Version 0.1.3 does not know `usage`. So it ends the message, and takes no byte if it is `None`.
+impl Layout for AnchorStatus {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.permit.write(out);
+        self.permit_left.write(out);
+        self.backup_age.write(out);
+        self.lost.write(out);
+        self.error.write(out);
+        self.usage.iter().for_each(|usage| usage.write(out));
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        Ok(Self {
+            permit: Layout::read(input)?,
+            permit_left: Layout::read(input)?,
+            backup_age: Layout::read(input)?,
+            lost: Layout::read(input)?,
+            error: Layout::read(input)?,
+            usage: (input.remaining() > 0).then(|| Layout::read(input)).transpose()?,
+        })
+    }
+}
+
+/// Whether version 0.1.3 can decode the event.
+pub(super) fn is_event_of_level_4(recent: &RecentEvent) -> bool {
+    match &recent.event {
+        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
+            is_alarm_of_level_4(alarm)
+        }
+        _ => true,
+    }
+}
+
+pub(super) fn is_alarm_of_level_4(alarm: &Alarm) -> bool {
+    *alarm != Alarm::AnchorNearlyFull
+}
 
 /// Replaces what level 4 has added to the status, for a caller of version 0.1.2.
 pub(super) fn status_at_level_3(status: &mut Status) {
@@ -163,6 +201,7 @@ mod tests {
     use super::*;
     use crate::api::layout::tests::assert_encoding;
     use crate::api::{Request, Response, WatchResponse};
+    use crate::error::Reason;
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -248,7 +287,13 @@ mod tests {
             )
         };
         let new = with(
-            vec![Alarm::AnchorFails, Alarm::NotSaved, Alarm::AuthIsOff, Alarm::LooseIdentity],
+            vec![
+                Alarm::AnchorNearlyFull,
+                Alarm::AnchorFails,
+                Alarm::NotSaved,
+                Alarm::AuthIsOff,
+                Alarm::LooseIdentity,
+            ],
             Problem::NoPermit,
         );
         assert_eq!(
@@ -258,6 +303,29 @@ mod tests {
         let request = Request::Anchor { save: Some(7.into()), forwarded: false };
         assert_encoding(&request, 25, &[&[1], &number(7)[..], &[0]].concat());
         assert_eq!(request.at_level(Level::new(3)), Some(Request::Status));
+    }
+
+    #[test]
+    fn a_caller_at_level_4_gets_no_usage_and_an_error_that_it_knows() {
+        let time = Duration::from_millis(1);
+        let status = AnchorStatus {
+            permit: time,
+            permit_left: time,
+            backup_age: None,
+            lost: None,
+            error: None,
+            usage: Some(AnchorUsage { bytes: 2, bytes_max: 3, largest: vec![("a".into(), 2)] }),
+        };
+        assert_eq!(AnchorStatus::from_bytes(status.to_bytes()), Ok(status.clone()));
+        let old = Response::Anchor(Some(status.into())).at_level(Level::ANCHOR);
+        assert_eq!(old.to_bytes(), [&[27, 1][..], &number(1), &number(1), &[0, 0, 0]].concat());
+
+        let failed = |reason: Reason| Response::Propose(vec![Err(reason.into())]);
+        let new = Reason::NotSaved { revision: 1.into(), is_too_large: true, cause: String::new() };
+        assert_eq!(
+            failed(new).at_level(Level::ANCHOR).to_bytes(),
+            failed(Reason::TooLargeToSave).to_bytes()
+        );
     }
 
     #[test]

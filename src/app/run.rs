@@ -19,7 +19,7 @@ use crate::recipes::process_name;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all};
 use futures::{FutureExt, select_biased};
-use std::future::pending;
+use std::future::{pending, ready};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ struct RunningApp {
     unstarted: Option<StartMode>,
     /// The application's client, if it is needed before the participant has started.
     relay: Option<RelayClient>,
-    watchdog: Option<Task>,
+    background: Vec<Task>,
 }
 
 impl AppBuilder {
@@ -128,11 +128,12 @@ impl RunningApp {
         let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
             let relay = RelayClient::new(runtime.clone());
             let app = App::new(settings, runtime, relay.client.clone());
-            Self { app, stops, unstarted: Some(mode), relay: Some(relay), watchdog: None }
+            Self { app, stops, unstarted: Some(mode), relay: Some(relay), background: Vec::new() }
         } else {
             let participant = Participant::start(mode, &Awaited::default()).await?;
             let app = App::new(settings, runtime, participant.client());
-            let mut running = Self { app, stops, unstarted: None, relay: None, watchdog: None };
+            let mut running =
+                Self { app, stops, unstarted: None, relay: None, background: Vec::new() };
             running.adopt(participant);
             running
         };
@@ -153,7 +154,7 @@ impl RunningApp {
             false => Vec::new(),
         };
         let watchdog = Arc::clone(&state.watchdog).run(state.settings.time_to_live, holders);
-        self.watchdog = Some(client.spawn(watchdog));
+        self.background.push(client.spawn(watchdog));
         state.participant.send_replace(Some(Arc::new(participant)));
     }
 
@@ -166,6 +167,7 @@ impl RunningApp {
             _ = select_all(stops).fuse() => app.stop(),
             error = self.failed().fuse() => app.fail(error),
         }
+        self.save_in_background();
         let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
         let limit = app.0.settings.stop_within;
         if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
@@ -174,6 +176,15 @@ impl RunningApp {
                 "supervised work is dropped, because it has not stopped in time"
             );
             _ = timeout(ABORT_TIME, tasks.shutdown()).await;
+        }
+    }
+
+    /// A supervisor may kill the process before its work has stopped, and a busy group saves late.
+    fn save_in_background(&mut self) {
+        if let Some(Participant::Replica(replica)) = self.app.0.participant.borrow().as_deref() {
+            let client = replica.client();
+            let save = async move { _ = client.saving(ready(Result::<()>::Ok(()))).await };
+            self.background.push(replica.client().spawn(save));
         }
     }
 

@@ -61,7 +61,8 @@ pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
 
 /// Whether the same request may succeed a moment later.
 pub(super) fn is_transient(error: &Error) -> bool {
-    error.is_retryable() && !matches!(error.reason(), Reason::TooManyClients { .. })
+    error.is_retryable()
+        && !matches!(error.reason(), Reason::TooManyClients { .. } | Reason::NotSaved { .. })
 }
 
 /// Whether the state machine produced this error when it applied the write. If so, every retry of the write gets the
@@ -82,6 +83,7 @@ pub(super) fn is_result_of_apply(error: &Error) -> bool {
         | ErrorKind::LeaseExpired
         | ErrorKind::PermissionDenied
         | ErrorKind::NoSpace => true,
+        ErrorKind::NotSaved => false,
         ErrorKind::Conflict => *error.reason() != Reason::AlreadyAnswered,
         ErrorKind::Overloaded
         | ErrorKind::Unavailable

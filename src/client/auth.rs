@@ -233,8 +233,10 @@ impl Auth {
     async fn change(&self, change: PolicyChange) -> Result<()> {
         check_keys(&change)?;
         let what = change.to_string();
+        let began = tokio::time::Instant::now();
         let applied = self.client.sender().propose(Command::Policy(Box::new(change)), None).await;
-        applied.map(drop).map_err(|error| naming(of_old_member(error), &what))
+        let Err(error) = applied else { return Ok(()) };
+        self.client.go_on_saving(naming(of_old_member(error), &what), began, None).await
     }
 }
 

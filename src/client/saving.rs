@@ -4,14 +4,19 @@ use super::Client;
 use super::answers::unexpected;
 use super::sender::request;
 use crate::api::{Request, Response};
-use crate::error::{Reason, Result};
+use crate::erased::boxed;
+use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{AnchorStatus, Revision};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// With less time than this, another request for a save would end before the store could answer.
+const ATTEMPT_MIN: Duration = Duration::from_millis(300);
 
 impl Client {
     /// Waits until the write with this revision, and all earlier ones, outlive the loss of all
-    /// replicas. That takes four calls of the store. In a group without an
+    /// replicas. That takes up to four calls of the store. In a group without an
     /// [anchor](crate::_docs::anchor), the request succeeds at once.
     ///
     /// # Errors
@@ -30,7 +35,86 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn saved(&self, revision: Revision) -> Saved<'_> {
-        Saved { client: self, revision, may_be_too_large: false, timeout: None }
+        Saved {
+            client: self,
+            revision,
+            may_be_too_large: false,
+            reports_not_saved: false,
+            timeout: None,
+        }
+    }
+
+    /// Runs `writes`, and waits until they and all earlier writes in the group are
+    /// [saved](Self::saved). Use it for calls that return no revision, as those of counters and
+    /// queues. The call begins before the writes, so that it notices a recovery that loses one.
+    ///
+    /// # Errors
+    ///
+    /// The error of `writes` or of the group, [`Reason::NotSaved`], or [`Reason::GroupReplaced`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `writes`.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let number = client.saving(client.counter("invoices").add(1)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn saving<T, E: From<Error>>(
+        &self,
+        writes: impl IntoFuture<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let before = self.txn().await?.revision;
+        let result = writes.await?;
+        self.save(before, None).await?;
+        Ok(result)
+    }
+
+    /// Waits until the anchor has all that the group of `revision` has committed.
+    #[boxed]
+    async fn save(&self, revision: Revision, timeout: Option<Duration>) -> Result<()> {
+        let began = Instant::now();
+        let Err(mut error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
+        // This is the answer of version 0.1.3.
+        if *error.reason() == Reason::TooLargeToSave {
+            let cause = error.reason().to_string();
+            error = Reason::NotSaved { revision, is_too_large: true, cause }.into();
+        }
+        self.go_on_saving(error.unknown_outcome(), began, timeout).await
+    }
+
+    /// If `error` says that the store was too slow for one attempt of a request, waits for the
+    /// save during the rest of the request's timeout. Returns any other error as it is.
+    #[boxed]
+    pub(super) async fn go_on_saving(
+        &self,
+        error: Error,
+        began: Instant,
+        timeout: Option<Duration>,
+    ) -> Result<()> {
+        let Reason::NotSaved { revision, is_too_large: false, .. } = *error.reason() else {
+            return Err(error);
+        };
+        let timeout = timeout.unwrap_or(self.sender().timeout());
+        while let Some(left) = timeout.checked_sub(began.elapsed()).filter(|it| *it > ATTEMPT_MIN) {
+            let request = Request::Anchor { save: Some(revision), forwarded: false };
+            match self.sender().call(request, Some(left)).await {
+                Ok(_) => return Ok(()),
+                Err(it) if matches!(it.kind(), ErrorKind::NotSaved | ErrorKind::Conflict) => {
+                    return Err(it.unknown_outcome());
+                }
+                Err(it) if it.is_retryable() => self.sleep(ATTEMPT_MIN / 2).await,
+                Err(_) => break,
+            }
+        }
+        Err(error)
+    }
+
+    /// Asks the leader to renew the anchor's record now. Version 0.1.3 keeps to its interval.
+    #[cfg(feature = "node")]
+    pub(crate) async fn ask_for_renewal(&self) {
+        _ = self.ask_anchor(Some(0.into()), Some(Duration::from_secs(1))).await;
     }
 
     /// The permit, the age of the backup and the latest loss. `None` without an anchor.
@@ -68,6 +152,7 @@ pub struct Saved<'a> {
     client: &'a Client,
     revision: Revision,
     may_be_too_large: bool,
+    reports_not_saved: bool,
     timeout: Option<Duration>,
 }
 request!(Saved -> ());
@@ -80,13 +165,26 @@ impl Saved<'_> {
         self
     }
 
+    /// Fails with [`Reason::NotSaved`] above the limit and in an outage of the store, as
+    /// [`Config::set`](crate::recipes::Config::set) does.
+    pub fn report_not_saved(mut self) -> Self {
+        self.reports_not_saved = true;
+        self
+    }
+
     async fn send(self) -> Result<()> {
-        match self.client.ask_anchor(Some(self.revision), self.timeout).await {
-            Err(error) if self.may_be_too_large && *error.reason() == Reason::TooLargeToSave => {
-                Ok(())
-            }
-            Err(error) => Err(error.unknown_outcome()),
-            Ok(_) => Ok(()),
-        }
+        let Err(error) = self.client.save(self.revision, self.timeout).await else { return Ok(()) };
+        let Reason::NotSaved { is_too_large, cause, .. } = error.reason().clone() else {
+            return Err(error);
+        };
+        // Programs for version 0.1.3 look for these two reasons.
+        let waited = self.timeout.unwrap_or(self.client.sender().timeout());
+        let reason = match is_too_large {
+            true if self.may_be_too_large => return Ok(()),
+            _ if self.reports_not_saved => return Err(error),
+            true => Reason::TooLargeToSave,
+            false => Reason::DeadlinePassed { waited },
+        };
+        Err(error.for_reason(reason).worded(format!("the write is not saved: {cause}")))
     }
 }

@@ -55,6 +55,8 @@ pub enum ErrorKind {
     Work,
     /// The caller's user lacks a permission. The call has changed nothing.
     PermissionDenied,
+    /// The change is in force, but it would not outlive the loss of all replicas.
+    NotSaved,
 }
 
 /// The reason of an [`Error`](crate::Error), with details.
@@ -441,12 +443,21 @@ pub enum Reason {
         /// The revision that was asked for.
         revision: Revision,
     },
-    /// The group's data exceeds [`ANCHOR_BYTES_MAX`](crate::limits::ANCHOR_BYTES_MAX), so its anchor
-    /// cannot keep it.
+    /// The group's data exceeds the [limit](crate::AnchorUsage) of its anchor.
     TooLargeToSave,
     /// A successor has replaced the group between a write and the request to
     /// [save](crate::Client::saved) it. Read whether the write is still there.
     GroupReplaced,
+    /// The change is in force, but the group's [anchor](crate::_docs::anchor) does not have it. The
+    /// leader saves it as soon as the cause has ended.
+    NotSaved {
+        /// A revision with which [`Client::saved`](crate::Client::saved) waits for the change.
+        revision: Revision,
+        /// Whether the data exceeds the anchor's limit. Otherwise the store fails, or is slow.
+        is_too_large: bool,
+        /// The cause, with the next step.
+        cause: String,
+    },
 }
 
 impl Reason {
@@ -553,6 +564,7 @@ impl Reason {
             | Self::AlreadyOpen { .. }
             | Self::StateDiffers { .. }
             | Self::AssertionFailed { .. } => ErrorKind::Storage,
+            Self::NotSaved { .. } => ErrorKind::NotSaved,
             Self::Closed => ErrorKind::Closed,
             Self::WorkFailed => ErrorKind::Work,
         }

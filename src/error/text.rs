@@ -182,11 +182,14 @@ impl fmt::Display for Reason {
                 "the history of this configuration has no value of revision {revision}, so nothing was written: \
                  choose a revision that the history lists"
             ),
-            Self::TooLargeToSave => write!(
+            Self::TooLargeToSave => f.write_str(
+                "the data takes more than the anchor keeps, so it would not outlive the replicas: \
+                 delete keys, or use volumes in place of the anchor",
+            ),
+            Self::NotSaved { cause, .. } => write!(
                 f,
-                "the data takes more than the {} KiB that an anchor keeps, so it would not outlive \
-                 the replicas: delete keys, or use volumes in place of the anchor",
-                crate::types::limits::ANCHOR_BYTES_MAX >> 10
+                "the change is in force, but not saved, so the loss of all replicas would undo it: \
+                 {cause}. The leader saves it as soon as it can"
             ),
             Self::GroupReplaced => f.write_str(
                 "the group was replaced before the write was saved: read it, and write it again",

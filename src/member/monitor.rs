@@ -240,9 +240,10 @@ impl Monitor {
             (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
             (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
             (Alarm::AnchorFails, context.anchor().is_some_and(AnchorLink::keeps_failing)),
+            (Alarm::NotSaved, leads && context.anchor().is_some_and(AnchorLink::lacks_backup)),
             (
-                Alarm::NotSaved,
-                leads && context.anchor().is_some_and(|it| it.troubles().backup.is_some()),
+                Alarm::AnchorNearlyFull,
+                leads && context.anchor().is_some_and(|it| it.troubles().backup.is_nearly_full),
             ),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
@@ -286,7 +287,10 @@ impl Monitor {
         let health = status.health.as_ref();
         let autopilot = manager::status(&self.context);
         let anchor = self.context.anchor().filter(|_| autopilot.is_some());
+        // The status has no age for a missing backup, and an age of 0 would hide that from alerts.
+        let backup_age = anchor.and_then(|it| it.troubles().backup.age());
         let anchor = anchor.map(|it| it.status(status.group));
+        let usage = anchor.as_ref().and_then(|it| it.usage.as_ref());
         let seconds = |time: Option<Duration>| time.unwrap_or_default().as_secs();
         let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
         for (gauge, value) in [
@@ -309,7 +313,9 @@ impl Monitor {
             (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
             (Gauged::Permit, seconds(anchor.as_ref().map(|it| it.permit))),
             (Gauged::PermitLeft, seconds(anchor.as_ref().map(|it| it.permit_left))),
-            (Gauged::BackupAge, seconds(anchor.as_ref().and_then(|it| it.backup_age))),
+            (Gauged::BackupAge, seconds(backup_age)),
+            (Gauged::AnchorUsed, usage.map_or(0, |it| it.bytes)),
+            (Gauged::AnchorLimit, usage.map_or(0, |it| it.bytes_max)),
             (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
         ] {
             meters.set(gauge, value);
@@ -343,6 +349,8 @@ impl Drop for Monitor {
                 Gauged::Permit,
                 Gauged::PermitLeft,
                 Gauged::BackupAge,
+                Gauged::AnchorUsed,
+                Gauged::AnchorLimit,
             ] {
                 meters.set(gauge, 0);
             }

@@ -2,24 +2,40 @@
 //!
 //! Its size and the time to make it depend on the current keys and leases, and not on the history.
 
+mod selection;
+
 use super::backup::{BackupOrigin, BackupVerifier};
 use super::hash;
 use super::head::Head;
 use super::policy::PolicyRow;
 use super::records::{Format, Image, KeyChange, LeaseRow, MetaRow, StoredValue, Table, TableRow};
-use super::snapshot::{MAGIC, TRAILER, VERSION, write_row};
+use super::snapshot::{MAGIC, ROW_HEADER_BYTES, TRAILER, VERSION, write_row};
 use super::tables;
 use super::view::View;
 use crate::api::Position;
 use crate::error::Fault;
-use crate::types::LeaseId;
+use crate::types::{AnchorUsage, LeaseId};
 use bytes::{BufMut, Bytes, BytesMut};
+use selection::{RowSelection, RowSizes};
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 
+/// The count of the needed bytes ends at this multiple of the limit. A state can have gigabytes.
+const COUNTED_LIMITS: usize = 4;
+
+/// What the caller wants of an excerpt.
+pub(crate) struct ExcerptOptions<'a> {
+    pub(crate) is_session: &'a dyn Fn(LeaseId) -> bool,
+    pub(crate) bytes_max: usize,
+    /// The caller needs no bytes if the data still has this digest.
+    pub(crate) known_digest: Option<u128>,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Excerpt {
-    pub(crate) bytes: Bytes,
+    /// `None` if the data does not fit, or has the known digest.
+    pub(crate) bytes: Option<Bytes>,
+    pub(crate) usage: AnchorUsage,
     /// Changes with the policy, and with any key that belongs to no session.
     pub(crate) digest: u128,
 }
@@ -28,14 +44,12 @@ pub(crate) struct Excerpt {
 #[derive(Default)]
 struct SortedRows {
     rows: BTreeMap<(u8, Vec<u8>), BytesMut>,
-    bytes: usize,
 }
 
 impl SortedRows {
     fn add(&mut self, table: Table, key: &[u8], row: &[u8]) {
         let mut encoded = BytesMut::new();
         write_row(table, key, row, &mut encoded);
-        self.bytes += encoded.len();
         self.rows.insert((table as u8, key.to_vec()), encoded);
     }
 
@@ -59,57 +73,123 @@ impl SortedRows {
     }
 }
 
+fn row_bytes(key: &[u8], row: &[u8]) -> usize {
+    ROW_HEADER_BYTES + key.len() + size_of::<u32>() + row.len()
+}
+
+/// The lease in the key of a row of `Table::Leases` or `Table::Attachments`.
+fn lease_in(table: Table, key: &[u8]) -> Result<LeaseId, Fault> {
+    tables::parse_attachment_key(key).map(|(lease, _)| lease).ok_or_else(|| table.corrupt(key))
+}
+
 impl View {
-    /// Returns `None` if the rows take more than `bytes_max`. The view has to be flushed.
+    /// The view has to be flushed.
     pub(crate) fn excerpt(
         &self,
         origin: &BackupOrigin,
-        is_session: &dyn Fn(LeaseId) -> bool,
-        bytes_max: usize,
-    ) -> Result<Option<Excerpt>, Fault> {
+        options: &ExcerptOptions<'_>,
+    ) -> Result<Excerpt, Fault> {
+        let state = self.reader();
+        let mut sizes = RowSizes::default();
+        let mut digest = 0;
+        'tables: for table in [Table::Latest, Table::Leases, Table::Attachments] {
+            for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
+                let (key, row) = row?;
+                let mut bytes = row_bytes(key, row);
+                if sizes.needed / COUNTED_LIMITS > options.bytes_max {
+                    break 'tables;
+                } else if table != Table::Latest {
+                    match (options.is_session)(lease_in(table, key)?) {
+                        true => sizes.of_sessions += bytes,
+                        false => sizes.needed += bytes,
+                    }
+                    continue;
+                }
+                let image = Image::decode(key, row)?;
+                self.visit_large_value(key, &image, &mut |at, value| {
+                    bytes += row_bytes(at, value)
+                })?;
+                match image.lease {
+                    Some(lease) if (options.is_session)(lease) => {
+                        sizes.of_sessions += bytes;
+                        continue;
+                    }
+                    Some(_) => sizes.add_needed(key, bytes),
+                    None => sizes.add_unleased(key, image.modified.revision, bytes),
+                }
+                digest ^= hash::digest(row);
+            }
+        }
+        let policy = state.tables.find_meta::<PolicyRow>(state.txn)?;
+        if let Some(policy) = &policy {
+            digest ^= policy.hash();
+            let key = PolicyRow::KEY;
+            policy.with_encoded(key, |row| {
+                sizes.add_needed(b"(users and roles)", row_bytes(key, row))
+            });
+        }
+        let selection = sizes.select(options.bytes_max);
+        let is_wanted = selection.usage.fits() && options.known_digest != Some(digest);
+        let encode = || self.selected_rows(&selection, options, policy)?.into_backup(origin);
+        let bytes = is_wanted.then(encode).transpose()?;
+        Ok(Excerpt { bytes, usage: selection.usage, digest })
+    }
+
+    /// If the value of `key` has a row of its own, gives `visit` the key and the bytes of that row.
+    fn visit_large_value(
+        &self,
+        key: &[u8],
+        image: &Image,
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), Fault> {
+        if let StoredValue::Large { .. } = image.value {
+            let state = self.reader();
+            let at = tables::position_key(image.modified);
+            let value = state.tables.raw(state.txn, Table::Values, &at)?;
+            visit(&at, value.ok_or_else(|| Table::Latest.corrupt(key))?);
+        }
+        Ok(())
+    }
+
+    fn selected_rows(
+        &self,
+        selection: &RowSelection<'_>,
+        options: &ExcerptOptions<'_>,
+        policy: Option<PolicyRow>,
+    ) -> Result<SortedRows, Fault> {
         let state = self.reader();
         let compact_revision = self.revision();
         let mut head = Head { compact_revision, clients: 0, rows_hash: 0, ..*self.head() };
         let mut rows = SortedRows::default();
-        let mut digest = 0;
+        let is_left_out = |lease| !selection.has_sessions && (options.is_session)(lease);
         for table in [Table::Latest, Table::Leases, Table::Attachments] {
             for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
                 let (key, row) = row?;
-                rows.add(table, key, row);
-                if table == Table::Leases {
-                    let id = tables::parse_lease_key(key).ok_or_else(|| table.corrupt(key))?;
-                    head.add(LeaseRow::decode(key, row)?.hash(id));
-                } else if table == Table::Latest {
+                if table == Table::Latest {
                     let image = Image::decode(key, row)?;
+                    if image.lease.is_some_and(is_left_out) || selection.left_out.contains(key) {
+                        head.keys = head.keys.saturating_sub(1);
+                        continue;
+                    }
                     head.add(image.hash(key));
-                    if !image.lease.is_some_and(is_session) {
-                        digest ^= hash::digest(row);
-                    }
-                    if let StoredValue::Large { .. } = image.value {
-                        let at = tables::position_key(image.modified);
-                        let value = state.tables.raw(state.txn, Table::Values, &at)?;
-                        rows.add(Table::Values, &at, value.ok_or_else(|| table.corrupt(key))?);
-                    }
+                    let mut add = |at: &[u8], value: &[u8]| rows.add(Table::Values, at, value);
+                    self.visit_large_value(key, &image, &mut add)?;
+                } else if is_left_out(lease_in(table, key)?) {
+                    continue;
+                } else if table == Table::Leases {
+                    head.add(LeaseRow::decode(key, row)?.hash(lease_in(table, key)?));
                 }
-                if rows.bytes > bytes_max {
-                    return Ok(None);
-                }
+                rows.add(table, key, row);
             }
         }
-        if let Some(policy) = state.tables.find_meta::<PolicyRow>(state.txn)? {
+        if let Some(policy) = policy {
             head.add(policy.hash());
-            digest ^= policy.hash();
             rows.encode(PolicyRow::KEY, &policy);
         }
-        rows.encode(
-            &tables::position_key(Position::start_of(head.revision)),
-            &KeyChange::restore(),
-        );
+        let start = tables::position_key(Position::start_of(head.revision));
+        rows.encode(&start, &KeyChange::restore());
         rows.encode(Format::KEY, &Format::of(head.level));
         rows.encode(Head::KEY, &head);
-        if rows.bytes > bytes_max {
-            return Ok(None);
-        }
-        Ok(Some(Excerpt { bytes: rows.into_backup(origin)?, digest }))
+        Ok(rows)
     }
 }

@@ -27,6 +27,7 @@ mod map_size;
 mod options;
 mod sessions;
 mod start;
+mod stored_group;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
@@ -37,6 +38,7 @@ pub use builder::NodeBuilder;
 pub use events::GroupEvents;
 pub(crate) use options::mode::StartMode;
 pub use options::{NodeOptions, SecretText};
+pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;

@@ -39,6 +39,7 @@ struct MemoryStore {
     fault: Option<AnchorFault>,
     writes: u64,
     bytes_written: usize,
+    bytes_read: usize,
 }
 
 impl MemoryStore {
@@ -81,6 +82,12 @@ impl MemoryAnchor {
         self.store().bytes_written
     }
 
+    /// The size of all objects that [`Anchor::read`] has returned so far.
+    #[must_use]
+    pub fn bytes_read(&self) -> usize {
+        self.store().bytes_read
+    }
+
     async fn call<T>(&self, work: impl FnOnce(&mut MemoryStore) -> io::Result<T>) -> io::Result<T> {
         let fault = self.store().fault;
         let answer = match fault {
@@ -97,7 +104,15 @@ impl MemoryAnchor {
 
 impl Anchor for MemoryAnchor {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
-        Box::pin(self.call(move |store| Ok(store.objects.get(&slot).cloned())))
+        Box::pin(self.call(move |store| {
+            let found = store.objects.get(&slot).cloned();
+            store.bytes_read += found.as_ref().map_or(0, |it| it.bytes.len());
+            Ok(found)
+        }))
+    }
+
+    fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
+        Box::pin(self.call(move |store| Ok(store.objects.get(&slot).map(|it| it.version.clone()))))
     }
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {

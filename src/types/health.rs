@@ -140,7 +140,7 @@ pub enum Alarm {
     /// This replica cannot read or renew the record of its [anchor](crate::_docs::anchor). If it
     /// leads, the group stops serving when its permit ends. The log has the cause.
     AnchorFails,
-    /// The leader cannot write the anchor's backup: the store fails, or the data is too large.
+    /// The anchor has no current backup: the store fails, or the data is too large.
     NotSaved,
     /// This member serves no client, because it requires authentication, which is off.
     AuthIsOff,
@@ -148,6 +148,9 @@ pub enum Alarm {
     /// [`strict_identities`](crate::_docs::auth#strict-identities) would refuse. The log has
     /// the cause.
     LooseIdentity,
+    /// The data takes three quarters of what the anchor keeps. The leader's log and
+    /// [`AnchorStatus::usage`](super::AnchorStatus::usage) name the largest prefixes.
+    AnchorNearlyFull,
 }
 
 impl Alarm {
@@ -174,6 +177,7 @@ impl Alarm {
             Self::NotSaved => "not_saved",
             Self::AuthIsOff => "auth_is_off",
             Self::LooseIdentity => "loose_identity",
+            Self::AnchorNearlyFull => "anchor_nearly_full",
         }
     }
 }
@@ -243,7 +247,10 @@ impl fmt::Display for Alarm {
             Self::LooseIdentity => {
                 f.write_str("a caller was accepted that strict_identities would refuse: the log says why")
             }
-            Self::NotSaved => f.write_str("the anchor's backup cannot be written: the log says why"),
+            Self::NotSaved => f.write_str("the anchor has no current backup: `quorate status` says why"),
+            Self::AnchorNearlyFull => {
+                f.write_str("the anchor is nearly full: `quorate status` names the largest prefixes")
+            }
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters, learners or refound_after")
             }

@@ -84,6 +84,6 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// of the user that has the most.
 pub const TOKENS_MAX: usize = 10 * THOUSAND;
 
-/// The largest backup that an [anchor](crate::_docs::anchor) keeps: the current keys, values,
-/// leases, users and roles.
+/// The most data that an [anchor](crate::_docs::anchor) keeps, unless its adapter states another
+/// limit: the current keys, values, leases, users and roles.
 pub const ANCHOR_BYTES_MAX: usize = 512 * 1024;

@@ -16,11 +16,11 @@ pub(crate) async fn serve(_: usize, builder: AppBuilder) -> Result<()> {
     builder.run(main).await
 }
 
-async fn start(count: usize, anchor: &MemoryAnchor) -> Result<Group> {
+pub(crate) async fn start(count: usize, anchor: &MemoryAnchor) -> Result<Group> {
     Group::builder(count).anchor(anchor.clone()).start_service(serve).await
 }
 
-async fn alarms(group: &Group) -> Vec<Alarm> {
+pub(crate) async fn alarms(group: &Group) -> Vec<Alarm> {
     group.on(0, async |client| client.status().await).await.unwrap().alarms
 }
 
@@ -95,7 +95,8 @@ async fn silent_clients_do_not_delay_the_survivor_of_two_replicas() {
 
 #[tokio::test]
 async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
-    let group = start(3, &MemoryAnchor::default()).await.unwrap();
+    let anchor = MemoryAnchor::default();
+    let group = start(3, &anchor).await.unwrap();
     let outside = group.add_client().await.unwrap();
     let app = group.app(0).await;
     let started = Arc::<Mutex<Vec<&str>>>::default();
@@ -130,11 +131,13 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
 
     group.isolate(0).await;
     group.run_for(SECOND * 3).await;
+    anchor.set_fault(Some(AnchorFault::Away));
     group.on(1, async |client| client.put("limits/a", "2").await).await.unwrap();
     group.run_until(|| *config.get() == 2).await;
     group.kill(1).await;
     group.kill(2).await;
     group.heal().await;
+    anchor.set_fault(None);
     started.lock().unwrap().clear();
     group.run_until(have_started).await;
     group.run_until(|| *config.get() == 1 && mirror.get("a").is_some_and(|it| *it == 1)).await;
@@ -254,7 +257,7 @@ async fn a_short_outage_of_the_store_costs_no_session_and_a_long_one_heals() {
     group.restart(group.leader().await.max(1)).await.unwrap();
     group.run_for(SECOND * 18).await;
     assert!(group.on(0, async |_| session.is_alive()).await);
-    assert_eq!(alarms(&group).await, [Alarm::AnchorFails]);
+    assert!(alarms(&group).await.contains(&Alarm::AnchorFails));
     group.run_for(SECOND * 20).await;
     let check = group.on(0, async |client| {
         let error = client.put("key", "").await.unwrap_err();
@@ -315,21 +318,6 @@ async fn the_last_shutdown_fails_if_the_store_is_away() {
 }
 
 #[tokio::test]
-async fn too_much_data_raises_an_alarm_and_stops_only_explicit_saves() {
-    let group = start(1, &MemoryAnchor::default()).await.unwrap();
-    let write = group.on(0, async |client| {
-        let revision = client.put("large", vec![0; quorate::limits::ANCHOR_BYTES_MAX]).await?;
-        assert_eq!(*client.saved(revision).await.unwrap_err().reason(), Reason::TooLargeToSave);
-        client.config("limit", 1).await?.set(&2).await
-    });
-    write.await.unwrap();
-    assert_eq!(alarms(&group).await, [Alarm::NotSaved]);
-    group.on(0, async |client| client.delete("large").await).await.unwrap();
-    group.run_for(SECOND * 2).await;
-    assert_eq!(alarms(&group).await, []);
-}
-
-#[tokio::test]
 async fn an_anchor_that_cannot_be_used_ends_the_start_and_is_not_overwritten() {
     let anchor = MemoryAnchor::default();
     start(1, &anchor).await.unwrap().shutdown(0).await;
@@ -343,7 +331,7 @@ async fn an_anchor_that_cannot_be_used_ends_the_start_and_is_not_overwritten() {
     anchor.put(Backup, "QANC");
     refuses("backup is damaged").await;
     anchor.delete(Backup);
-    refuses("delete the record to accept the loss").await;
+    refuses("quorate anchor accept-loss").await;
     anchor.put(Record, "");
     refuses("record is damaged").await;
     anchor.delete(Record);

@@ -17,6 +17,7 @@ mod numbers;
 mod permissions;
 mod queue;
 mod roles;
+mod saves;
 mod service;
 mod shards;
 mod stored_values;

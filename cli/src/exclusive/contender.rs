@@ -3,6 +3,7 @@
 //! `--wait` limits the whole wait. Until then, each error that can pass leads to another attempt with a new session.
 
 use super::args::{Args, Contest, not_started};
+use crate::anchor::locate::{Need, locate};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::holders;
@@ -110,8 +111,27 @@ impl<'a> Contender<'a> {
         self.session.into_inner()
     }
 
+    /// With an anchor, waits until a member serves.
+    async fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        let mut has_noted = false;
+        loop {
+            let located = locate(self.connection, Need::Majority, self.out).await;
+            let failure = match located.and_then(|it| it.endpoints()) {
+                Err(failure) if failure.is(Exit::Unavailable) && self.may_wait() => failure,
+                found => return found.map_err(not_started),
+            };
+            if !std::mem::replace(&mut has_noted, true) {
+                self.out.note(format!("waiting for the group: {failure}"));
+            }
+            let wait = self.args.wait.unwrap_or(Duration::MAX);
+            if tokio::time::timeout(Duration::from_secs(1), self.passed(wait)).await.is_ok() {
+                return Err(self.gave_up().hint(failure));
+            }
+        }
+    }
+
     pub(super) async fn acquire(&self) -> Result<Held, Failure> {
-        let endpoints = self.connection.endpoints().map_err(not_started)?;
+        let endpoints = self.endpoints().await?;
         let builder = self.connection.builder().map_err(not_started)?;
         let builder = builder.endpoints(&endpoints).detect_exits(self.args.detect_exits);
         if !self.may_wait() {

@@ -9,7 +9,7 @@ pub(super) enum Member {
 
 impl Member {
     pub(super) async fn start(options: &NodeOptions) -> Result<Self> {
-        match options.peers.is_empty() {
+        match options.peers.is_empty() && options.anchor.is_none() {
             true => options.start().await.map(Self::Node),
             false => options.open_replica().await.map(Self::Replica),
         }

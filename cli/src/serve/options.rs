@@ -158,11 +158,7 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
         set(variable(field), value, flag(field));
     }
     let options = NodeOptions::from_vars(PREFIX, values).map_err(|it| sources.explain(it))?;
-    if options.anchor.is_some() {
-        return Err(Failure::usage(
-            "this program cannot use an anchor: remove QUORATE_ANCHOR or `anchor`, and use --peers",
-        ));
-    }
+    let options = options.anchors(quorate_anchors::open);
     let policy = options.policy_file.as_deref().map(crate::auth::file::read).transpose()?;
     Ok((policy.into_iter().fold(options, NodeOptions::initial_policy), sources))
 }
@@ -223,7 +219,7 @@ mod tests {
     fn each_option_of_the_library_has_a_flag() {
         let error = serde_json::from_str::<NodeOptions>(r#"{"?":1}"#).unwrap_err().to_string();
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
-        // The program links no adapter for an anchor, and arguments are not secret.
+        // Arguments are not secret, and the address of an anchor can have a password.
         assert_eq!(
             fields().chain(["anchor", "permit", "secret"]).collect::<BTreeSet<_>>(),
             expected

@@ -19,7 +19,8 @@ use crate::failure::{Failure, is_denial};
 use crate::names;
 use axum::body::Bytes;
 use quorate::{
-    AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status,
+    AnchorUsage, AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent,
+    Result, Status,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,7 +106,7 @@ enum Question {
 enum Answer {
     Status { address: String, sent: Instant, report: Result<Box<Report>> },
     Members(u128, Result<Vec<Member>>, Instant),
-    Autopilot((u128, u64), Result<Option<AutopilotStatus>>, Instant),
+    Autopilot((u128, u64), Result<Option<AutopilotStatus>>, Option<AnchorUsage>, Instant),
     Auth(u128, Result<bool>),
     Queues(u128, Costed<Queues>),
     Leases(u128, Costed<Leases>),
@@ -260,7 +261,10 @@ impl Monitor {
         {
             let client = client.clone();
             self.requests.spawn(async move {
-                Answer::Autopilot(leader, client.autopilot_status().await, Instant::now())
+                let (status, anchor) =
+                    tokio::join!(client.autopilot_status(), client.anchor_status());
+                let usage = anchor.ok().flatten().and_then(|it| it.usage);
+                Answer::Autopilot(leader, status, usage, Instant::now())
             });
         }
         // The holders of locks are listed first, so the first list of leases waits for the locks.
@@ -298,11 +302,12 @@ impl Monitor {
                     self.survey.leader_listed(members, at);
                 }
             }
-            Answer::Autopilot(leader, status, at) => {
+            Answer::Autopilot(leader, status, usage, at) => {
                 self.running.remove(&Question::Autopilot);
                 match status {
                     Ok(Some(status)) if shown == Some(leader.0) => {
-                        self.survey.autopilot = Some((status, at))
+                        self.survey.autopilot = Some((status, at));
+                        self.survey.anchor_usage = usage;
                     }
                     Ok(Some(_)) => {}
                     Err(error) if error.is_retryable() || is_denial(&error) => {}

@@ -102,12 +102,12 @@ function leader({ leader, revision }) {
 function room({ room }) {
   if (!room) return figure(NONE);
   const percent = (100 * room.used) / Math.max(room.quota, 1);
-  const level = percent >= 90 ? "bad" : percent >= 80 ? "warning" : "";
+  const level = percent >= 90 ? "bad" : percent >= (room.of ? 80 : 75) ? "warning" : "";
   const filled = shape("rect", { width: `${Math.min(Math.max(percent, 1), 100)}%`, height: "100%" });
   return [
     figure(`${bytes(room.used)} `, quiet(`of ${bytes(room.quota)}`)),
     shape("svg", { class: `bar ${level}`, "aria-hidden": true }, filled),
-    small(`${Math.floor(percent)} % of the quota, on member ${room.of}`),
+    small(`${Math.floor(percent)} % of ${room.of ? `the quota, on member ${room.of}` : "the anchor's limit"}`),
   ];
 }
 

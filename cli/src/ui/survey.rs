@@ -9,7 +9,7 @@
 
 use crate::failure::Failure;
 use crate::names::Names;
-use quorate::{AutopilotStatus, Member, NodeId, Status};
+use quorate::{AnchorUsage, AutopilotStatus, Member, NodeId, Status};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +40,8 @@ pub(super) struct Survey {
     leaders_list: Option<(Vec<Member>, Instant)>,
     /// What the leader of a group of replicas aims for, and the time of that answer.
     pub(super) autopilot: Option<(AutopilotStatus, Instant)>,
+    /// It is as old as `autopilot`.
+    pub(super) anchor_usage: Option<AnchorUsage>,
     counters: BTreeMap<NodeId, Counter>,
     /// Requests a second of all members together, oldest first.
     pub(super) rates: VecDeque<(Instant, f64)>,

@@ -54,7 +54,7 @@ pub(super) fn alarms(members: &[MemberState<'_>]) -> BTreeMap<Alarm, BTreeSet<No
 
 pub(super) fn level_of(alarm: Alarm) -> Level {
     match alarm {
-        Alarm::NoSpace | Alarm::StatesDiffer | Alarm::TwoGroups => Level::Bad,
+        Alarm::NoSpace | Alarm::StatesDiffer | Alarm::TwoGroups | Alarm::NotSaved => Level::Bad,
         _ => Level::Warning,
     }
 }

@@ -40,6 +40,11 @@ pub(super) fn view(
         !name.is_empty() && roster.is_some_and(|roster| roster.group == *group)
     });
     let autopilot = survey.current_autopilot(now).map(replicas::describe).unwrap_or_default();
+    let room =
+        source.map(|it| match survey.current_autopilot(now).and(survey.anchor_usage.as_ref()) {
+            Some(usage) => json!({ "used": usage.bytes, "quota": usage.bytes_max, "of": null }),
+            None => json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() }),
+        });
     json!({
         "autopilot": list(autopilot.iter().map(|line| json!(text::printable(line.as_bytes())))),
         "verdict": { "level": level, "text": text },
@@ -50,7 +55,7 @@ pub(super) fn view(
             json!({ "id": id.to_string(), "name": name(id, &names), "term": term })
         }),
         "revision": source.map(|status| status.revision),
-        "room": source.map(|it| json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() })),
+        "room": room,
         "members": list(members.iter().map(|it| member(it, leader.map(|(id, _)| id), &names))),
         "strays": list(strays.map(|(address, why)| json!({ "address": address, "why": why }))),
         "requests": { "span_ms": ms(CHART_SPAN), "points": list(rates) },

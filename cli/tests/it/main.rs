@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")] // `lock` and `elect` run commands only on Linux
 
 mod advice;
+mod anchor;
 mod auth;
 mod backup;
 mod check;

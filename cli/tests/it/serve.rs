@@ -84,7 +84,6 @@ fn a_wrong_option_is_named_as_it_was_written_and_makes_no_folder() {
     run(serve(&folder, "").env("QUORATE_QUOTA", "8G")).exits(2, "QUORATE_QUOTA is");
     for (text, words) in [
         ("sole = true", "unknown field `sole`"),
-        ("anchor = 'kubernetes:a'", "cannot use an anchor"),
         ("\nsolo: true", "line 2 is not TOML"),
         (r#"{"keep_revisions": 5}"#, "`keep_revisions` in a is"),
     ] {

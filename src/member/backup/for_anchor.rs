@@ -1,25 +1,45 @@
 //! Makes and checks the backups that an anchor keeps.
 
+use crate::anchor::objects::AnchorError;
 use crate::api::locate::LastEntry;
 use crate::erased::boxed;
 use crate::error::Error;
 use crate::member::local_member::LocalMember;
-use crate::mvcc::{BackupOrigin, BackupVerifier, Excerpt, LogPosition};
+pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions};
+use crate::mvcc::{BackupVerifier, LogPosition};
 use crate::raft::format::position;
 use crate::raft::{LogId, calls, run_blocking};
-use crate::types::limits::ANCHOR_BYTES_MAX;
+use crate::types::BackupInfo;
 
 impl LocalMember {
-    /// The data after all entries that are committed now, unless it is too large, and the last of
-    /// those entries.
-    #[boxed]
-    pub(crate) async fn excerpt(&self) -> Result<(LastEntry, Option<Excerpt>), Error> {
-        self.catch_up().await?;
+    /// The data after all entries that are committed now, and the last of those entries.
+    pub(crate) async fn excerpt(
+        &self,
+        bytes_max: usize,
+        known_digest: Option<u128>,
+    ) -> Result<(LastEntry, Excerpt), Error> {
         let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
+        self.excerpt_for(origin, bytes_max, known_digest).await
+    }
+
+    /// The same as a backup of the group `origin`.
+    #[boxed]
+    pub(crate) async fn excerpt_for(
+        &self,
+        origin: BackupOrigin,
+        bytes_max: usize,
+        known_digest: Option<u128>,
+    ) -> Result<(LastEntry, Excerpt), Error> {
+        self.catch_up().await?;
         let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
         let last = last_entry(view.applied());
-        let is_session = self.sessions();
-        let read = move || view.excerpt(&origin, &is_session, ANCHOR_BYTES_MAX);
+        let sessions = self.sessions();
+        let read = move || {
+            view.excerpt(
+                &origin,
+                &ExcerptOptions { is_session: &sessions, bytes_max, known_digest },
+            )
+        };
         Ok((last, run_blocking(read).await??))
     }
 
@@ -31,11 +51,16 @@ impl LocalMember {
     }
 }
 
-/// Verifies that this version can restore `backup`, and returns its revision.
-pub(crate) fn verified_revision(backup: &[u8]) -> Result<u64, Error> {
+/// Verifies that this version can restore `backup`. The checksum of the anchor's object was right,
+/// so an error means that a newer version has written it.
+pub(crate) fn verified(backup: &[u8]) -> Result<BackupInfo, AnchorError> {
     let mut verifier = BackupVerifier::new();
-    verifier.inspect(backup)?;
-    Ok(verifier.info()?.revision.get())
+    verifier.inspect(backup).and_then(|()| verifier.info()).map_err(|error| {
+        AnchorError::Refused(format!(
+            "this version of quorate cannot restore the anchor's backup: {error}. Run the version \
+             that has written it"
+        ))
+    })
 }
 
 /// Whether a member has `entry`, given the id that it has `in_log` at that index. A purged entry

@@ -16,11 +16,10 @@ use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock};
-use crate::mvcc::{BackupOrigin, Generations, RestoredState, View};
+use crate::mvcc::{BackupOrigin, ExcerptOptions, Generations, RestoredState, View};
 use crate::raft::folders::refusal;
 use crate::raft::folders::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
-use crate::types::limits::ANCHOR_BYTES_MAX;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -45,6 +44,14 @@ pub(crate) struct StoppedCopy {
     pub(crate) last_entry: LastEntry,
     /// There are two sets during joint consensus.
     pub(crate) voters: Vec<Vec<u64>>,
+}
+
+/// The backup that the last replica leaves in its anchor.
+#[derive(Debug)]
+pub(crate) struct LastExcerpt {
+    pub(crate) copy: StoppedCopy,
+    pub(crate) data: Bytes,
+    pub(crate) has_sessions: bool,
 }
 
 impl StoppedCopy {
@@ -142,12 +149,21 @@ impl ReplicaFiles {
         }
     }
 
-    /// The member's data as a backup for an anchor.
-    pub(crate) fn excerpt(&self, saved: Option<LastEntry>) -> Result<(StoppedCopy, Bytes), Error> {
-        let (copy, excerpt) = self.read(Tail::Keep, saved, |view, origin| {
-            Ok((StoppedCopy::of(&view)?, view.excerpt(origin, &|_| false, ANCHOR_BYTES_MAX)?))
-        })?;
-        Ok((copy, excerpt.ok_or(Reason::TooLargeToSave)?.bytes))
+    /// The member's data as a backup for an anchor. Leaves the sessions out only if they do not fit
+    /// beside the needed data.
+    pub(crate) fn excerpt(
+        &self,
+        saved: Option<LastEntry>,
+        options: &ExcerptOptions<'_>,
+    ) -> Result<LastExcerpt, Error> {
+        self.read(Tail::Keep, saved, |view, origin| {
+            let whole =
+                view.excerpt(origin, &ExcerptOptions { is_session: &|_| false, ..*options })?;
+            let has_sessions = whole.usage.fits();
+            let excerpt = if has_sessions { whole } else { view.excerpt(origin, options)? };
+            let data = excerpt.bytes.ok_or_else(|| Fault::from_reason(Reason::TooLargeToSave))?;
+            Ok(LastExcerpt { copy: StoppedCopy::of(&view)?, data, has_sessions })
+        })
     }
 }
 

@@ -4,7 +4,7 @@
 //! permit. Clients of all versions take their deadline from that answer.
 
 use super::forwarding::Attempt;
-use super::gateway::{Gateway, late};
+use super::gateway::Gateway;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::CopyPosition;
 use crate::api::{Applied, Command, CommandKind, Request, Response};
@@ -18,6 +18,12 @@ use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
+
+/// The leader ends the wait for a save this long before its deadline, so that the client gets the
+/// cause and not a timeout.
+const ANSWER_TIME: Duration = Duration::from_millis(250);
+/// A client can make the leader renew its permit if the last renewal is this old.
+const RENEWAL_AGE_MIN: Duration = Duration::from_millis(200);
 
 impl Gateway {
     #[boxed]
@@ -50,10 +56,23 @@ impl Gateway {
         revision: Revision,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let started = Instant::now();
-        let confirmed = self.confirm_leader(deadline).await?;
-        self.applied(confirmed.index, deadline).await?;
         let group = self.context.origin();
+        if revision.get() == 0 {
+            if anchor.permit_left(group.id) + RENEWAL_AGE_MIN < anchor.permit {
+                anchor.prompted.notify_one();
+            }
+            return Err(Reason::GroupReplaced.into());
+        }
+        let deadline = deadline - ANSWER_TIME.min((deadline - Instant::now()) / 4);
+        let unsaved = |is_too_large| not_saved(anchor, revision, is_too_large);
+        let lacks_store = || !self.context.has_permit() && anchor.keeps_failing();
+        let confirmed = match self.confirm_leader(deadline).await {
+            Err(_) if revision.get() >= group.revision && lacks_store() => {
+                return Err(unsaved(false));
+            }
+            confirmed => confirmed?,
+        };
+        self.applied(confirmed.index, deadline).await?;
         let is_own =
             (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
         if !is_own && !bug(Bug::SavedInEarlierGroup) {
@@ -72,13 +91,13 @@ impl Gateway {
             if covers(now.saved) || bug(Bug::SavedDoesNotWait) {
                 return Ok(());
             } else if covers(now.too_large) {
-                return Err(Reason::TooLargeToSave.into());
+                return if bug(Bug::TooLargeIsOk) { Ok(()) } else { Err(unsaved(true)) };
             }
             select_biased! {
                 _ = progress.changed().fuse() => {}
                 () = leadership.wait_for(|it| !it.is_me).map(drop) => return Err(Reason::NoLeader.into()),
                 () = waits_ended.wait_for(|it| *it).map(drop) => return Err(Reason::NoLeader.into()),
-                () = sleep_until(deadline).fuse() => return Err(late(started)),
+                () = sleep_until(deadline).fuse() => return Err(unsaved(false)),
             }
         }
     }
@@ -104,8 +123,7 @@ impl Gateway {
                 }
                 _ => Ok(()),
             };
-            // Too much data must not keep an operator from revoking a right.
-            if let Some(error) = settled.err().filter(|it| *it.reason() != Reason::TooLargeToSave) {
+            if let Err(error) = settled {
                 *outcome = Err(error.unknown_outcome());
             }
         }
@@ -133,4 +151,15 @@ impl Gateway {
         }
         Ok(())
     }
+}
+
+fn not_saved(anchor: &AnchorLink, revision: Revision, is_too_large: bool) -> Error {
+    let troubles = anchor.troubles();
+    let slow = "the anchor's store has not answered in time: check it, or use a longer timeout";
+    let cause = match troubles.backup.usage.as_ref().filter(|it| !it.fits()) {
+        Some(usage) if is_too_large => usage.excess(),
+        None if is_too_large => Reason::TooLargeToSave.to_string(),
+        _ => troubles.error().unwrap_or_else(|| slow.to_owned()),
+    };
+    Reason::NotSaved { revision, is_too_large, cause }.into()
 }

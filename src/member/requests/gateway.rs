@@ -613,6 +613,9 @@ impl Gateway {
                 }
             };
             match answer {
+                Err(error) if matches!(error.reason(), Reason::NotSaved { .. }) => {
+                    return Err(error);
+                }
                 // All requests that use `on_leader` are idempotent, so retry even if the outcome is unknown.
                 Err(error) if error.is_retryable() && !forwarded => {
                     is_unknown |= error.may_have_applied();

@@ -72,7 +72,7 @@ impl Keeper<'_> {
             }
             let next = began + self.anchor.period();
             let is_done = outcome == Ok(true);
-            self.report(outcome.err());
+            self.report(outcome.err().map(|it| self.anchor.explain(it)));
             loop {
                 let mut changed =
                     OptionFuture::from(leadership.as_mut().map(|it| it.changed().boxed().fuse()));
@@ -155,7 +155,8 @@ impl Keeper<'_> {
         }
         let from = if bug(Bug::PermitCountsFromAnswer) { Instant::now() } else { began };
         anchor.rules().note_permit(group.id, from + anchor.permit);
-        anchor.saving.send_modify(|it| it.saved = stored);
+        // The saver may have found the backup missing since the start of this write.
+        anchor.saving.send_modify(|it| it.saved = stored.min(it.stored));
         Ok(true)
     }
 

@@ -1,121 +1,313 @@
-//! The leader's task that writes the anchor's backup.
+//! The leader's task that writes the anchor's backup, and checks that the store still has it.
 //!
-//! It writes at the start of a leadership, and when a client waits for a save. Otherwise it looks
-//! at the data once in a permit, and writes only if more than sessions have changed.
+//! | it writes | when |
+//! |---|---|
+//! | at the start of a leadership, and if a client waits | at once |
+//! | after any other change, unless only sessions have changed | as soon as the budget allows |
+//! | if the store has lost the backup | after the next check, of which a permit has three |
+//!
+//! A check asks only for the version of the backup. The task reads the backup if that has changed.
 
 use crate::anchor::link::{AnchorLink, SaveProgress};
-use crate::anchor::objects::CopyPosition;
+use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
 use crate::erased::boxed;
-use crate::error::Reason;
-use crate::fault::{Point, point};
+use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
-use crate::types::limits::ANCHOR_BYTES_MAX;
+use crate::types::AnchorUsage;
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// How often the leader checks that the store still has a backup that has not changed.
-const CHECK_EVERY: Duration = Duration::from_secs(600);
-/// The pauses after the smallest and the largest backup. They limit the load on the store.
+/// The leader reads a backup this often although its version is the same, to find damage.
+const READ_EVERY: Duration = Duration::from_secs(600);
+/// The pauses after the smallest and the largest backup for which a client has waited.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The delay after a change. The next writes of its client, and a request to save them, then share
+/// one backup with it.
+const GATHER_TIME: Duration = Duration::from_millis(100);
+/// The budget of the backups for which no client waits, and the least that one of them counts.
+const BUDGET_BYTES_PER_SECOND: f64 = 32.0 * 1024.0;
+const BUDGET_BYTES_MIN: usize = 64 * 1024;
+/// How many backups a group that was quiet may write ahead of the budget.
+const BUDGET_AHEAD: u32 = 2;
 
 struct Saver<'a> {
     anchor: &'a AnchorLink,
     leader: &'a MemberContext,
-    /// The digest of this leadership's latest backup, and when the store has last shown it.
-    /// `None` after a failure, so that the next attempt follows soon.
-    written: Option<(u128, Instant)>,
+    logged: &'a mut SaverConditions,
+    /// The newest backup that the store has had. If the store loses it while the data is too large,
+    /// the leader cannot make another one.
+    kept: Option<AnchorBackup>,
+    written: Option<WrittenBackup>,
+    verified: Option<VerifiedVersion>,
+    /// The applied index at which the task has last examined the data. `None` after a failure.
+    examined: Option<u64>,
+    next_examination: Instant,
+    next_check: Instant,
+    /// The time up to which earlier backups have used the budget.
+    budget_used_until: Instant,
+}
+
+/// The latest backup of this leadership.
+#[derive(Clone, Copy)]
+struct WrittenBackup {
+    position: CopyPosition,
+    digest: u128,
+    /// The latest applied index, and the latest time, at which the data had that digest.
+    same_until: (u64, Instant),
+}
+
+/// A version of the stored object that the task has read, and found good.
+struct VerifiedVersion {
+    version: String,
+    position: CopyPosition,
+    read_at: Instant,
+}
+
+struct SaverConditions {
+    failing: LoggedCondition,
+    missing: LoggedCondition,
+    nearly_full: LoggedCondition,
 }
 
 #[boxed]
 pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> Infallible {
     let mut leadership = member.leader.changes();
-    let mut failing = LoggedCondition::new(Duration::ZERO);
-    anchor.troubles().backup = None;
+    let mut logged = SaverConditions {
+        failing: LoggedCondition::new(Duration::ZERO),
+        missing: LoggedCondition::new(Duration::ZERO),
+        nearly_full: LoggedCondition::new(Duration::ZERO),
+    };
+    anchor.troubles().backup = Default::default();
     while let Ok(term) = leadership.wait_for(|it| it.is_me).await.map(|it| it.term) {
-        anchor.saving.send_modify(|it| it.current_at = None);
-        let saver = Saver { anchor, leader: member, written: None };
+        let now = Instant::now();
+        anchor.troubles().backup.current_at = Some(now);
+        let saver = Saver {
+            anchor,
+            leader: member,
+            logged: &mut logged,
+            kept: None,
+            written: None,
+            verified: None,
+            examined: None,
+            next_examination: now,
+            next_check: now,
+            budget_used_until: now,
+        };
         select_biased! {
             () = leadership.wait_for(|it| !it.is_me || it.term != term).map(drop) => {}
-            never = saver.run(&mut failing).fuse() => return never,
+            never = saver.run().fuse() => return never,
         }
-        anchor.troubles().backup = None;
+        anchor.troubles().backup = Default::default();
     }
     pending().await
 }
 
 impl Saver<'_> {
-    async fn run(mut self, failing: &mut LoggedCondition) -> Infallible {
+    async fn run(mut self) -> Infallible {
         let mut progress = self.anchor.saving.subscribe();
         loop {
             // Each renewal of the permit also notifies `progress`.
             while !self.leader.has_permit() {
                 _ = timeout(self.anchor.period(), progress.changed()).await;
             }
-            let began = Instant::now();
-            let outcome = self.save().await;
-            let pause = *outcome.as_ref().unwrap_or(&PAUSE_MAX);
-            let error = outcome.err();
-            match &error {
-                Some(error) if failing.holds().is_some() => {
-                    tracing::error!(error, "the anchor's backup cannot be written")
-                }
-                Some(_) => {}
-                None => _ = failing.ends(),
+            let now = *progress.borrow();
+            let is_changed = self.leader.progress().applied > self.examined;
+            let mut pause = Duration::ZERO;
+            if self.is_awaited(&now) || (is_changed && Instant::now() >= self.next_examination) {
+                pause = self.save().await;
             }
-            self.anchor.troubles().backup = error;
+            let is_due = Instant::now() >= self.next_check || self.is_doubted(&progress.borrow());
+            if is_due {
+                pause = pause.max(self.check().await);
+            }
             sleep(pause).await;
-            if self.written.is_some() {
-                let left = self.anchor.permit.saturating_sub(began.elapsed());
-                _ = timeout(left, progress.wait_for(|it| self.is_awaited(it)).map(drop)).await;
+            let is_urgent = |it: &SaveProgress| self.is_awaited(it) || self.is_doubted(it);
+            select_biased! {
+                () = progress.wait_for(is_urgent).map(drop) => {}
+                () = self.next_change().fuse() => {}
+                () = sleep_until(self.next_check).fuse() => {}
             }
         }
     }
 
-    /// Whether a client waits for a newer backup, or the backup may have been deleted.
-    fn is_awaited(&self, progress: &SaveProgress) -> bool {
-        let is_own = |it: &CopyPosition| it.group.id == self.leader.identity.group;
-        let stored = progress.stored.filter(is_own);
-        stored.is_none() || progress.wanted.filter(is_own) > stored
+    /// Waits until the data may have changed, and the budget allows another backup.
+    async fn next_change(&self) {
+        sleep_until(self.next_examination).await;
+        let mut progress = self.leader.state.progress_changes();
+        progress.wait_for(|it| it.applied > self.examined).map(drop).await;
+        sleep(GATHER_TIME).await;
     }
 
-    /// Writes a backup if one is needed. Returns the pause before the next one.
-    async fn save(&mut self) -> Result<Duration, String> {
+    /// Whether a client waits for a position that the task has not tried to save.
+    fn is_awaited(&self, progress: &SaveProgress) -> bool {
+        let own =
+            |it: Option<CopyPosition>| it.filter(|it| it.group.id == self.leader.identity.group);
+        own(progress.wanted) > own(progress.stored).max(own(progress.too_large))
+    }
+
+    /// Whether the store may have lost the backup, because it has lost a write of the record.
+    fn is_doubted(&self, progress: &SaveProgress) -> bool {
+        self.written.is_some() && progress.stored.is_none()
+    }
+
+    /// Writes a backup if one is needed. Returns the pause before the next call of the store.
+    async fn save(&mut self) -> Duration {
+        let saved = self.try_save().await;
+        let pause = *saved.as_ref().unwrap_or(&PAUSE_MAX);
+        self.log(saved.as_ref().err());
+        self.anchor.troubles().backup.write_error = saved.err();
+        pause
+    }
+
+    async fn try_save(&mut self) -> Result<Duration, String> {
         let began = Instant::now();
-        let written = self.written.take();
-        let (last, excerpt) = match self.leader.excerpt().await {
+        let is_awaited = self.is_awaited(&self.anchor.saving.borrow());
+        let known = self.written.filter(|_| !is_awaited).map(|it| it.digest);
+        self.examined = None;
+        let (last, excerpt) = match self.leader.excerpt(self.anchor.bytes_max, known).await {
             Err(error) if error.is_retryable() => return Ok(PAUSE_MIN),
             read => read.map_err(|error| error.to_string())?,
         };
         let position = CopyPosition::new(self.leader.origin(), last);
-        let Some(excerpt) = excerpt else {
-            self.anchor.saving.send_modify(|it| it.too_large = Some(position));
-            return Err(Reason::TooLargeToSave.to_string());
-        };
-        let progress = *self.anchor.saving.borrow();
-        let is_enough =
-            |it: &(u128, Instant)| it.0 == excerpt.digest && !self.is_awaited(&progress);
-        self.written = match written.filter(is_enough) {
-            Some((digest, at)) if at.elapsed() < CHECK_EVERY => Some((digest, at)),
-            Some((digest, _)) if self.is_stored(progress.stored).await => Some((digest, began)),
-            _ => {
-                let stored = self.anchor.store_backup(position, excerpt.bytes.clone()).await;
-                stored.map_err(|error| error.to_string())?;
-                point(Point::BackupStored);
-                self.anchor.saving.send_modify(|it| it.stored = Some(position));
-                self.anchor.prompted.notify_one();
-                Some((excerpt.digest, began))
+        let same_until = (last.index, began);
+        self.note_usage(&excerpt.usage);
+        let Some(data) = excerpt.bytes else {
+            self.examined = Some(last.index);
+            self.next_examination = began + PAUSE_MAX;
+            if !excerpt.usage.fits() {
+                self.anchor.saving.send_modify(|it| it.too_large = Some(position));
+                return Err(excerpt.usage.excess());
             }
+            self.written.iter_mut().for_each(|it| it.same_until = same_until);
+            return Ok(Duration::ZERO);
         };
-        self.anchor.saving.send_modify(|it| it.current_at = Some(began));
-        Ok(PAUSE_MAX.mul_f64(excerpt.bytes.len() as f64 / ANCHOR_BYTES_MAX as f64).max(PAUSE_MIN))
+        let bytes = data.len();
+        let backup = self.anchor.backup_at(position, data);
+        // A write that fails may have replaced the earlier backup.
+        self.written = None;
+        self.store(&backup).await.map_err(|error| self.anchor.explain(error).to_string())?;
+        point(Point::BackupStored);
+        self.kept = Some(backup);
+        self.written = Some(WrittenBackup { position, digest: excerpt.digest, same_until });
+        self.examined = Some(last.index);
+        self.note_stored(began);
+        if is_awaited {
+            return Ok(PAUSE_MAX
+                .mul_f64(bytes as f64 / self.anchor.bytes_max as f64)
+                .max(PAUSE_MIN));
+        }
+        self.use_budget(began, bytes);
+        Ok(Duration::ZERO)
     }
 
-    async fn is_stored(&self, position: Option<CopyPosition>) -> bool {
-        self.anchor.read_backup().await.is_ok_and(|it| it.map(|it| it.position) >= position)
+    /// However large the backup is, the next one follows within half a permit.
+    fn use_budget(&mut self, now: Instant, bytes: usize) {
+        let seconds = bytes.max(BUDGET_BYTES_MIN) as f64 / BUDGET_BYTES_PER_SECOND;
+        let longest = self.anchor.permit / 2;
+        let cost = Duration::from_secs_f64(seconds).min(longest);
+        self.budget_used_until = self.budget_used_until.max(now) + cost;
+        let pause = (self.budget_used_until - now).saturating_sub(cost * BUDGET_AHEAD);
+        self.next_examination = now + pause.clamp(PAUSE_MAX.min(longest) / 2, longest);
+    }
+
+    async fn store(&mut self, backup: &AnchorBackup) -> Result<(), AnchorError> {
+        if let Some(old) = self.verified.take().filter(|it| it.position < backup.position)
+            && self.anchor.swap_backup(Some(old.version), backup).await?
+        {
+            return Ok(());
+        }
+        self.anchor.store_backup(backup, false).await
+    }
+
+    /// Records that the store has had the kept backup in a call that has begun at `began`.
+    fn note_stored(&mut self, began: Instant) {
+        self.next_check = began + self.anchor.period() * 2;
+        self.anchor.troubles().backup.check_error = None;
+        let Some(WrittenBackup { position, same_until: (index, at), .. }) = self.written else {
+            return;
+        };
+        let is_same = self.leader.progress().applied == Some(index);
+        let mut troubles = self.anchor.troubles();
+        let report = &mut troubles.backup;
+        report.current_at = report.current_at.max(Some(if is_same { began } else { at }));
+        report.is_in_store = true;
+        drop(troubles);
+        if self.anchor.saving.send_if_modified(|it| it.stored.replace(position) != Some(position)) {
+            self.anchor.prompted.notify_one();
+        }
+    }
+
+    /// Writes the kept backup again if the store has lost it. Returns the pause before the next
+    /// call of the store.
+    async fn check(&mut self) -> Duration {
+        let began = Instant::now();
+        let Err(error) = self.try_check().await else {
+            self.note_stored(began);
+            return self.anchor.short_pause() / 10;
+        };
+        let error = self.anchor.explain(error).to_string();
+        let is_missing = !self.anchor.troubles().backup.is_in_store;
+        if is_missing || self.anchor.lacks_backup() {
+            self.log(Some(&error));
+            self.anchor.troubles().backup.check_error = Some(error);
+        }
+        self.anchor.short_pause()
+    }
+
+    async fn try_check(&mut self) -> Result<(), AnchorError> {
+        if bug(Bug::BackupIsNotChecked) {
+            return Ok(());
+        }
+        if let Some(known) = self.verified.as_ref().filter(|it| it.read_at.elapsed() < READ_EVERY)
+            && self.anchor.backup_version().await?.as_ref() == Some(&known.version)
+        {
+            return Ok(());
+        }
+        self.verified = None;
+        let (version, found) = self.anchor.fetch_backup().await?;
+        let oldest = self.kept.as_ref().map(|it| it.position);
+        let own_group = self.leader.origin().into();
+        let is_good =
+            |it: &AnchorBackup| Some(it.position) >= oldest && it.position.group <= own_group;
+        if let Some((version, found)) = version.zip(found.filter(is_good)) {
+            let position = found.position;
+            self.verified = Some(VerifiedVersion { version, position, read_at: Instant::now() });
+            self.kept = Some(found);
+            self.logged.missing.ends();
+            return Ok(());
+        }
+        self.anchor.troubles().backup.is_in_store = false;
+        self.anchor.doubt_backup();
+        let Some(kept) = &self.kept else { return Ok(()) };
+        if self.logged.missing.holds().is_some() {
+            tracing::warn!(
+                "the anchor's store has lost the latest backup: the leader writes it again"
+            );
+        }
+        self.anchor.store_backup(kept, false).await
+    }
+
+    fn note_usage(&mut self, usage: &AnchorUsage) {
+        let is_nearly_full = self.anchor.troubles().backup.note_usage(usage.clone());
+        if !is_nearly_full {
+            self.logged.nearly_full.ends();
+        } else if self.logged.nearly_full.holds().is_some() {
+            tracing::warn!("{usage}: delete keys, because no change is saved above that limit");
+        }
+    }
+
+    fn log(&mut self, error: Option<&String>) {
+        match error {
+            Some(error) if self.logged.failing.holds().is_some() => {
+                tracing::error!(error, "the anchor's backup cannot be written")
+            }
+            Some(_) => {}
+            None => _ = self.logged.failing.ends(),
+        }
     }
 }

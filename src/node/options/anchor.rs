@@ -3,7 +3,9 @@
 use super::{NodeOptions, bad_option};
 use crate::anchor::{Anchor, OpenAnchor};
 use crate::error::Result;
+use crate::node::stored_group::StoredGroup;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl NodeOptions {
     /// Sets the function that opens the option [`anchor`](Self::anchor), normally
@@ -12,6 +14,33 @@ impl NodeOptions {
     pub fn anchors(mut self, open: OpenAnchor) -> Self {
         self.opener.0 = Some(open);
         self
+    }
+
+    /// The group that the options `anchor`, `group_name` and `permit` describe, with this
+    /// [`timeout`](StoredGroup::timeout). `None` without an anchor. Without a name, the call reads
+    /// it from the store.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`StoredGroup::record`]. [`BadOption`](crate::Reason::BadOption) if the address is
+    /// wrong, or if the name is not set and the store has the records of several groups, or none.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn stored_group(&self, timeout: Duration) -> Result<Option<StoredGroup>> {
+        let open = |name: &str| {
+            let options = Self { group_name: Some(name.to_owned()), ..self.clone() };
+            let group =
+                options.open_anchor()?.map(|it| StoredGroup::new(it, name).timeout(timeout));
+            Ok(group.map(|it| self.permit.into_iter().fold(it, StoredGroup::permit)))
+        };
+        if let Some(name) = &self.group_name {
+            return open(name);
+        }
+        let Some(unnamed) = open("")? else { return Ok(None) };
+        let why = "the store does not have exactly one group, so give the name of the service";
+        open(&unnamed.recorded_name().await?.ok_or_else(|| self.missing("group_name", why))?)
     }
 
     pub(super) fn open_anchor(&self) -> Result<Option<Arc<dyn Anchor>>> {

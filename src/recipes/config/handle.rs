@@ -236,6 +236,8 @@ impl<T> Config<T> {
     /// - [`ValueRefused`](Reason::ValueRefused) if the value fails the check of this process, and
     ///   [`WrongType`](Reason::WrongType) if it does not decode. Another release may have accepted it.
     ///
+    /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the write may still happen.
@@ -263,7 +265,7 @@ impl<T> Config<T> {
             updater.take_effect(Arc::new(value), ValueOrigin::of_write(revision, stored, revision));
         }
         self.history.copy_now().await;
-        self.local.client.saved(revision).unless_too_large().await?;
+        self.local.client.saved(revision).report_not_saved().await?;
         Ok(revision)
     }
 
@@ -287,6 +289,14 @@ impl<T> Config<T> {
             }
         }
         Ok(written == revision)
+    }
+
+    /// Returns `false` for a revision from before a recovery, which the anchor cannot confirm.
+    async fn is_saved(&self, revision: Revision) -> Result<bool> {
+        match self.local.client.saved(revision).report_not_saved().await {
+            Err(error) if error.kind() == ErrorKind::NotSaved => Err(error),
+            saved => Ok(saved.is_ok()),
+        }
     }
 
     /// Encodes `value` with the unknown fields of `old`.
@@ -313,6 +323,7 @@ impl<T: Serialize> Config<T> {
     ///
     /// [`WrongType`](Reason::WrongType) if the JSON form of the value could not be decoded, as with an infinite
     /// number; [`ValueRefused`](Reason::ValueRefused) if the value fails the check. Nothing is stored then.
+    /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
     /// # Cancel safety
     ///
@@ -340,8 +351,7 @@ impl<T: Serialize> Config<T> {
             let stored = self.encode_over(value, old.as_ref())?;
             let seen = revision_of(old.as_ref());
             let is_stored = old.as_ref().is_some_and(|it| it.value == stored && it.lease.is_none());
-            // `saved` fails for a revision from before a recovery of the group. Write again then.
-            let written = if is_stored && client.saved(seen).unless_too_large().await.is_ok() {
+            let written = if is_stored && self.is_saved(seen).await? {
                 Some(seen)
             } else if conflicts < CONFLICTS_MAX {
                 client.update_if(key, seen, stored.clone()).await?
@@ -367,6 +377,7 @@ impl<T: Serialize> Config<T> {
     /// [`WrongType`](Reason::WrongType) or [`ValueRefused`](Reason::ValueRefused) if `value` or the stored value does not
     /// decode, or fails the check. For the stored value a retry cannot succeed: `current` returns the revision of the
     /// last good value, not that of the key's last write. Overwrite the stored value with [`set`](Self::set) instead.
+    /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
     /// # Cancel safety
     ///

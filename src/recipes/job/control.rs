@@ -2,7 +2,7 @@
 
 use super::state::JobKeys;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Reason, Result};
 use crate::types::{Compare, Op};
 
 impl Client {
@@ -23,7 +23,13 @@ impl Client {
     /// If the future is dropped, the call may still take effect.
     pub async fn run_job_now(&self, name: impl AsRef<str>) -> Result<bool> {
         let keys = JobKeys::new(name.as_ref());
-        control(self, &keys, Op::put(&keys.requested, "")).await
+        match control(self, &keys, Op::put(&keys.requested, "")).await {
+            // The run starts nevertheless, as those of the schedule do.
+            Err(it) if matches!(it.reason(), Reason::NotSaved { is_too_large: true, .. }) => {
+                Ok(true)
+            }
+            requested => requested,
+        }
     }
 
     /// Lets no slot of the job start until [`resume_job`](Self::resume_job). A run that has begun
@@ -31,7 +37,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`run_job_now`](Self::run_job_now).
+    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](Reason::NotSaved).
     ///
     /// # Cancel safety
     ///
@@ -46,7 +52,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`run_job_now`](Self::run_job_now).
+    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](Reason::NotSaved).
     ///
     /// # Cancel safety
     ///
@@ -60,7 +66,7 @@ impl Client {
 async fn control(client: &Client, keys: &JobKeys, write: Op) -> Result<bool> {
     let outcome = client.txn().when(Compare::exists(&keys.state)).then(write).await?;
     if outcome.succeeded {
-        client.saved(outcome.revision).unless_too_large().await?;
+        client.saved(outcome.revision).report_not_saved().await?;
     }
     Ok(outcome.succeeded)
 }

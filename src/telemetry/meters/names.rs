@@ -77,6 +77,10 @@ described! {
             "On the leader of a group with an anchor: the rest of the permit, else 0",
         BackupAge = "quorate_anchor_backup_age_seconds":
             "On the leader of a group with an anchor: the time since the backup was current, else 0",
+        AnchorUsed = "quorate_anchor_used_bytes":
+            "On the leader of a group with an anchor: the data that the backup must hold, else 0",
+        AnchorLimit = "quorate_anchor_limit_bytes":
+            "On the leader of a group with an anchor: the most data that its store keeps, else 0",
     }
 }
 
@@ -159,6 +163,8 @@ impl RequestOutcome {
             ErrorKind::LeaseExpired => Self::LeaseExpired,
             ErrorKind::Overloaded => Self::Overloaded,
             ErrorKind::NoSpace => Self::NoSpace,
+            ErrorKind::NotSaved if error.is_retryable() => Self::Timeout,
+            ErrorKind::NotSaved => Self::NoSpace,
             ErrorKind::Unavailable => Self::Unavailable,
             ErrorKind::Timeout => Self::Timeout,
             ErrorKind::PermissionDenied | ErrorKind::Unauthenticated => Self::Denied,

@@ -50,7 +50,7 @@ impl Gateway {
         let Some(roster) = &self.context.roster else { return };
         let mut waited = None;
         for (payload, answer) in batch.iter().zip(answers) {
-            if !is_enable(payload) || !matches!(answer, Attempt::Answered(Ok(_))) {
+            if !is_enable(payload) || !is_in_force(answer) {
                 continue;
             }
             if waited.is_none() {
@@ -70,6 +70,11 @@ impl Gateway {
         tokio::time::sleep(time.min(left / 4 * 3)).await;
         self.confirm_leader(deadline).await.map(drop)
     }
+}
+
+fn is_in_force(answer: &Attempt) -> bool {
+    let Attempt::Answered(outcome) = answer else { return false };
+    outcome.as_ref().err().is_none_or(|it| matches!(it.reason(), Reason::NotSaved { .. }))
 }
 
 fn is_enable(Payload { proposal, .. }: &Payload) -> bool {

@@ -143,7 +143,7 @@ impl Course {
             return Some(AnchorError::Refused(format!(
                 "the anchor has the data of another group than the one at {}: delete both objects \
                  of the anchor to keep the data of the peers, or stop all replicas and unset the \
-                 peers to keep that of the anchor",
+                 peers to keep that of the anchor. `quorate anchor show` names the objects",
                 adopter.address
             )));
         }

@@ -18,12 +18,12 @@ use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhas
 use crate::anchor::rules::{
     ClaimGround, ClaimSource, Claimant, Descent, Sighting, choose_source, is_needed, tail,
 };
-use crate::api::locate::GroupOrigin;
 use crate::erased::boxed;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
-use crate::member::backup::for_anchor::verified_revision;
-use crate::member::backup::in_place::StoppedCopy;
+use crate::member::backup::for_anchor::{ExcerptOptions, verified};
+use crate::member::backup::in_place::{LastExcerpt, StoppedCopy};
+use crate::member::context::MemberContext;
 use crate::node::autopilot::course::start_error;
 use crate::node::autopilot::route::CallRoute;
 use crate::raft::identity::{random_u64, random_u128, wall_clock};
@@ -57,7 +57,7 @@ impl Pilot {
         if self.node.is_none() && self.vacancy.is_none() {
             self.open().await?;
         }
-        if let Err(error) = outcome {
+        if let Err(error) = outcome.map_err(|it| anchor.explain(it)) {
             start_error(*self.shared.has_started.borrow(), &error).map_or(Ok(()), Err)?;
             if self.logged.majority_lost.holds().is_some() {
                 tracing::error!(group = self.roster.name, %error, "the replica cannot found a group");
@@ -120,7 +120,7 @@ impl Pilot {
                 (Some((group.into(), it.revision)), FirstState::Staged(it.revision))
             }
             (ClaimSource::Backup, _, Ok(Some(backup))) => {
-                let revision = verified_revision(&backup.data).map_err(|it| unrestorable(&it))?;
+                let revision = verified(&backup.data)?.revision.get();
                 (
                     Some((backup.position.group, revision)),
                     FirstState::AnchorBackup(revision, backup.data),
@@ -158,29 +158,42 @@ impl Pilot {
         }
     }
 
-    /// Stops the member `id` of `group` for good, and leaves all its data in the anchor. Retries
+    /// Stops `member` for good, and leaves all its data in the anchor. Retries
     /// during an outage of the store, so the caller has to limit the time.
     #[boxed]
     pub(super) async fn close(
         &mut self,
         anchor: &AnchorLink,
-        group: GroupOrigin,
-        id: u64,
+        member: &MemberContext,
     ) -> Result<()> {
+        let group = member.origin();
+        let sessions = member.sessions();
+        let bytes_max = anchor.bytes_max;
         let files = self.files();
         self.release().await?;
         let saved = anchor.rules().record().and_then(|it| it.saved_in(group.id));
-        let (copy, data) = run_blocking(move || files.excerpt(saved)).await??;
-        if !is_needed(id, &copy.voters) {
+        let read = move || {
+            files.excerpt(
+                saved,
+                &ExcerptOptions { is_session: &sessions, bytes_max, known_digest: None },
+            )
+        };
+        let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;
+        if !is_needed(member.identity.node, &copy.voters) {
             return Err(Reason::MembersAreChanging.into());
         }
         let position = CopyPosition::new(group, copy.last_entry);
+        let backup = anchor.backup_at(position, data);
         while !bug(Bug::ClosesWithoutBackup)
-            && let Err(error) = anchor.store_backup(position, data.clone()).await
+            && let Err(error) = anchor.store_backup(&backup, true).await
         {
             pause_after(anchor, error).await?;
         }
         point(Point::ClosingStored);
+        // The record stays open, so that a successor waits until those sessions have ended.
+        if !has_sessions {
+            return Ok(());
+        }
         let files = self.files();
         run_blocking(move || files.set_aside()).await??;
         point(Point::ClosingRetired);
@@ -209,16 +222,8 @@ async fn try_closing(anchor: &AnchorLink, position: CopyPosition) -> Result<bool
 /// Fails unless the store may work again by itself.
 async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
     let AnchorError::Away(_) = error else {
-        return Err(Reason::BadOption { detail: error.to_string() }.into());
+        return Err(Reason::BadOption { detail: anchor.explain(error).to_string() }.into());
     };
     sleep(anchor.short_pause()).await;
     Ok(())
-}
-
-/// The checksum of the backup is right, so a newer version has written it.
-fn unrestorable(error: &Error) -> AnchorError {
-    AnchorError::Refused(format!(
-        "this version of quorate cannot restore the anchor's backup: {error}. Run the version that \
-         has written it"
-    ))
 }

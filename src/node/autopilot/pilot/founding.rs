@@ -111,7 +111,7 @@ impl Pilot {
         };
         self.note_retired(kept).await;
         if base.is_empty() {
-            self.log_earlier_data();
+            self.log_earlier_data().await;
         }
         let name = self.roster.name.clone();
         let is_first = reserved.is_some();

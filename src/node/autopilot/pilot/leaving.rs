@@ -65,14 +65,14 @@ impl Pilot {
         let record = anchor.rules().record().cloned()?;
         let is_last = is_last(context) && !self.roster.awaits_member();
         let is_reverted = anchor.rules().setback.is_some();
-        let can_save = !is_reverted && anchor.status(context.identity.group).error.is_none();
+        let can_save = !is_reverted && anchor.troubles().error().is_none();
         Some(Closable { record, is_last, can_save })
     }
 
     /// Returns whether the anchor has all data now.
     async fn leave_through_anchor(&mut self, context: &MemberContext) -> bool {
         let Some(anchor) = self.roster.anchor.clone() else { return false };
-        let closed = self.close(&anchor, context.origin(), context.identity.node).await;
+        let closed = self.close(&anchor, context).await;
         match &closed {
             Ok(()) => tracing::info!("the last replica has left the data in the anchor"),
             Err(error) => tracing::warn!(%error, "the replica cannot leave the data in the anchor"),

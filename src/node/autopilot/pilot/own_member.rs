@@ -224,12 +224,15 @@ impl Pilot {
         let log = self.builder.log_dir.as_ref().zip(folder.file_name());
         let flag =
             log.map(|(log_dir, name)| format!(" --log-dir {}", log_dir.join(name).display()));
-        format!("quorate recover {}{} --into NEW_DIR", folder.display(), flag.unwrap_or_default())
+        let file = self.roster.anchor.as_ref().map_or("", |_| " --backup FILE");
+        let folder = folder.display();
+        format!("quorate recover {folder}{} --into NEW_DIR{file}", flag.unwrap_or_default())
     }
 
     /// Names the newest retired folder, which may have the data that a new, empty group lacks.
-    pub(super) fn log_earlier_data(&self) {
-        if let Some(folder) = retire::newest(&self.builder.folder) {
+    pub(super) async fn log_earlier_data(&self) {
+        let data = self.builder.folder.clone();
+        if let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await {
             tracing::warn!(
                 group = self.roster.name,
                 "the new group is empty, although this replica has had data. To get that back, run \
@@ -254,14 +257,19 @@ impl Pilot {
                 recover,
             ),
         };
-        let empty = match self.roster.anchor {
-            Some(_) => "delete both objects of the anchor",
-            None => "empty their data folders",
+        let into_anchor = "`quorate restore FILE --into-anchor`";
+        let steps = match self.roster.anchor {
+            Some(_) if is_restored => format!("stop all replicas, and run {into_anchor}"),
+            Some(_) => format!("run `{command}`, stop all replicas, and run {into_anchor}"),
+            None => format!(
+                "run `{command}`, stop all replicas, empty their data folders, and start a replica \
+                 on NEW_DIR first"
+            ),
         };
         tracing::error!(
             group = self.roster.name,
             "{what}. It is set aside in {folder}. Only if it should replace the service's data: \
-             run `{command}`, stop all replicas, {empty}, and start a replica on NEW_DIR first"
+             {steps}"
         );
     }
 

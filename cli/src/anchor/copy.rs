@@ -1,0 +1,107 @@
+//! A private node with the data of a backup, to which a command connects as to a group.
+
+use crate::connection::{Connection, Unserved};
+use crate::failure::{Exit, Failure};
+use crate::output::Output;
+use quorate::anchor::AnchorSlot;
+use quorate::auth::{Login, Permission};
+use quorate::{AnchorContents, Backup, Client, Node, StoredGroup};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tempfile::TempDir;
+
+pub(crate) struct BackupCopy {
+    pub(crate) node: Node,
+    _folder: TempDir,
+}
+
+impl BackupCopy {
+    pub(crate) async fn of_bytes(data: &[u8]) -> Result<Self, Failure> {
+        let folder = private_folder()?;
+        let file = folder.path().join("backup");
+        fs::write(&file, data)?;
+        Self::of_file(&file).await
+    }
+
+    pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
+        let folder = private_folder()?;
+        Backup::restore_with(file, folder.path(), 1).await?;
+        let node = Node::builder(folder.path()).hold_format_level().solo().await?;
+        Ok(Self { node, _folder: folder })
+    }
+
+    /// Copies the anchor's backup, and tells the operator how current that is.
+    pub(crate) async fn to_read(
+        Unserved { group, cause }: &Unserved,
+        out: Output,
+    ) -> Result<(Self, AnchorContents), Failure> {
+        let contents = group.contents().await?;
+        let Some(data) = data_of(&contents) else {
+            let fault = contents.fault.map(|it| Failure::new(Exit::Failed, it));
+            return Err(fault.unwrap_or_else(|| no_backup(group)));
+        };
+        let doubt = if is_current(&contents) { "" } else { ", which may lack the latest writes" };
+        out.note(format!("{cause}: the command reads the anchor's backup{doubt}"));
+        contents.fault.iter().for_each(|fault| out.note(format!("warning: {fault}")));
+        Ok((Self::of_bytes(data).await?, contents))
+    }
+}
+
+/// The backup, unless it is missing or damaged.
+pub(crate) fn data_of(contents: &AnchorContents) -> Option<&[u8]> {
+    contents.backup.as_ref().and(contents.bytes.as_deref())
+}
+
+/// Whether the backup certainly has all writes.
+pub(crate) fn is_current(contents: &AnchorContents) -> bool {
+    contents.fault.is_none() && contents.record.as_ref().is_some_and(|it| it.is_closed)
+}
+
+/// The exit code is not `NotFound`, which a script would take for a missing key.
+pub(super) fn no_backup(group: &StoredGroup) -> Failure {
+    let object = group.object_name(AnchorSlot::Backup);
+    Failure::new(
+        Exit::Unavailable,
+        format!("the anchor has no data, because {object} does not exist"),
+    )
+    .hint("check QUORATE_ANCHOR and QUORATE_GROUP_NAME, or start the service first")
+}
+
+/// A backup has all values and the hashes of passwords.
+pub(super) fn private_folder() -> Result<TempDir, Failure> {
+    let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+    made.map_err(|it| Failure::from(it).hint("set TMPDIR to a folder for a copy of the data"))
+}
+
+/// A client of `node` with the permissions that the operator has in the running group.
+pub(crate) async fn client_of(node: &Node, connection: &Connection) -> Result<Client, Failure> {
+    let login = login_of(node, connection).await?;
+    Ok(login.map_or_else(|| node.client(), |it| node.authenticator().client_as(&it)))
+}
+
+pub(crate) async fn require(
+    node: &Node,
+    connection: &Connection,
+    permission: Permission,
+) -> Result<(), Failure> {
+    let Some(login) = login_of(node, connection).await? else { return Ok(()) };
+    Ok(node.authenticator().require(&login, permission).await?)
+}
+
+/// `None` if the operator may do everything. Only a member could verify a secret or a certificate,
+/// so these checks stop mistakes. The rights in the store are what stops an attacker.
+async fn login_of(node: &Node, connection: &Connection) -> Result<Option<Login>, Failure> {
+    let users = node.authenticator();
+    if !users.is_enabled() {
+        return Ok(None);
+    }
+    if let Some(credentials) = connection.login().credentials()? {
+        return Ok(Some(users.log_in(&credentials).await?));
+    }
+    match connection.certificate()? {
+        Some(certificate) if connection.names_member(&certificate) => Ok(None),
+        Some(certificate) => Ok(Some(users.log_in_with_certificate(&certificate).await?)),
+        None => Ok(connection.secret().is_none().then(Login::anonymous)),
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds the members of the group in `QUORATE_ANCHOR`. Endpoints that the operator gives come first.
+//!
+//! Invariant: a command writes to members from the record only after they have renewed that record.
+//! A copy of the store has the addresses of the original service.
+
+use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
+use crate::failure::{Exit, Failure, is_denial};
+use crate::output::Output;
+use crate::progress;
+use crate::survey::{self, confirm_majority};
+use futures::stream::{FuturesUnordered, StreamExt};
+use quorate::{NodeOptions, RecordInfo, StoredGroup};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const VARIABLES: [&str; 3] = ["QUORATE_ANCHOR", "QUORATE_GROUP_NAME", "QUORATE_PERMIT"];
+/// How often the search begins again, if the record has changed during it.
+const SEARCHES_MAX: usize = 3;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a command needs from the members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Majority,
+    AnyMember,
+}
+
+async fn stored_group(connection: &Connection) -> Result<Option<StoredGroup>, Failure> {
+    if std::env::var_os(VARIABLES[0]).is_none() {
+        return Ok(None);
+    }
+    let variables = VARIABLES.into_iter().filter_map(|it| Some((it, std::env::var_os(it)?)));
+    let options = NodeOptions::from_vars("QUORATE", variables)?.anchors(quorate_anchors::open);
+    Ok(options.stored_group(connection.timeout()).await?)
+}
+
+pub(crate) async fn required_group(connection: &Connection) -> Result<StoredGroup, Failure> {
+    let unset =
+        "no anchor is given: set QUORATE_ANCHOR and QUORATE_GROUP_NAME as the replicas have them";
+    stored_group(connection).await?.ok_or_else(|| Failure::usage(unset))
+}
+
+/// Returns `connection` with the address of a member, or with the reason why none serves.
+pub(crate) async fn locate(
+    connection: &Connection,
+    need: Need,
+    out: Output,
+) -> Result<Connection, Failure> {
+    if connection.has_endpoints() {
+        return Ok(connection.clone());
+    }
+    let (group, record) = match read_record(connection).await {
+        Ok(None) => return Ok(connection.clone()),
+        Ok(Some(found)) => found,
+        // Scripts that run beside a replica have its variables, and rely on the default endpoint.
+        Err(failure) if has_local_replica(connection).await => {
+            out.note(format!(
+                "warning: the command uses {ENDPOINT_DEFAULT}, and not the anchor: {failure}"
+            ));
+            return Ok(connection.clone());
+        }
+        Err(failure) => return Err(failure),
+    };
+    let _spinner = progress::spinner("looking for the members");
+    let mut record = record;
+    let mut searches = 0;
+    let cause = loop {
+        let cause = match search(&group, record.as_ref(), connection, need).await? {
+            Ok(address) => return Ok(connection.at(address)),
+            Err(cause) => cause,
+        };
+        searches += 1;
+        let before = std::mem::replace(&mut record, group.record().await?);
+        if before == record || searches == SEARCHES_MAX {
+            break cause;
+        }
+    };
+    Ok(connection.without_members(Unserved { group, cause }))
+}
+
+async fn read_record(
+    connection: &Connection,
+) -> Result<Option<(StoredGroup, Option<RecordInfo>)>, Failure> {
+    let Some(group) = stored_group(connection).await? else { return Ok(None) };
+    let record = group.record().await?;
+    Ok(Some((group, record)))
+}
+
+/// Whether a member answers at the default endpoint, and may have an anchor.
+async fn has_local_replica(connection: &Connection) -> bool {
+    let Ok(builder) = connection.builder() else { return false };
+    let Ok(answer) = survey::ask(builder, ENDPOINT_DEFAULT).await else { return false };
+    let status = tokio::time::timeout(ANSWER_TIMEOUT, answer.client.anchor_status()).await;
+    !matches!(status, Ok(Ok(None)))
+}
+
+/// Returns the address of a member, or why there is none.
+pub(super) async fn search(
+    group: &StoredGroup,
+    record: Option<&RecordInfo>,
+    connection: &Connection,
+    need: Need,
+) -> Result<Result<String, String>, Failure> {
+    let (id, members) = match record {
+        Some(RecordInfo { is_closed: true, .. }) => {
+            return Ok(Err("all replicas have stopped".into()));
+        }
+        Some(RecordInfo { group: Some(id), members, .. }) => (*id, members),
+        _ => {
+            return Ok(Err(format!(
+                "the anchor has no record of a group named {:?}",
+                group.name()
+            )));
+        }
+    };
+    let builder = connection.builder()?;
+    let ask = async |address: &str| {
+        let answer = survey::ask(builder.clone(), address).await?;
+        if answer.status.group != id {
+            return Err(Failure::new(Exit::Unavailable, format!("{address} is of another group")));
+        }
+        let is_ready = answer.status.health.is_none_or(|it| it.is_ready);
+        let majority = match need {
+            Need::AnyMember if !is_ready => Err(quorate::Reason::NoLeader.into()),
+            _ => confirm_majority(&answer.client).await,
+        };
+        Ok((answer.client, majority))
+    };
+    // `kubectl port-forward` makes a member appear at the default endpoint.
+    let addresses: BTreeSet<&str> =
+        members.iter().map(|it| &**it).chain([ENDPOINT_DEFAULT]).collect();
+    let mut asking: FuturesUnordered<_> =
+        addresses.into_iter().map(async |it| (it, ask(it).await)).collect();
+    let mut causes = BTreeSet::new();
+    while let Some((address, answer)) = asking.next().await {
+        let cause = match answer {
+            Ok((client, Ok(_))) => match group.is_renewed_by(&client).await {
+                Ok(true) => return Ok(Ok(address.to_owned())),
+                Ok(false) => {
+                    return Ok(Err(format!(
+                        "the group at {address} does not renew this anchor, so the store is a copy, \
+                         or that group cannot reach it"
+                    )));
+                }
+                Err(error) => error.to_string(),
+            },
+            Ok((_, Err(error))) if is_denial(&error) => return Err(error.into()),
+            Ok(_) if need == Need::AnyMember => return Ok(Ok(address.to_owned())),
+            Ok((_, Err(error))) => format!("{address}: {error}"),
+            Err(_) if !members.iter().any(|it| it == address) => continue,
+            Err(failure) => failure.to_string(),
+        };
+        causes.insert(cause);
+    }
+    let causes = Vec::from_iter(causes).join("; ");
+    let details = if causes.is_empty() { causes } else { format!(" ({causes})") };
+    Ok(Err(format!("no member serves this command{details}")))
+}

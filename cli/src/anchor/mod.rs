@@ -1,0 +1,101 @@
+//! `anchor`: shows an anchor, and accepts a loss. The modules let other commands work through it.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`locate`] | finds the running members |
+//! | [`copy`] | serves reads from a copy of the backup |
+//! | [`replace`] | changes the data while no member serves |
+
+pub(crate) mod copy;
+pub(crate) mod locate;
+pub(crate) mod replace;
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table, counted, hex, millis, or_dash, rounded};
+use copy::BackupCopy;
+use indicatif::HumanBytes;
+use quorate::anchor::AnchorSlot;
+use quorate::{AnchorUsage, StoredGroup};
+use replace::Replacing;
+use serde_json::{Value, json};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Action {
+    /// Show the record and the backup. Exits with 7 if new replicas could not start from them
+    Show,
+    /// Let replicas start from what is left, after the store has lost or damaged saved data
+    AcceptLoss(Replacing),
+}
+
+pub(crate) async fn run(
+    action: Action,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let group = locate::required_group(connection).await?;
+    match action {
+        Action::Show => show(&group, out).await,
+        Action::AcceptLoss(flags) => replace::accept_loss(&group, &flags, connection, out).await,
+    }
+}
+
+async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
+    let contents = group.contents().await?;
+    let record = contents.record.as_ref();
+    let backup = contents.backup.as_ref();
+    if record.is_none() && backup.is_none() && contents.fault.is_none() {
+        return Err(copy::no_backup(group));
+    }
+    let usage = match copy::data_of(&contents) {
+        Some(data) => Some(group.usage_of(&BackupCopy::of_bytes(data).await?.node).await?),
+        None => None,
+    };
+    let (state, meaning) = match record {
+        None => ("none", "the record is missing or damaged"),
+        Some(it) if it.is_closed => ("closed", "the next replica starts at once"),
+        Some(it) if it.group.is_none() => ("blank", "a replica founds a group after one permit"),
+        Some(_) => ("open", "the group runs, or has ended without a shutdown"),
+    };
+    let id = record.and_then(|it| it.group).map(hex);
+    let members = record.map(|it| it.members.clone()).unwrap_or_default();
+    let lost = record.and_then(|it| it.lost);
+    if out.is_json() {
+        out.json(&json!({
+            "group_name": group.name(),
+            "record_object": group.object_name(AnchorSlot::Record),
+            "backup_object": group.object_name(AnchorSlot::Backup),
+            "state": state,
+            "group": id,
+            "members": members,
+            "permit_ms": record.map(|it| millis(it.permit)),
+            "lost": lost,
+            "backup": backup.map(|it| json!({ "revision": it.revision, "keys": it.keys, "bytes": it.bytes })),
+            "usage": usage.as_ref().map(usage_json),
+            "fault": contents.fault,
+        }))?;
+    } else {
+        let content = backup.map(|it| {
+            let keys = counted(it.keys, "key");
+            format!("{keys} at revision {}, {}", it.revision, HumanBytes(it.bytes))
+        });
+        let mut table = Table::default();
+        table.row(["group name", group.name()]);
+        table.row(["record", &group.object_name(AnchorSlot::Record)]);
+        table.row(["state", &format!("{state}: {meaning}")]);
+        table.row(["group", &or_dash(id)]);
+        table.row(["members", &or_dash((!members.is_empty()).then(|| members.join(", ")))]);
+        table.row(["permit", &or_dash(record.map(|it| rounded(it.permit)))]);
+        table.row(["latest loss", &or_dash(lost)]);
+        table.row(["backup", &group.object_name(AnchorSlot::Backup)]);
+        table.row(["content", content.as_deref().unwrap_or("missing or damaged")]);
+        table.row(["room", &or_dash(usage)]);
+        table.print(out)?;
+    }
+    contents.fault.map_or(Ok(()), |fault| Err(Failure::new(Exit::Degraded, fault)))
+}
+
+pub(crate) fn usage_json(usage: &AnchorUsage) -> Value {
+    let largest = usage.largest.iter().map(|it| json!({ "prefix": it.0, "bytes": it.1 }));
+    json!({ "bytes": usage.bytes, "bytes_max": usage.bytes_max, "largest": Value::from_iter(largest) })
+}

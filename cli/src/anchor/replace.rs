@@ -1,0 +1,212 @@
+//! Replaces the data of an anchor while no member serves.
+//!
+//! ```text
+//! try it on a copy ─▶ take the anchor over ─▶ keep the old backup in a file ─▶ write the new one
+//! ```
+//!
+//! A takeover stops the service for a permit. So each refusal that can come before it does.
+
+use super::copy::{self, BackupCopy, client_of, data_of, private_folder};
+use super::locate::{Need, search};
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, counted};
+use crate::progress;
+use quorate::auth::Permission;
+use quorate::{AnchorContents, Backup, Client, Node, Reason, StoredGroup, Takeover};
+use serde_json::json;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct Replacing {
+    /// Change the anchor although replicas renew it. They stop serving for one permit
+    #[arg(long)]
+    pub(crate) take_over: bool,
+    /// The folder for the anchor's old backup, if the command replaces that
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    keep_in: PathBuf,
+}
+
+/// Makes a write to the anchor's data. Calls `write` twice, the first time on a copy.
+pub(crate) async fn change<T>(
+    group: &StoredGroup,
+    flags: &Replacing,
+    connection: &Connection,
+    out: Output,
+    write: impl AsyncFn(Client) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let copy = BackupCopy::of_bytes(complete_data(group, &group.contents().await?)?).await?;
+    write(client_of(&copy.node, connection).await?).await?;
+    check_size(group, &copy.node).await?;
+    let folder = private_folder()?;
+    let (takeover, old) = take_over(group, flags, out).await?;
+    complete_data(group, takeover.contents())?;
+    let draft = takeover.draft(old.as_deref(), folder.path()).await.map_err(refused)?;
+    let written = write(client_of(draft.node(), connection).await?).await?;
+    draft.commit().await.map_err(refused)?;
+    Ok(written)
+}
+
+/// The options of `restore --into-anchor`.
+pub(crate) struct RestoreSource<'a> {
+    pub(crate) file: &'a Path,
+    pub(crate) without_auth: bool,
+    pub(crate) allows_other_name: bool,
+}
+
+pub(crate) async fn restore(
+    group: &StoredGroup,
+    source: RestoreSource<'_>,
+    flags: &Replacing,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    if source.file.exists() && !source.file.is_file() {
+        return Err(Failure::usage(
+            "the command reads the backup several times: name a regular file",
+        ));
+    }
+    let info = Backup::inspect(source.file).await?;
+    if info.group_name != group.name() && !source.allows_other_name {
+        let text =
+            format!("the file is of the group {:?}, not of {:?}", info.group_name, group.name());
+        return Err(Failure::new(Exit::Refused, text).hint("add --force if you mean that"));
+    }
+    check_size(group, &BackupCopy::of_file(source.file).await?.node).await?;
+    let contents = group.contents().await?;
+    if !source.without_auth {
+        require_operator(&contents, connection).await?;
+    }
+    refuse_if_serving(group, &contents, flags, connection, "stop all replicas first").await?;
+    let folder = private_folder()?;
+    let (takeover, old) = take_over(group, flags, out).await?;
+    let spinner = progress::spinner("waiting until the old sessions have ended");
+    let draft = takeover.draft(Some(source.file), folder.path()).await.map_err(refused)?;
+    drop(spinner);
+    if source.without_auth && draft.node().authenticator().is_enabled() {
+        draft.node().client().auth().disable().await?;
+        out.note("authentication is off: run `quorate user passwd root` and `quorate auth enable`");
+    }
+    draft.commit().await.map_err(refused)?;
+    report(info.keys, old, out)
+}
+
+pub(super) async fn accept_loss(
+    group: &StoredGroup,
+    flags: &Replacing,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let contents = group.contents().await?;
+    if contents.fault.is_none() {
+        let text = "the anchor shows no loss, so nothing was changed";
+        return Err(Failure::new(Exit::Refused, text).hint("see `quorate anchor show`"));
+    }
+    require_operator(&contents, connection).await?;
+    let advice = "it has the data, so run `quorate backup`, and see `quorate status`";
+    refuse_if_serving(group, &contents, flags, connection, advice).await?;
+    if contents.backup.is_none() {
+        out.note("warning: no backup is left, so the service will start without data and users");
+    }
+    let folder = private_folder()?;
+    let (takeover, old) = take_over(group, flags, out).await?;
+    let keys = takeover.contents().backup.as_ref().map(|it| it.keys);
+    let spinner = progress::spinner("waiting until the old sessions have ended");
+    let draft = takeover.draft(keys.and(old.as_deref()), folder.path()).await.map_err(refused)?;
+    drop(spinner);
+    draft.commit().await.map_err(refused)?;
+    report(keys.unwrap_or(0), old, out)
+}
+
+fn report(keys: u64, old: Option<PathBuf>, out: Output) -> Result<(), Failure> {
+    let text = format!("the anchor has {} now, and replicas can start", counted(keys, "key"));
+    out.either(text, &json!({ "keys": keys, "old_backup": old.map(|it| it.display().to_string()) }))
+}
+
+/// Fails if a replica would refuse the backup.
+fn complete_data<'a>(
+    group: &StoredGroup,
+    contents: &'a AnchorContents,
+) -> Result<&'a [u8], Failure> {
+    match &contents.fault {
+        Some(fault) => Err(Failure::new(Exit::Refused, fault)),
+        None => data_of(contents).ok_or_else(|| copy::no_backup(group)),
+    }
+}
+
+async fn check_size(group: &StoredGroup, node: &Node) -> Result<(), Failure> {
+    let usage = group.usage_of(node).await?;
+    let text = format!("nothing was changed, because the result is too large: {usage}");
+    usage.fits().then_some(()).ok_or_else(|| Failure::new(Exit::NoSpace, text))
+}
+
+async fn require_operator(
+    contents: &AnchorContents,
+    connection: &Connection,
+) -> Result<(), Failure> {
+    let Some(data) = data_of(contents) else { return Ok(()) };
+    copy::require(&BackupCopy::of_bytes(data).await?.node, connection, Permission::Operate).await
+}
+
+async fn refuse_if_serving(
+    group: &StoredGroup,
+    contents: &AnchorContents,
+    flags: &Replacing,
+    connection: &Connection,
+    advice: &str,
+) -> Result<(), Failure> {
+    if !flags.take_over
+        && let Ok(address) =
+            search(group, contents.record.as_ref(), connection, Need::Majority).await?
+    {
+        let text = format!("nothing was changed, because the group serves at {address}: {advice}");
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    Ok(())
+}
+
+/// Also returns the file with the old backup, if the anchor has one.
+async fn take_over(
+    group: &StoredGroup,
+    flags: &Replacing,
+    out: Output,
+) -> Result<(Takeover, Option<PathBuf>), Failure> {
+    let cannot_keep = |error| {
+        let failure = Failure::from(error).context("cannot keep the old backup");
+        failure.hint("the data is unchanged: name another folder with --keep-in")
+    };
+    let mut names = tempfile::Builder::new();
+    let file = names.prefix("anchor-").suffix(".backup").tempfile_in(&flags.keep_in);
+    let mut file = file.map_err(cannot_keep)?;
+    if group.record().await?.is_none_or(|it| !it.is_closed) {
+        out.note(
+            "the group has not ended in order, so the command waits for the end of its permit. \
+             Writes that only the folders of replicas have will be lost",
+        );
+    }
+    let spinner = progress::spinner("taking the anchor over");
+    let takeover =
+        group.take_over(flags.take_over).await.map_err(|error| match error.reason() {
+            Reason::ConditionFailed if !flags.take_over => refused(error).hint(
+                "nothing was changed. Run the command where it reaches them, as through `kubectl \
+             port-forward POD 7401`, with their secret. If they crash in a loop, add --take-over",
+            ),
+            _ => refused(error),
+        })?;
+    drop(spinner);
+    let Some(bytes) = &takeover.contents().bytes else { return Ok((takeover, None)) };
+    file.write_all(bytes).and_then(|()| file.as_file().sync_all()).map_err(cannot_keep)?;
+    std::fs::File::open(&flags.keep_in).and_then(|it| it.sync_all()).map_err(cannot_keep)?;
+    let (_, path) = file.keep().map_err(|it| cannot_keep(it.error))?;
+    out.note(format!("the anchor's old backup is in {}", path.display()));
+    Ok((takeover, Some(path)))
+}
+
+fn refused(error: quorate::Error) -> Failure {
+    match *error.reason() == Reason::ConditionFailed && !error.may_have_applied() {
+        true => Failure::from(error).with_exit(Exit::Refused),
+        false => error.into(),
+    }
+}

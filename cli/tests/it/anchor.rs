@@ -1,0 +1,131 @@
+//! The commands through an anchor in PostgreSQL, with and without a running replica.
+
+use crate::kit::{Ran, Running, quorate, run, run_with_input};
+use quorate_test_kit::{Postgres, free_address};
+use rustix::process::Signal;
+use std::process::Command;
+use tempfile::TempDir;
+
+struct Service {
+    store: Postgres,
+    folder: TempDir,
+    address: String,
+}
+
+impl Service {
+    async fn new() -> Self {
+        Self {
+            store: Postgres::new().await,
+            folder: TempDir::new().unwrap(),
+            address: free_address(),
+        }
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = quorate(&Vec::from_iter(words.split(' ')));
+        command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", "shop");
+        command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.folder);
+        command
+    }
+
+    #[track_caller]
+    fn run(&self, words: &str) -> Ran {
+        run(&mut self.command(words))
+    }
+
+    fn serve(&self) -> Command {
+        self.command(&format!("serve --data-dir data --listen {}", self.address))
+    }
+
+    fn start(&self) -> Running {
+        let replica = Running::start(&mut self.serve());
+        replica.stderr_line("serves requests");
+        replica
+    }
+
+    fn mode(&self) -> String {
+        self.run("config get mode").ok().stdout
+    }
+}
+
+fn stop(replica: Running) {
+    replica.signal(Signal::TERM);
+    replica.finish().ok();
+}
+
+#[tokio::test]
+async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
+    let mut service = Service::new().await;
+    service.run("config set mode 1").exits(4, "check QUORATE_ANCHOR");
+    let replica = service.start();
+    let good = service.run("config set mode 1 --json").ok().json()["revision"].as_u64().unwrap();
+    service.run(&format!("put quorate/config/mode/{good:020} 1")).ok();
+    service.run("lock report -- true").ok();
+    service.run("config set mode 2").ok();
+    assert!(service.run("status").ok().stdout.contains("8.00 MiB"));
+
+    // A copy of the store names the running replica, which must not get the write.
+    service
+        .store
+        .execute("CREATE SCHEMA copy; CREATE TABLE copy.quorate_anchor AS TABLE quorate_anchor");
+    let copy = service.store.url() + "?options=-csearch_path%3Dcopy";
+    run(service.command("put mode 9").env("QUORATE_ANCHOR", copy)).exits(4, "store is a copy");
+
+    drop(replica);
+    assert_eq!(service.run("config get mode").exits(0, "may lack the latest").stdout, "2");
+    service.run("put mode 3").exits(4, "without members");
+    service.run("config rollback mode 7").exits(3, "no value of revision 7");
+    let undone = service.run(&format!("config rollback mode {good}")).ok();
+    let kept = undone.stderr.split_whitespace().find(|it| it.ends_with(".backup")).unwrap();
+    let replica = service.start();
+    assert_eq!(service.mode(), "1", "the old folder does not bring the value back");
+    service.run(&format!("restore {kept} --into-anchor")).exits(6, "stop all replicas");
+    stop(replica);
+
+    service.run(&format!("restore {kept} --into-anchor")).ok();
+    assert_eq!(service.mode(), "2");
+    run(service.command("config set mode 4").env_remove("QUORATE_GROUP_NAME")).ok();
+    assert_eq!(service.run("backup file --json").ok().json()["is_current"], true);
+    let _replica = service.start();
+    assert_eq!(service.mode(), "4");
+    service.store.stop().await;
+    let direct = format!("config set mode 5 --timeout 3s --endpoints {}", service.address);
+    service.run(&direct).exits(12, "in force, but not saved");
+}
+
+#[tokio::test]
+async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
+    let mut service = Service::new().await;
+    let replica = service.start();
+    std::fs::write(service.folder.path().join("password"), "open sesame").unwrap();
+    let as_root =
+        |words: &str| service.run(&format!("{words} --user root --password-file password"));
+    service.run("config set mode 1").ok();
+    let add = "user add root --role root --new-password-file -";
+    run_with_input(&mut service.command(add), b"open sesame").ok();
+    service.run("auth enable").ok();
+    stop(replica);
+    service.run("anchor accept-loss").exits(6, "no loss");
+    for words in ["get mode", "config set mode 2", "backup file"] {
+        service.run(words).exits(6, "log in");
+    }
+    service.store.execute("CREATE TABLE old AS TABLE quorate_anchor");
+    as_root("config set mode 2").ok();
+    service.store.execute(
+        "DELETE FROM quorate_anchor WHERE slot = 'backup';
+         INSERT INTO quorate_anchor SELECT * FROM old WHERE slot = 'backup'",
+    );
+    run(&mut service.serve()).exits(2, "quorate anchor accept-loss").exits(2, "('shop', 'backup')");
+    service.run("anchor show").exits(7, "lacks saved writes");
+    as_root("config set mode 3").exits(6, "accept-loss");
+    service.run("anchor accept-loss").exits(6, "log in");
+    as_root("anchor accept-loss").exits(0, "old backup is in");
+    assert_eq!(as_root("config get mode").ok().stdout, "1");
+
+    service.store.execute("UPDATE quorate_anchor SET content = 'damaged'");
+    service.run("anchor accept-loss").exits(0, "without data");
+    let replica = service.start();
+    service.run("get mode").exits(3, "no key");
+    stop(replica);
+    service.store.stop().await;
+}

@@ -1,0 +1,266 @@
+//! An operator's access to a group through its anchor, without a replica. This file only reads the
+//! anchor, and [`takeover`] replaces its data.
+
+mod takeover;
+
+pub use takeover::{AnchorDraft, Takeover};
+
+use super::Node;
+use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, RecordPhase};
+use crate::anchor::rules::{PERIODS, choose_source};
+use crate::anchor::{Anchor, AnchorSlot};
+use crate::api::locate::LastEntry;
+use crate::client::Client;
+use crate::error::{Error, Reason, Result};
+use crate::member::backup::for_anchor::{BackupOrigin, Excerpt, verified};
+use crate::types::{AnchorUsage, BackupInfo, LostWrites};
+use bytes::Bytes;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause between two reads of a record that is about to change.
+const POLL: Duration = Duration::from_millis(200);
+
+/// A group as its [anchor](crate::_docs::anchor) has it, for tools such as the command line. The
+/// calls need a tokio runtime, and the same rights in the store as a replica.
+///
+/// ```
+/// # async fn f(anchor: impl quorate::anchor::Anchor) -> quorate::Result<()> {
+/// let contents = quorate::StoredGroup::new(anchor, "billing").contents().await?;
+/// println!("{} keys are saved", contents.backup.map_or(0, |it| it.keys));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct StoredGroup {
+    store: Arc<dyn Anchor>,
+    name: String,
+    permit: Duration,
+    timeout: Duration,
+}
+
+/// What the record of an anchor says about its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordInfo {
+    /// The id of the only group that may serve. `None` before the first start has ended.
+    pub group: Option<u128>,
+    /// Whether the group has ended in order, with all its writes in the backup.
+    pub is_closed: bool,
+    /// The addresses of the members when the leader last wrote the record.
+    pub members: Vec<String>,
+    /// How long the group may serve after that write.
+    pub permit: Duration,
+    /// The latest recovery that may have lost writes.
+    pub lost: Option<LostWrites>,
+}
+
+/// Both objects of an anchor.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct AnchorContents {
+    /// `None` if the record is missing or damaged.
+    pub record: Option<RecordInfo>,
+    /// `None` if the backup is missing or damaged.
+    pub backup: Option<BackupInfo>,
+    /// The backup in the form that [`Backup`](crate::Backup) restores, or else the damaged object.
+    pub bytes: Option<Bytes>,
+    /// Why a new replica refuses to found a group from these objects, with the next step.
+    pub fault: Option<String>,
+}
+
+impl StoredGroup {
+    /// Does not contact the store.
+    #[must_use]
+    pub fn new(anchor: impl Anchor, group_name: impl Into<String>) -> Self {
+        Self {
+            store: Arc::new(anchor),
+            name: group_name.into(),
+            permit: Duration::from_secs(30),
+            timeout: Duration::from_secs(10),
+        }
+    }
+
+    /// Sets the [permit](crate::Autopilot::permit) of the replicas. It counts only if the record is
+    /// missing or damaged.
+    #[must_use]
+    pub fn permit(mut self, time: Duration) -> Self {
+        self.permit = time.clamp(Duration::from_secs(1), Duration::from_secs(3600));
+        self
+    }
+
+    /// Sets the time limit of each call of the store: 10 s by default, and at most a minute.
+    #[must_use]
+    pub fn timeout(mut self, time: Duration) -> Self {
+        self.timeout = time.min(crate::types::limits::CALL_TIMEOUT_MAX);
+        self
+    }
+
+    /// The name of the group.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The name of an object in its store.
+    #[must_use]
+    pub fn object_name(&self, slot: AnchorSlot) -> String {
+        self.store.object_name(slot)
+    }
+
+    fn link(&self, permit: Duration) -> AnchorLink {
+        let mut link = AnchorLink::new(Arc::clone(&self.store), &self.name, permit, false);
+        link.call_limit = self.timeout;
+        link
+    }
+
+    fn error(&self, error: AnchorError) -> Error {
+        let error = self.link(self.permit).explain(error);
+        let detail = error.to_string();
+        match error {
+            AnchorError::Away(text) => Error::from(Reason::Unreachable { detail }).worded(text),
+            _ => Reason::BadOption { detail }.into(),
+        }
+    }
+
+    /// The name of the group in the record, whatever name this value has.
+    pub(super) async fn recorded_name(&self) -> Result<Option<String>> {
+        let found = self.link(self.permit).fetch(AnchorSlot::Record).await;
+        let found = found.map_err(|it| self.error(it))?;
+        Ok(found.and_then(|it| AnchorRecord::decode_any(&it.bytes).ok()).map(|it| it.name))
+    }
+
+    async fn fetch_record(&self) -> Result<Option<AnchorRecord>, AnchorError> {
+        Ok(self.link(self.permit).fetch_record().await?.map(|(record, _)| record))
+    }
+
+    /// Reads only the record. `None` if it is missing or damaged.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Unreachable`] in an outage of the store. [`Reason::BadOption`] if the store denies
+    /// access, or has the objects of another group or of a newer version.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn record(&self) -> Result<Option<RecordInfo>> {
+        match self.fetch_record().await {
+            Err(AnchorError::DamagedRecord) => Ok(None),
+            found => Ok(found.map_err(|it| self.error(it))?.map(info_of)),
+        }
+    }
+
+    /// Reads both objects, and verifies the backup.
+    ///
+    /// # Errors
+    ///
+    /// As for [`record`](Self::record).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn contents(&self) -> Result<AnchorContents> {
+        self.read_contents().await.map_err(|it| self.error(it))
+    }
+
+    async fn read_contents(&self) -> Result<AnchorContents, AnchorError> {
+        let link = self.link(self.permit);
+        let mut fault = None;
+        let mut note_damage = |error| match error {
+            AnchorError::DamagedRecord | AnchorError::DamagedBackup => {
+                fault = Some(error);
+                Ok(())
+            }
+            _ => Err(error),
+        };
+        // The leader writes the backup first. In the other order, it could seem to lack writes.
+        let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
+        let object = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
+        let decoded = object.as_ref().map(|it| AnchorBackup::decode(it, &self.name)).transpose();
+        let backup = decoded.or_else(|it| note_damage(it).map(|()| None))?;
+        let position = backup.as_ref().map(|it| it.position);
+        let fault = fault.or_else(|| choose_source(record.as_ref()?, None, Ok(position)).err());
+        Ok(AnchorContents {
+            record: record.map(info_of),
+            backup: backup.as_ref().map(|it| verified(&it.data)).transpose()?,
+            bytes: backup.map(|it| it.data).or(object),
+            fault: fault.map(|it| link.explain(it).to_string()),
+        })
+    }
+
+    /// Whether the group of `client` writes this anchor's record. Ask that before you use the
+    /// addresses in the record: a copy of the store has those of the original service. The call
+    /// takes up to a third of a permit.
+    ///
+    /// # Errors
+    ///
+    /// As for [`record`](Self::record), and the error of the client if its member does not answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn is_renewed_by(&self, client: &Client) -> Result<bool> {
+        let group = client.status().await?.group;
+        let read = async || {
+            let record = self.fetch_record().await.map_err(|it| self.error(it))?;
+            Result::<_>::Ok(record.filter(|it| it.names(group) && it.phase != RecordPhase::Closed))
+        };
+        let Some(first) = read().await? else { return Ok(false) };
+        let began = Instant::now();
+        while began.elapsed() < first.permit() / PERIODS * 2 {
+            client.ask_for_renewal().await;
+            sleep(began.elapsed().clamp(POLL / 10, POLL * 5)).await;
+            match read().await? {
+                Some(record) if record.nonce == first.nonce => {}
+                changed => return Ok(changed.is_some()),
+            }
+        }
+        Ok(false)
+    }
+
+    /// How much of this anchor the data of `node` would need.
+    ///
+    /// # Errors
+    ///
+    /// If the node has failed, or has no leader.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn usage_of(&self, node: &Node) -> Result<AnchorUsage> {
+        Ok(self.excerpt_of(node, 0).await?.1.usage)
+    }
+
+    /// The data of `node` as a backup of `group`.
+    async fn excerpt_of(&self, node: &Node, group: u128) -> Result<(LastEntry, Excerpt)> {
+        let context = Arc::clone(node.shared());
+        let origin = BackupOrigin::new(group, self.name.clone());
+        let bytes_max = self.store.backup_bytes_max();
+        let read = async move { context.excerpt_for(origin, bytes_max, None).await };
+        node.runtime.run(Box::pin(read)).await
+    }
+}
+
+fn info_of(record: AnchorRecord) -> RecordInfo {
+    RecordInfo {
+        group: record.group.map(|it| it.id),
+        is_closed: record.phase == RecordPhase::Closed,
+        permit: record.permit(),
+        lost: record.lost,
+        members: record.members,
+    }
+}
+
+/// Leaves the bytes out, because they contain all values.
+impl fmt::Debug for AnchorContents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AnchorContents")
+            .field("record", &self.record)
+            .field("backup", &self.backup)
+            .field("fault", &self.fault)
+            .finish_non_exhaustive()
+    }
+}

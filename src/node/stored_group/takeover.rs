@@ -1,0 +1,251 @@
+//! A tool replaces the data of an anchor: rule 12 of the [rules](crate::anchor::rules).
+//!
+//! ```text
+//! block the record ─▶ wait for the last permit ─▶ change a copy ─▶ claim ─▶ write it ─▶ close
+//! ```
+//!
+//! To replicas, the tool is a successor group that ends in order. So they prefer its backup to
+//! their own folders. If the tool ends early, they claim the record after a permit, by rule 4.
+
+use super::{AnchorContents, POLL, StoredGroup};
+use crate::anchor::AnchorSlot;
+use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::{AnchorError, CopyPosition, RecordPhase, RecordedGroup};
+use crate::anchor::rules::{ClaimGround, Claimant, RecordSwap, Sighting};
+use crate::api::founding::EarlierRevisions;
+use crate::erased::boxed;
+use crate::error::{Error, Reason, Result};
+use crate::fault::{Bug, Point, bug, point};
+use crate::member::backup::running_member::{inspect, restore};
+use crate::node::{Node, map_size};
+use crate::raft::identity::{random_u64, random_u128, wall_clock};
+use crate::raft::run_blocking;
+use crate::types::BackupInfo;
+use std::path::Path;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The right to replace the data of an anchor. No group serves while it lasts, which is for one
+/// permit. Made by [`StoredGroup::take_over`].
+#[derive(Debug)]
+pub struct Takeover {
+    block: RecordBlock,
+    contents: AnchorContents,
+}
+
+/// The next data of an anchor, in a private node. Made by [`Takeover::draft`].
+#[derive(Debug)]
+pub struct AnchorDraft {
+    block: RecordBlock,
+    claim: RecordSwap,
+    node: Node,
+}
+
+/// This tool's write of the record, which keeps the old group from renewing its permit.
+#[derive(Debug)]
+struct RecordBlock {
+    group: StoredGroup,
+    link: AnchorLink,
+    nonce: u64,
+    /// When the last permit of the old group ends, and with it the trust in its sessions.
+    permit_ends: Instant,
+    ground: ClaimGround,
+}
+
+impl StoredGroup {
+    /// Ends the group, so that its data can be replaced. The call waits for one permit, unless the
+    /// group has ended in order. **Writes that are only in the folders of replicas are lost** when
+    /// the [draft](Takeover::draft) is committed.
+    ///
+    /// Without `stops_replicas`, the call begins only if the record is not renewed for half a
+    /// permit. With it, running replicas lose their sessions, and go on with the new data.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`record`](Self::record). [`Reason::ConditionFailed`] if replicas keep renewing the
+    /// record, or another process takes it.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future or its result is dropped, replicas go on with the old data after one permit.
+    #[boxed]
+    pub async fn take_over(&self, stops_replicas: bool) -> Result<Takeover> {
+        let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
+        let began = Instant::now();
+        let mut block = loop {
+            let old = read_or_mend(&link).await.map_err(|it| self.error(it))?;
+            let Some(old) = old else {
+                sleep(POLL).await;
+                continue;
+            };
+            let is_closed = old.record.phase == RecordPhase::Closed;
+            if is_closed || stops_replicas || link.rules().is_overdue() {
+                let swap = link.rules().block(Instant::now(), &old, wall_clock(), random_u128());
+                if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
+                    break RecordBlock {
+                        group: self.clone(),
+                        link,
+                        nonce: swap.record.nonce,
+                        permit_ends: old.permit_ends(),
+                        ground: if is_closed { ClaimGround::Closed } else { ClaimGround::Expired },
+                    };
+                }
+            }
+            if old.since - began > link.permit {
+                return Err(conflict("replicas keep renewing the anchor's record"));
+            }
+            sleep(POLL).await;
+        };
+        point(Point::RecordBlocked);
+        if block.ground == ClaimGround::Expired {
+            block.outlast_permit().await?;
+        }
+        Ok(Takeover { block, contents: self.contents().await? })
+    }
+}
+
+/// Reads the record. Returns `None` after it has replaced a missing or damaged one by a blank.
+async fn read_or_mend(link: &AnchorLink) -> Result<Option<Sighting>, AnchorError> {
+    match link.read_record().await {
+        Err(AnchorError::DamagedRecord) => {}
+        read => return read.map(|()| link.rules().current().cloned()),
+    }
+    let version = link.fetch(AnchorSlot::Record).await?.map(|it| it.version);
+    // Another process may have mended the record before this one has read the version.
+    if link.fetch_record().await == Err(AnchorError::DamagedRecord) {
+        let blank = RecordSwap { version, ..link.rules().blank(random_u64()) };
+        link.swap_record(&blank).await?;
+    }
+    Ok(None)
+}
+
+fn conflict(cause: &str) -> Error {
+    Error::from(Reason::ConditionFailed).worded(cause.to_owned())
+}
+
+fn taken() -> Error {
+    conflict("another process has taken the anchor's record: try again")
+}
+
+impl RecordBlock {
+    /// Fails unless this tool has made the latest write of the record.
+    async fn read(&self) -> Result<Sighting> {
+        self.link.read_record().await.map_err(|it| self.group.error(it))?;
+        self.link
+            .rules()
+            .current()
+            .filter(|it| it.record.nonce == self.nonce)
+            .cloned()
+            .ok_or_else(taken)
+    }
+
+    async fn write(&mut self, swap: &RecordSwap) -> Result<()> {
+        let is_written = self.link.swap_record(swap).await.map_err(|it| self.group.error(it))?;
+        self.nonce = swap.record.nonce;
+        is_written.then_some(()).ok_or_else(taken)
+    }
+
+    /// Waits for the end of the old group's permit. New nonces keep replicas from claiming first.
+    async fn outlast_permit(&mut self) -> Result<()> {
+        self.ground = ClaimGround::Expired;
+        while Instant::now() < self.permit_ends && !bug(Bug::TakeoverDoesNotWait) {
+            sleep_until(self.permit_ends.min(Instant::now() + self.link.period())).await;
+            let old = self.read().await?;
+            let phase = old.record.phase;
+            let swap = self.link.rules().swap_over(Instant::now(), &old, random_u64(), phase);
+            self.write(&swap).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Takeover {
+    /// The anchor as the old group has left it.
+    #[must_use]
+    pub fn contents(&self) -> &AnchorContents {
+        &self.contents
+    }
+
+    /// Starts a private node in the new `folder`, with the data of the file `backup`, or with no
+    /// data. Its revisions are above all earlier ones. If that data is not the complete
+    /// [present backup](AnchorContents::bytes), the call first waits for the old sessions to end.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`StoredGroup::take_over`] and of [`Backup::restore`](crate::Backup::restore).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `take_over`.
+    #[boxed]
+    pub async fn draft(self, backup: Option<&Path>, folder: &Path) -> Result<AnchorDraft> {
+        let Self { mut block, contents } = self;
+        let file = backup.map(Path::to_owned);
+        let info =
+            run_blocking(move || file.map(|it| inspect(&it, &|| true)).transpose()).await??;
+        if info != contents.backup || contents.fault.is_some() {
+            block.outlast_permit().await?;
+        }
+        let old = block.read().await?;
+        let revision_of = |it: &Option<BackupInfo>| it.as_ref().map_or(0, |it| it.revision.get());
+        let claimant = Claimant {
+            ground: block.ground,
+            address: String::new(),
+            copy: old.record.group.map(|group| (group, revision_of(&info))),
+            restored: Some(EarlierRevisions::default().and_up_to(revision_of(&contents.backup))),
+            clock: wall_clock(),
+            random: random_u128(),
+        };
+        let mut claim = block.link.rules().claim(Instant::now(), &old, claimant);
+        claim.record.members = old.record.members;
+        if let Some(file) = backup.map(Path::to_owned) {
+            let bump = claim.record.revision - revision_of(&info);
+            let folder = folder.to_owned();
+            let map_bytes = map_size::to_reserve(map_size::DEFAULT);
+            run_blocking(move || restore(&file, &folder, (bump, false), map_bytes, &|| true))
+                .await??;
+        }
+        // Replicas of an older version could not restore a backup of a higher level.
+        let builder = Node::builder(folder).hold_format_level();
+        let builder = if backup.is_some() { builder } else { builder.revisions_from_clock() };
+        Ok(AnchorDraft { block, claim, node: builder.solo().await? })
+    }
+}
+
+impl AnchorDraft {
+    /// The node whose data [`commit`](Self::commit) writes.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Makes the draft the data of the anchor. The next replica starts with it at once.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`StoredGroup::take_over`], and [`Reason::TooLargeToSave`]. The data
+    /// [may be replaced](Error::may_have_applied) nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, replicas go on after one permit, with the old or the new data.
+    #[boxed]
+    pub async fn commit(self) -> Result<()> {
+        let Self { mut block, claim, node } = self;
+        let group: RecordedGroup = claim.record.group.ok_or_else(taken)?;
+        let (last, excerpt) = block.group.excerpt_of(&node, group.id).await?;
+        node.shutdown().await?;
+        let too_large = || Error::from(Reason::TooLargeToSave).worded(excerpt.usage.excess());
+        let position = CopyPosition::new(group.into(), last);
+        let backup = block.link.backup_at(position, excerpt.bytes.ok_or_else(too_large)?);
+        block.write(&claim).await?;
+        point(Point::ClaimWritten);
+        let closed = async {
+            block.link.store_backup(&backup, true).await.map_err(|it| block.group.error(it))?;
+            point(Point::ClosingStored);
+            block.read().await?;
+            let swap = block.link.rules().closing(Instant::now(), position, random_u64());
+            block.write(&swap.ok_or_else(taken)?).await
+        };
+        closed.await.map_err(Error::unknown_outcome)
+    }
+}

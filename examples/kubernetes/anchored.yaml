@@ -1,14 +1,19 @@
 # Any number of replicas, with an anchor in Kubernetes' API. docs/anchor.md explains it.
 # Do not apply this over a running replicas.yaml: that page has the two steps that keep the data.
+# The last pod needs its rights to close the anchor. So Helm keeps the first three objects.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: counter
+  annotations:
+    helm.sh/resource-policy: keep
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: counter
+  annotations:
+    helm.sh/resource-policy: keep
 rules: # the replicas create both objects, so no manifest may contain them
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -30,6 +35,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: counter
+  annotations:
+    helm.sh/resource-policy: keep
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

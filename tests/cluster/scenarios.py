@@ -8,7 +8,7 @@ import re
 import signal
 import time
 from collections.abc import Callable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -187,6 +187,12 @@ def conformance(trial):
 
 
 @scenario()
+def large_config(trial):
+    trial.needs_leader = False
+    run(trial.settings.programs / "check-kubernetes-anchor", trial.namespace, trial.folder)
+
+
+@scenario()
 def gain_anchor(trial):
     trial.apply()
     trial.wait_for_group()
@@ -339,6 +345,35 @@ def crash_all(trial):
         os.kill(pod.process(program), signal.SIGKILL)
     trial.wait(lambda: crash_loops(trial) == len(pods), "no crash loop")
     trial.undo()
+
+
+# Runs the service, and kills it as soon as its own member has the harmful value.
+CRASH_AT_BAD_VALUE = """
+"$@" &
+trap 'kill $!; wait $!; exit' TERM
+until [[ $(quorate get mode --serializable 2>&1) == *harmful* ]]; do sleep 1; done
+kill -KILL $!
+exit 1
+"""
+
+
+@scenario(keeps_data=False)
+def bad_value(trial):
+    release_behind(trial, ["bash", "-c", CRASH_AT_BAD_VALUE, "-"])
+    trial.wait_for_group()
+    trial.settle()
+    with suppress(Failure):  # the pods can crash before they answer
+        trial.quorate("config", "set", "mode", '"harmful"')
+    trial.wait(lambda: crash_loops(trial) == len(trial.pods()), "no crash loop")
+    # Without the secret, the command reaches only the API, as from a laptop.
+    variables = [f"QUORATE_ANCHOR=kubernetes:{trial.namespace}/counter", "QUORATE_GROUP_NAME=counter"]
+    words = ["config", "set", "mode", '"good"', f"--keep-in={trial.folder}"]
+    began = time.monotonic()
+    run("env", *variables, trial.settings.programs / "quorate", *words)
+    trial.notes["command"] = f"{time.monotonic() - began:.0f}s"
+    trial.wait_for_group()
+    if "good" not in trial.quorate("config", "get", "mode"):
+        raise Failure("the pods lack the new value")
 
 
 # The StatefulSet, with a local volume on each node.

@@ -243,6 +243,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::OldNonceAdmits
         | Bug::RestoreIgnoresClock
         | Bug::JobStartIsNotSaved => "anchor",
+        Bug::BackupIsNotChecked | Bug::TooLargeIsOk | Bug::TakeoverDoesNotWait => "saves",
         _ => "",
     }
 }

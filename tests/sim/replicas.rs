@@ -15,6 +15,7 @@ mod fleet;
 mod healing;
 mod operator;
 mod process;
+mod saves;
 mod store;
 mod traps;
 

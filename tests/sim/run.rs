@@ -48,6 +48,9 @@ pub fn run(seed: u64) -> Report {
         let said = tracing::subscriber::set_global_default(LogPrinter(book.clone()));
         said.expect("each seed has a process of its own");
     }
+    if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "saves") {
+        return crate::replicas::anchored::run_saves(seed, root.path(), &book);
+    }
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "anchor") {
         return crate::replicas::anchored::run(seed, root.path(), &book);
     }

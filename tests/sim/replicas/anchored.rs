@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The shortest permit: 30 heartbeats.
-const PERMIT: Duration = Duration::from_secs(6);
+pub(super) const PERMIT: Duration = Duration::from_secs(6);
 
 const PLOTS: [(&str, Plot); 17] = [
     ("random faults", Run::any_faults),
@@ -48,7 +48,15 @@ const PLOTS: [(&str, Plot); 17] = [
 ];
 
 pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
-    let (name, plot) = PLOTS[seed as usize % PLOTS.len()];
+    run_one_of(&PLOTS, seed, root, book)
+}
+
+pub fn run_saves(seed: u64, root: &Path, book: &Book) -> Report {
+    run_one_of(&super::saves::PLOTS, seed, root, book)
+}
+
+fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Report {
+    let (name, plot) = plots[seed as usize % plots.len()];
     book.say(|| name.to_owned());
     let mut run = Run::new(seed, root, book, Condition::Neither);
     run.fleet.may_keep_votes = true;
@@ -59,6 +67,7 @@ pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
         holds: *run.dice.pick(&[10, 50, 1000]),
         done: Arc::default(),
         is_outsider: false,
+        is_tool: false,
     });
     plot(&mut run);
     run.await_healing();
@@ -252,7 +261,7 @@ impl Run {
         self.work().store.lock().unwrap()
     }
 
-    fn break_store(&mut self, hosts: &[HostId], fault: StoreFault) {
+    pub(super) fn break_store(&mut self, hosts: &[HostId], fault: StoreFault) {
         self.fleet.book.say(|| format!("the store of {hosts:?}: {fault:?}"));
         self.store().faults.extend(hosts.iter().map(|host| (*host, fault)));
     }

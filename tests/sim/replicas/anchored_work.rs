@@ -4,7 +4,7 @@ use super::process::{Ack, HEARTBEAT, Process};
 use super::store::{Store, StoreClient};
 use crate::history::Moment;
 use quorate::recipes::Schedule;
-use quorate::{Autopilot, Client, Error};
+use quorate::{Autopilot, Client, Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -26,6 +26,8 @@ pub struct AnchoredWork {
     pub done: Arc<Mutex<Done>>,
     /// Whether the replicas belong to another service than the checked one. They only write.
     pub is_outsider: bool,
+    /// Whether the process is an operator's tool, and no replica.
+    pub is_tool: bool,
 }
 
 #[derive(Default)]
@@ -36,11 +38,16 @@ pub struct Done {
     pub saved: Vec<Ack>,
     /// Whether the anchor has lost both objects, and so promises nothing about the data.
     pub is_wiped: bool,
+    /// Jobs go on unsaved while the data is too large.
+    pub may_repeat_slots: bool,
 }
 
 impl AnchoredWork {
     pub async fn run(self, process: Process, folder: PathBuf, learners: usize) {
         let store = StoreClient { host: process.host, store: Arc::clone(&self.store) };
+        if self.is_tool {
+            return self.run_tool(store, process, folder).await;
+        }
         let autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
         let opened = process.builder(folder).open_replica(autopilot.leave_within(HEARTBEAT * 40));
         let replica = match opened.await {
@@ -58,6 +65,20 @@ impl AnchoredWork {
             repeat(1, || self.hold(&process, &client)),
             repeat(1, || self.run_job(&process, &client)),
         );
+    }
+
+    async fn run_tool(&self, store: StoreClient, process: Process, folder: PathBuf) {
+        let ended = match super::saves::change_anchor(store, &process, &folder).await {
+            Ok(ack) => {
+                process.shared.lock().unwrap().acks.push(ack.clone());
+                self.done.lock().unwrap().saved.push(ack);
+                Ok(())
+            }
+            // A replica has claimed the record while the tool was paused.
+            Err(error) if error.kind() == ErrorKind::Conflict || error.may_have_applied() => Ok(()),
+            Err(error) => Err(error),
+        };
+        process.seen.lock().unwrap().ended = Some(ended);
     }
 
     /// Saves a recent write of any replica, which an earlier group may have acknowledged.
@@ -97,6 +118,7 @@ impl AnchoredWork {
             if !process.book.has_stopped(process.host)
                 && !done.slots.insert(run.slot())
                 && !done.is_wiped
+                && !done.may_repeat_slots
             {
                 process.book.violation(format!("job: the slot {:?} runs twice", run.slot()));
             }

@@ -453,6 +453,18 @@ impl Fleet {
         self.pods.values().all(|pod| pod.status(since).is_some_and(has_three))
     }
 
+    /// Whether the process exists, and has no replica.
+    pub fn is_starting(&self, host: HostId) -> bool {
+        self.pods.get(&host).is_some_and(|pod| pod.with(|_| ()).is_none())
+    }
+
+    /// The verdict of `quorate health`, without the alarm that only warns of a full anchor.
+    pub fn is_healthy(&self) -> bool {
+        let is_calm = |it: Status| it.alarms.iter().all(|it| *it == Alarm::AnchorNearlyFull);
+        let is_healthy = |it: &Replica| it.health().is_ready && it.status().is_none_or(is_calm);
+        self.pods.values().all(|pod| pod.with(is_healthy) == Some(true))
+    }
+
     pub fn has_alarm(&self) -> bool {
         let mut statuses = self.pods.values().filter_map(|pod| pod.status(Moment::ZERO));
         statuses.any(|it| it.alarms.contains(&Alarm::TwoGroups))

@@ -26,6 +26,8 @@ pub enum StoreFault {
     /// Swaps fail, and take effect up to 15 s later.
     Late,
     ReadOnly,
+    /// Only swaps of the backup fail. Random faults do not include this one.
+    RefusesBackups,
 }
 
 impl StoreFault {
@@ -41,6 +43,7 @@ pub struct Swap {
 
 pub struct Store {
     pub objects: MemoryAnchor,
+    pub bytes_max: usize,
     pub faults: BTreeMap<HostId, StoreFault>,
     pub late: Vec<(Moment, Swap)>,
     /// The losses that records have reported.
@@ -54,7 +57,16 @@ pub struct Store {
 impl Store {
     pub fn new(dice: Dice, book: Book) -> Self {
         let (objects, faults, late, losses, phases) = Default::default();
-        Self { objects, faults, late, losses, phases, dice, book }
+        Self {
+            objects,
+            bytes_max: quorate::limits::ANCHOR_BYTES_MAX,
+            faults,
+            late,
+            losses,
+            phases,
+            dice,
+            book,
+        }
     }
 
     fn apply(&mut self, Swap { slot, old, new }: Swap) -> io::Result<bool> {
@@ -114,6 +126,10 @@ impl Anchor for StoreClient {
         Box::pin(self.call(move |store| store.objects.read(slot).now_or_never().unwrap()))
     }
 
+    fn backup_bytes_max(&self) -> usize {
+        self.store.lock().unwrap().bytes_max
+    }
+
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
         let swap = Swap { slot, old, new };
         Box::pin(self.call(move |store| match store.faults.get(&self.host) {
@@ -123,6 +139,9 @@ impl Anchor for StoreClient {
                 Err(io::ErrorKind::TimedOut.into())
             }
             Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
+            Some(StoreFault::RefusesBackups) if slot == AnchorSlot::Backup => {
+                Err(io::ErrorKind::StorageFull.into())
+            }
             _ => store.apply(swap),
         }))
     }

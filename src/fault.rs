@@ -130,7 +130,7 @@ named! {
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved,
         JointStepIsSkipped,
-        // Saves, and a tool that replaces the data of an anchor.
+        // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
         // The acts of an operator.
         ForeignCopyCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,

@@ -143,6 +143,11 @@ async fn save(
             out.note(format!("{}: the command changes the anchor's backup", unserved.cause));
             unserved.group.clone()
         }
+        None if flags.take_over && connection.has_endpoints() => {
+            let text =
+                "--take-over changes QUORATE_ANCHOR, and the endpoints may be of another group";
+            return Err(Failure::usage(text).hint("remove --endpoints and QUORATE_ENDPOINTS"));
+        }
         None if flags.take_over => required_group(connection).await?,
         None => {
             let client = connection.connect().await?;

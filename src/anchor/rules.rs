@@ -377,7 +377,7 @@ impl AnchorRules {
         clock: u64,
         random: u128,
     ) -> RecordSwap {
-        let named = old.record.group;
+        let named = old.record.group.or(old.backup.flatten());
         let last = old.record.revision.max(named.map_or(0, |it| it.first_revision));
         let first_revision = EarlierRevisions::default().and_up_to(last).first_revision(clock);
         let id = named.map_or(random, |it| successor_id(it.id, (random >> 64) as u64));

@@ -236,6 +236,7 @@ impl Auth {
         let began = tokio::time::Instant::now();
         let applied = self.client.sender().propose(Command::Policy(Box::new(change)), None).await;
         let Err(error) = applied else { return Ok(()) };
+        let error = super::saving::of_version_0_1_3(error, 0.into());
         self.client.go_on_saving(naming(of_old_member(error), &what), began, None).await
     }
 }

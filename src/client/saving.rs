@@ -75,13 +75,8 @@ impl Client {
     #[boxed]
     async fn save(&self, revision: Revision, timeout: Option<Duration>) -> Result<()> {
         let began = Instant::now();
-        let Err(mut error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
-        // This is the answer of version 0.1.3.
-        if *error.reason() == Reason::TooLargeToSave {
-            let cause = error.reason().to_string();
-            error = Reason::NotSaved { revision, is_too_large: true, cause }.into();
-        }
-        self.go_on_saving(error.unknown_outcome(), began, timeout).await
+        let Err(error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
+        self.go_on_saving(of_version_0_1_3(error, revision).unknown_outcome(), began, timeout).await
     }
 
     /// If `error` says that the store was too slow for one attempt of a request, waits for the
@@ -143,6 +138,15 @@ impl Client {
             other => Err(unexpected(&other)),
         }
     }
+}
+
+/// Converts the error with which a member of that version reports data above the limit.
+pub(super) fn of_version_0_1_3(error: Error, revision: Revision) -> Error {
+    if *error.reason() != Reason::TooLargeToSave {
+        return error;
+    }
+    let cause = error.reason().to_string();
+    Error::from(Reason::NotSaved { revision, is_too_large: true, cause }).unknown_outcome()
 }
 
 /// The request of [`Client::saved`].

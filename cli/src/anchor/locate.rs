@@ -6,8 +6,8 @@
 use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
 use crate::failure::{Exit, Failure, is_denial};
 use crate::output::Output;
-use crate::progress;
 use crate::survey::{self, confirm_majority};
+use crate::{progress, typed};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::{NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ pub(crate) async fn locate(
     need: Need,
     out: Output,
 ) -> Result<Connection, Failure> {
-    if connection.has_endpoints() {
+    if connection.has_endpoints() || is_beside_replica(connection).await {
         return Ok(connection.clone());
     }
     let (group, record) = match read_record(connection).await {
@@ -65,14 +65,15 @@ pub(crate) async fn locate(
     let mut record = record;
     let mut searches = 0;
     let cause = loop {
-        let cause = match search(&group, record.as_ref(), connection, need).await? {
-            Ok(address) => return Ok(connection.at(address)),
-            Err(cause) => cause,
+        let cause = match search(&group, record.as_ref(), connection, need).await {
+            Ok(Ok(address)) => return Ok(connection.at(address)),
+            Ok(Err(cause)) => Ok(cause),
+            Err(failure) => Err(failure),
         };
         searches += 1;
         let before = std::mem::replace(&mut record, group.record().await?);
         if before == record || searches == SEARCHES_MAX {
-            break cause;
+            break cause?;
         }
     };
     Ok(connection.without_members(Unserved { group, cause }))
@@ -86,6 +87,15 @@ async fn read_record(
     Ok(Some((group, record)))
 }
 
+/// Whether the command has the variables of a replica that runs at the default endpoint, as in an
+/// exec probe. It then needs no call of the store.
+async fn is_beside_replica(connection: &Connection) -> bool {
+    let is_set = |name| std::env::var_os(name).is_some();
+    let has_variables =
+        is_set(VARIABLES[0]) && ["QUORATE_LISTEN", "QUORATE_DATA_DIR"].into_iter().any(is_set);
+    has_variables && has_local_replica(connection).await
+}
+
 /// Whether a member answers at the default endpoint, and may have an anchor.
 async fn has_local_replica(connection: &Connection) -> bool {
     let Ok(builder) = connection.builder() else { return false };
@@ -94,7 +104,8 @@ async fn has_local_replica(connection: &Connection) -> bool {
     !matches!(status, Ok(Ok(None)))
 }
 
-/// Returns the address of a member, or why there is none.
+/// Returns the address of a member, or why there is none. Fails if a member runs without a
+/// majority: it may have writes that the backup lacks.
 pub(super) async fn search(
     group: &StoredGroup,
     record: Option<&RecordInfo>,
@@ -132,6 +143,7 @@ pub(super) async fn search(
     let mut asking: FuturesUnordered<_> =
         addresses.into_iter().map(async |it| (it, ask(it).await)).collect();
     let mut causes = BTreeSet::new();
+    let mut is_running = false;
     while let Some((address, answer)) = asking.next().await {
         let cause = match answer {
             Ok((client, Ok(_))) => match group.is_renewed_by(&client).await {
@@ -139,14 +151,18 @@ pub(super) async fn search(
                 Ok(false) => {
                     return Ok(Err(format!(
                         "the group at {address} does not renew this anchor, so the store is a copy, \
-                         or that group cannot reach it"
+                         or that group cannot write it: to ask it, give --endpoints"
                     )));
                 }
                 Err(error) => error.to_string(),
             },
             Ok((_, Err(error))) if is_denial(&error) => return Err(error.into()),
             Ok(_) if need == Need::AnyMember => return Ok(Ok(address.to_owned())),
-            Ok((_, Err(error))) => format!("{address}: {error}"),
+            Ok((_, Err(error))) => {
+                // A member in a crash loop has ended by now.
+                is_running |= survey::ask(builder.clone(), address).await.is_ok();
+                format!("{address}: {error}")
+            }
             Err(_) if !members.iter().any(|it| it == address) => continue,
             Err(failure) => failure.to_string(),
         };
@@ -154,5 +170,12 @@ pub(super) async fn search(
     }
     let causes = Vec::from_iter(causes).join("; ");
     let details = if causes.is_empty() { causes } else { format!(" ({causes})") };
-    Ok(Err(format!("no member serves this command{details}")))
+    let cause = format!("no member serves this command{details}");
+    match is_running {
+        true => Err(Failure::new(Exit::Unavailable, cause).hint(
+            "a member runs, and can recover the group within a permit: try again then. To change \
+             the backup and lose that member's unsaved writes, add --take-over",
+        )),
+        false => Ok(Err(cause)),
+    }
 }

@@ -180,7 +180,15 @@ async fn take_over(
     let mut names = tempfile::Builder::new();
     let file = names.prefix("anchor-").suffix(".backup").tempfile_in(&flags.keep_in);
     let mut file = file.map_err(cannot_keep)?;
-    if group.record().await?.is_none_or(|it| !it.is_closed) {
+    let record = group.record().await?;
+    // With too short a wait, a successor could serve beside the old group.
+    if record.is_none() && std::env::var_os("QUORATE_PERMIT").is_none() {
+        let text = "nothing was changed, because no record says how long a group may still serve";
+        return Err(
+            Failure::usage(text).hint("set QUORATE_PERMIT as for the replicas: 30s by default")
+        );
+    }
+    if record.is_none_or(|it| !it.is_closed) {
         out.note(
             "the group has not ended in order, so the command waits for the end of its permit. \
              Writes that only the folders of replicas have will be lost",

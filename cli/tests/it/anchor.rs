@@ -1,6 +1,6 @@
 //! The commands through an anchor in PostgreSQL, with and without a running replica.
 
-use crate::kit::{Ran, Running, quorate, run, run_with_input};
+use crate::kit::{Ran, Running, quorate, run, run_with_input, wait_for};
 use quorate_test_kit::{Postgres, free_address};
 use rustix::process::Signal;
 use std::process::Command;
@@ -90,6 +90,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     assert_eq!(service.mode(), "4");
     service.store.stop().await;
     let direct = format!("config set mode 5 --timeout 3s --endpoints {}", service.address);
+    service.run(&format!("{direct} --take-over")).exits(2, "remove --endpoints");
     service.run(&direct).exits(12, "in force, but not saved");
 }
 
@@ -123,9 +124,29 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     assert_eq!(as_root("config get mode").ok().stdout, "1");
 
     service.store.execute("UPDATE quorate_anchor SET content = 'damaged'");
+    run(service.command("anchor accept-loss").env_remove("QUORATE_PERMIT"))
+        .exits(2, "30s by default");
     service.run("anchor accept-loss").exits(0, "without data");
     let replica = service.start();
     service.run("get mode").exits(3, "no key");
     stop(replica);
+    service.store.stop().await;
+}
+
+#[tokio::test]
+async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_store() {
+    let mut service = Service::new().await;
+    let _replica = service.start();
+    service.run("config set mode 1").ok();
+    service.store.execute(
+        "CREATE SCHEMA moved; ALTER TABLE quorate_anchor SET SCHEMA moved;
+         CREATE TABLE quorate_anchor ()",
+    );
+    let direct = format!("get mode --timeout 2s --endpoints {}", service.address);
+    wait_for("the end of the permit", || service.run(&direct).stdout.is_empty());
+    let moved = service.store.url() + "?options=-csearch_path%3Dmoved";
+    for words in ["config set mode 2 --timeout 3s", "get mode --timeout 3s"] {
+        run(service.command(words).env("QUORATE_ANCHOR", &moved)).exits(4, "a member runs");
+    }
     service.store.stop().await;
 }

@@ -190,7 +190,12 @@ impl Saver<'_> {
         let backup = self.anchor.backup_at(position, data);
         // A write that fails may have replaced the earlier backup.
         self.written = None;
-        self.store(&backup).await.map_err(|error| self.anchor.explain(error).to_string())?;
+        if let Err(error) = self.store(&backup).await {
+            // A store that refuses a large backup must not get it again each second.
+            let cost = Duration::from_secs_f64(bytes as f64 / BUDGET_BYTES_PER_SECOND);
+            self.next_examination = began + cost.min(self.anchor.permit / 2);
+            return Err(self.anchor.explain(error).to_string());
+        }
         point(Point::BackupStored);
         self.kept = Some(backup);
         self.written = Some(WrittenBackup { position, digest: excerpt.digest, same_until });

@@ -176,7 +176,7 @@ impl StoredGroup {
             }
             _ => Err(error),
         };
-        // The leader writes the backup first. In the other order, it could seem to lack writes.
+        // Read the record first. A backup that was read before a save would seem to lack writes.
         let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
         let object = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
         let decoded = object.as_ref().map(|it| AnchorBackup::decode(it, &self.name)).transpose();

@@ -74,7 +74,7 @@ impl AnchoredWork {
                 self.done.lock().unwrap().saved.push(ack);
                 Ok(())
             }
-            // A replica has claimed the record while the tool was paused.
+            // The takeover may fail: a pause of its process lets a replica claim the record.
             Err(error) if error.kind() == ErrorKind::Conflict || error.may_have_applied() => Ok(()),
             Err(error) => Err(error),
         };

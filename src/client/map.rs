@@ -53,13 +53,14 @@ pub struct Map<T> {
     client: Client,
     prefix: Bytes,
     codec: Codec,
+    keeps_unknown_fields: bool,
     _of: PhantomData<fn() -> T>,
 }
 
 impl<T> Clone for Map<T> {
     fn clone(&self) -> Self {
         let (client, prefix) = (self.client.clone(), self.prefix.clone());
-        Self { client, prefix, codec: self.codec, _of: PhantomData }
+        Self { client, prefix, ..*self }
     }
 }
 
@@ -85,7 +86,13 @@ impl Client {
     /// ```
     pub fn map<T>(&self, prefix: impl AsRef<[u8]>) -> Map<T> {
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
-        Map { client: self.clone(), prefix, codec: Codec::default(), _of: PhantomData }
+        Map {
+            client: self.clone(),
+            prefix,
+            codec: Codec::default(),
+            keeps_unknown_fields: true,
+            _of: PhantomData,
+        }
     }
 }
 
@@ -100,6 +107,13 @@ impl<T> Map<T> {
     #[must_use]
     pub fn codec(self, codec: Codec) -> Self {
         Self { codec, ..self }
+    }
+
+    /// Lets [`update`](Self::update) and [`put_in`](Self::put_in) replace a value whole, as
+    /// [`put`](Self::put) does. Use it for a migration that removes a field.
+    #[must_use]
+    pub fn drop_unknown_fields(self) -> Self {
+        Self { keeps_unknown_fields: false, ..self }
     }
 
     /// The client, the prefix and the codec of the map.
@@ -129,8 +143,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Dropping the future has no effect.
     pub async fn get(&self, key: &str) -> Result<Option<T>> {
         let found = self.client.get(self.key(key)).await?;
-        self.report_unknown_fields(found.as_slice());
-        found.map(|kv| self.codec.decode(&kv.key, &kv.value)).transpose()
+        found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
     /// Replaces the whole value, and returns the revision of the write. [`update`](Self::update)
@@ -315,11 +328,10 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Dropping the future has no effect.
     pub async fn entries(&self) -> Result<Vec<(String, T)>> {
         let (entries, _) = self.client.range(KeyRange::prefix(&self.prefix)).read_all().await?;
-        self.report_unknown_fields(&entries);
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;
-            Ok((name, self.codec.decode(&kv.key, &kv.value)?))
+            Ok((name, self.decode_entry(kv)?))
         });
         named.collect()
     }
@@ -353,18 +365,20 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
 
 impl<T: Serialize + DeserializeOwned> Map<T> {
     /// `put` does not read the stored value, so the read before it has to warn.
-    pub(super) fn report_unknown_fields(&self, entries: &[KeyValue]) {
+    pub(super) fn decode_entry(&self, kv: &KeyValue) -> Result<T> {
         let message = "an entry has unknown fields, which `put` drops and `update` keeps";
         if !self.client.sender().runtime().warnings().is_due(message, &self.prefix) {
-            return;
+            return self.codec.decode(&kv.key, &kv.value);
         }
-        let mut each = entries.iter().map(|kv| (kv, self.codec.unknown_fields::<T>(&kv.value)));
-        if let Some((kv, fields)) = each.find(|(_, fields)| !fields.is_empty()) {
-            self.warn_of_fields(message, &kv.key, &fields);
+        let (value, ignored) = self.codec.decode_with_ignored(&kv.key, &kv.value)?;
+        if !ignored.is_empty() {
+            self.warn_of_fields(message, &kv.key, &ignored);
         }
+        Ok(value)
     }
 
     pub(super) fn encode_change(&self, key: &[u8], value: &T, stored: &[u8]) -> Result<Bytes> {
+        let stored = if self.keeps_unknown_fields { stored } else { b"" };
         let (encoded, dropped) = self.codec.encode_over(value, stored)?;
         if !dropped.is_empty() {
             self.warn_of_fields("a write drops unknown fields of an entry", key, &dropped);

@@ -5,6 +5,7 @@
 //! | [`Codec::Json`] | yes | yes, with a default | each value contains the field names |
 //! | [`Codec::Bincode`] | no | no: use another key | only the values |
 
+mod parts;
 mod scan;
 mod text;
 mod unknown;
@@ -16,8 +17,9 @@ use bytes::Bytes;
 use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::any::type_name;
-use std::panic::catch_unwind;
-use unknown::UnknownFields;
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use unknown::{DECODINGS_MAX, MARK};
 
 /// How typed values are stored.
 ///
@@ -68,6 +70,9 @@ const READ_STACK_MAX: usize = 1536 * 1024;
 /// `READ_STACK_MAX`, so that a stored value is also readable by another build of the program that needs more stack.
 /// JSON needs no such margin, because its nesting is limited to 127 levels.
 const WRITE_STACK_MAX: usize = 512 * 1024;
+
+/// Receives the name and the path of each field that a type ignores.
+type IgnoredFields<'a> = Option<&'a mut Vec<(String, String)>>;
 
 impl Codec {
     /// Encodes a value whose type may not implement `Deserialize`, so the value cannot be read back to check that
@@ -148,11 +153,30 @@ impl Codec {
         self.read(value, READ_STACK_MAX).map_err(|why| wrong_type(key, &why))
     }
 
-    /// The paths of the fields in `stored` that `T` ignores, such as `limits.burts`. There are none
-    /// with bincode, and if `stored` is no `T`. Keys of maps above a field can appear as `*`.
+    /// Like [`decode`](Self::decode), and also returns the paths of the fields that `T` ignores,
+    /// such as `limits.burts`. Keys of maps above a field can appear as `*`.
     ///
-    /// To tell whether `T` reads a field that it does not write, this decodes `stored` with a value
-    /// of the wrong type in that field. A hand-written `Deserialize` should return an error then.
+    /// serde cannot tell that with bincode, in a struct with `flatten`, in untagged and internally
+    /// tagged enums, and in a type that first reads a `serde_json::Value`.
+    ///
+    /// # Errors
+    ///
+    /// As for `decode`.
+    pub fn decode_with_ignored<T: DeserializeOwned>(
+        self,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(T, Vec<String>)> {
+        let mut ignored = Vec::new();
+        let read = self.read_noting(value, READ_STACK_MAX, Some(&mut ignored));
+        Ok((read.map_err(|it| wrong_type(key, &it))?, ignored.into_iter().map(|it| it.1).collect()))
+    }
+
+    /// The paths of all fields in `stored` that `T` ignores, also where
+    /// [serde cannot tell](Self::decode_with_ignored). There are none if `stored` is no `T`.
+    ///
+    /// This is for a strict check, and is slow. For each field that `T` does not write back, it
+    /// decodes `stored` with that field repeated.
     ///
     /// ```
     /// #[derive(serde::Serialize, serde::Deserialize)]
@@ -169,13 +193,16 @@ impl Codec {
     /// ```
     #[must_use]
     pub fn unknown_fields<T: Serialize + DeserializeOwned>(self, stored: &[u8]) -> Vec<String> {
-        let stored = self.json_text(stored);
-        let found = stored.as_ref().and_then(|it| UnknownFields::find(it, &round_trip::<T>));
-        found.map(UnknownFields::into_paths).unwrap_or_default()
+        let unread = self.json_text(stored).map(|it| unknown::unread_fields(&it, round_trip::<T>));
+        let listed = BTreeSet::from_iter(unread.iter().flatten());
+        let mut paths = self.decode_with_ignored::<T>(b"", stored).map_or(Vec::new(), |it| it.1);
+        paths.retain(|it| !listed.contains(it));
+        [paths, unread.unwrap_or_default()].concat()
     }
 
-    /// Encodes a value that replaces `stored`, and keeps the [unknown fields](Self::unknown_fields)
-    /// of `stored`. Also returns the paths of those that are dropped, for example because `value`
+    /// Encodes a value that replaces `stored`, and keeps the fields of `stored` that serde
+    /// [reports as ignored](Self::decode_with_ignored). The result decodes as `value` alone would.
+    /// Also returns the paths of the unknown fields that are dropped, for example because `value`
     /// no longer has the object around them, or `stored` is no `T`.
     ///
     /// # Errors
@@ -187,15 +214,28 @@ impl Codec {
         stored: &[u8],
     ) -> Result<(Bytes, Vec<String>)> {
         let new = self.encode_readable(value)?;
-        let merge = |stored: String| {
-            let new = str::from_utf8(&new).ok()?;
-            Some(match UnknownFields::find(&stored, &round_trip::<T>) {
-                Some(unknown) => unknown.add_to(new),
-                None => (None, unknown::removed_fields(&stored, new)),
-            })
+        let (Some(old), Ok(text)) = (self.json_text(stored), str::from_utf8(&new)) else {
+            return Ok((new, Vec::new()));
         };
-        let (merged, dropped) = self.json_text(stored).and_then(merge).unwrap_or_default();
-        Ok((merged.map_or(new, Bytes::from), dropped))
+        let mut ignored = Vec::new();
+        let known = self.read_noting::<T>(stored, READ_STACK_MAX, Some(&mut ignored));
+        let known = known.ok().and_then(|it| to_json(&it)).unwrap_or_else(|| text.to_owned());
+        let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
+        let mut kept = BTreeSet::new();
+        let mut keeps = |name: &str, it: &str| ignored.contains(name) && kept.insert(it.as_ptr());
+        let merged = unknown::merge([&old, &known, text], &mut keeps);
+        // A field can have a meaning in the new value, for example in another variant of an enum.
+        let meaning = |json: &str| round_trip::<T>(json).as_deref().map(unknown::unordered);
+        let is_good = !kept.is_empty()
+            && merged.matches(&format!("\":{MARK}")).count() <= DECODINGS_MAX
+            && meaning(&merged) == meaning(text);
+        let mut lost = unknown::lost_fields(&old, &known, "");
+        lost.retain(|it| ignored.contains(&it.name) || !it.is_explained);
+        lost.retain(|it| !(is_good && kept.contains(&it.value.as_ptr())));
+        Ok((
+            if is_good { merged.into() } else { new },
+            lost.into_iter().map(|it| it.path).collect(),
+        ))
     }
 
     /// `None` unless `stored` is JSON that can have fields.
@@ -253,17 +293,38 @@ impl Codec {
 
     /// Returns the decoded value, or an error message. The message contains no data of the value, which may be secret.
     fn read<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
+        self.read_noting(stored, stack, None)
+    }
+
+    fn read_noting<T: DeserializeOwned>(
+        self,
+        stored: &[u8],
+        stack: usize,
+        ignored: IgnoredFields<'_>,
+    ) -> Result<T, String> {
         // The application's `Deserialize` may panic on a value that an operator has stored. That must not end the task
         // that keeps a `Config` or a `Mirror` current.
-        catch_unwind(|| self.deserialize(stored, stack))
+        catch_unwind(AssertUnwindSafe(|| self.deserialize(stored, stack, ignored)))
             .unwrap_or_else(|_| Err(format!("decoding it as a {} has panicked", type_name::<T>())))
     }
 
-    fn deserialize<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
+    fn deserialize<T: DeserializeOwned>(
+        self,
+        stored: &[u8],
+        stack: usize,
+        mut ignored: IgnoredFields<'_>,
+    ) -> Result<T, String> {
         match self {
             Self::Json => {
-                let json = text::to_utf8(stored);
-                serde_json::from_slice(&json).or_else(|error| {
+                let mut json = text::to_utf8(stored);
+                let mut read = from_json(&json, ignored.as_deref_mut());
+                for _ in 0..DECODINGS_MAX {
+                    let Err(error) = &read else { break };
+                    let Some(newer) = unknown::without_outdated(&json, error) else { break };
+                    json = newer.into_bytes().into();
+                    read = from_json(&json, ignored.as_deref_mut());
+                }
+                read.or_else(|error| {
                     let again =
                         if NUMBERS_ARE_TEXT { from_plain_numbers(&json, &error) } else { None };
                     again.ok_or_else(|| text::describe_json_error(&json, &error))
@@ -312,10 +373,32 @@ pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
     Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX).map(drop)
 }
 
+fn from_json<T: DeserializeOwned>(
+    json: &[u8],
+    ignored: IgnoredFields<'_>,
+) -> serde_json::Result<T> {
+    if let Some(ignored) = ignored
+        && let Ok(text) = str::from_utf8(json)
+    {
+        let mut reader = serde_json::Deserializer::from_str(text);
+        match serde_ignored::deserialize(&mut reader, |it| {
+            ignored.extend(unknown::ignored_field(&it))
+        }) {
+            Ok(value) => return reader.end().map(|()| value),
+            // The value may still be good: serde_ignored refuses a map with floats as keys.
+            Err(_) => ignored.clear(),
+        }
+    }
+    serde_json::from_slice(json)
+}
+
 fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
-    let encode =
-        || Codec::Json.written(&Codec::Json.deserialize::<T>(json.as_bytes(), READ_STACK_MAX)?);
-    String::from_utf8(catch_unwind(encode).ok()?.ok()?).ok()
+    to_json(&Codec::Json.read::<T>(json.as_bytes(), READ_STACK_MAX).ok()?)
+}
+
+fn to_json<T: Serialize>(value: &T) -> Option<String> {
+    String::from_utf8(catch_unwind(AssertUnwindSafe(|| Codec::Json.written(value))).ok()?.ok()?)
+        .ok()
 }
 
 /// Retries a failed decoding with all numbers converted to `u64`, `i64` or `f64`. With its feature

@@ -42,9 +42,8 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Dropping the future has no effect.
     pub async fn get_in(&self, tx: &mut Transaction, key: &str) -> Result<Option<T>> {
         let found = tx.get(self.key_in(tx, key)?).await?;
-        self.report_unknown_fields(found.as_slice());
         tx.typed_reads.extend(found.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
-        found.map(|kv| self.parts().2.decode(&kv.key, &kv.value)).transpose()
+        found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
     /// Like [`entries`](Self::entries), as part of a transaction.
@@ -59,12 +58,11 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     pub async fn entries_in(&self, tx: &mut Transaction) -> Result<Vec<(String, T)>> {
         let prefix = self.key_in(tx, "")?;
         let entries = tx.range(KeyRange::prefix(&prefix)).await?;
-        self.report_unknown_fields(&entries);
         tx.typed_reads.extend(entries.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;
-            Ok((name, self.parts().2.decode(&kv.key, &kv.value)?))
+            Ok((name, self.decode_entry(kv)?))
         });
         named.collect()
     }

@@ -3,6 +3,7 @@
 //! Invariant: an error text never reveals the content of a value, which may be secret. The text can contain names of
 //! types, fields and variants, because these belong to the program.
 
+use super::parts::{JsonStep, inner_path, parts_around};
 use serde_json::error::Category;
 use std::borrow::Cow;
 
@@ -45,7 +46,12 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
         // instead.
         return match serde_json::from_str::<serde::de::IgnoredAny>(json) {
             Err(syntax) => describe_json_error(json.as_bytes(), &syntax),
-            Ok(_) => redact(text, |text| text.is_in_json(json)) + &location,
+            Ok(_) => {
+                // An unknown field is no part of the program, and a missing one is in the text.
+                let field = field_at(json, line, column).filter(|_| !text.contains(" field `"));
+                let field = field.map(|it| format!(", in `{it}`")).unwrap_or_default();
+                redact(text, |text| text.is_in_json(json)) + &location + &field
+            }
         };
     }
     let text = pasted_character(json, line, column)
@@ -64,6 +70,19 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
         _ => text,
     };
     format!("it is not JSON: {found}{location}")
+}
+
+/// The path of the innermost field at this position of valid JSON.
+fn field_at(json: &str, line: usize, column: usize) -> Option<String> {
+    let at = json.lines().nth(line.checked_sub(1)?)?.get(column..)?;
+    let mut path = String::new();
+    for (step, _) in parts_around(json, at) {
+        path = match step {
+            JsonStep::Field(name) => inner_path(&path, &name),
+            JsonStep::Item(index) => format!("{path}{index}."),
+        };
+    }
+    path.pop().map(|_| path)
 }
 
 /// Names the character at the position of a syntax error, if a reader would not see its fault.

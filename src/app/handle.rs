@@ -9,6 +9,7 @@ use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::GroupEvents;
 use crate::poison::IgnorePoison;
+use crate::recipes::config::{OpenConfigs, ReadSavedKeys};
 use crate::recipes::{
     ConfigBuilder, LeaderView, Leadership, LockGuard, Shard, ShardOwners, may_pass, revoke_lost,
 };
@@ -26,6 +27,11 @@ use tokio::time::sleep;
 
 /// The pause between two looks at this process's memory, while a call waits for a change there.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+tokio::task_local! {
+    /// Set while the work of a leader, a shard or a job is polled.
+    pub(super) static IN_WORK: ();
+}
 
 /// A service that runs in a group. Clone it into tasks and handlers.
 /// [A service](crate::_docs::service) explains it.
@@ -67,6 +73,7 @@ pub(super) struct AppState {
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) elections: Mutex<BTreeMap<String, Arc<KnownElection>>>,
     pub(super) shards: Mutex<BTreeMap<String, Arc<KnownShards>>>,
+    pub(super) configs: Arc<OpenConfigs>,
     session: Mutex<Option<Session>>,
     /// Held while a session is opened, so that all callers share one attempt and one warning.
     opening: tokio::sync::Mutex<LoggedCondition>,
@@ -100,7 +107,12 @@ impl fmt::Display for ServiceStops {
 impl std::error::Error for ServiceStops {}
 
 impl App {
-    pub(super) fn new(settings: AppSettings, runtime: Handle, client: Client) -> Self {
+    pub(super) fn new(
+        settings: AppSettings,
+        runtime: Handle,
+        client: Client,
+        read_saved: Option<ReadSavedKeys>,
+    ) -> Self {
         let awaited = Awaited::default();
         awaited.set("the process is starting".to_owned());
         Self(Arc::new(AppState {
@@ -115,6 +127,7 @@ impl App {
             watchdog: Arc::default(),
             elections: Mutex::default(),
             shards: Mutex::default(),
+            configs: Arc::new(OpenConfigs { read_saved, ..OpenConfigs::default() }),
             session: Mutex::default(),
             opening: LoggedCondition::new(Duration::from_secs(30)).into(),
         }))
@@ -226,12 +239,20 @@ impl App {
     /// Opens a configuration, as [`Client::config_with`] with
     /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
     /// with [`Closed`](Reason::Closed).
+    ///
+    /// - While no group serves, it opens from the anchor's backup. Work waits for the group's value.
+    /// - If the process refuses the stored value, and has only its default or an outdated value, it
+    ///   is not ready and does no work. [`allow_fallback`](ConfigBuilder::allow_fallback) lets it.
+    ///   Inside of supervised work, opening then fails with [`ValueRefused`](Reason::ValueRefused).
+    /// - [`Client::config_uses`] shows which value the process uses.
     pub fn config<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
     where
         T: Serialize + DeserializeOwned + Send + Sync + 'static,
     {
         let builder = self.client().config_with(key, default).open_in_outage();
-        builder.unless(self.0.is_stopping.subscribe(), stop_error())
+        builder
+            .of_service(Arc::clone(&self.0.configs), IN_WORK.try_with(|()| ()).is_ok())
+            .unless(self.0.is_stopping.subscribe(), stop_error())
     }
 
     /// Asks the service to stop in order. Does not wait.
@@ -288,12 +309,13 @@ impl App {
     ///
     /// The reason why a rolling update has to wait for this process. A replica or a remote client
     /// that has once been served stays ready in an outage, until it stops. A fixed member is ready
-    /// while it votes in a group that works.
+    /// while it votes in a group that works. A [configuration](Self::config) can be a reason too.
     pub fn readiness(&self) -> Result<()> {
         let starting = || Some(format!("not ready: {}", self.0.awaited.get()));
+        let of_participant = self.look(Participant::unreadiness).unwrap_or_else(starting);
         answer(match self.is_stopping() {
             true => Some(format!("not ready: {ServiceStops}")),
-            false => self.look(Participant::unreadiness).unwrap_or_else(starting),
+            false => self.unreadiness_with_configs(of_participant),
         })
     }
 
@@ -340,7 +362,7 @@ impl App {
         }
     }
 
-    fn look<T>(&self, read: fn(&Participant) -> T) -> Option<T> {
+    pub(super) fn look<T>(&self, read: fn(&Participant) -> T) -> Option<T> {
         self.0.participant.borrow().as_deref().map(read)
     }
 

@@ -6,6 +6,7 @@ use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::{GroupEvents, Node, NodeOptions, Replica, StartMode};
+use crate::recipes::config::ReadSavedKeys;
 use crate::types::{Health, Status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -78,6 +79,24 @@ impl Participant {
             Self::Node(node, _) => node.events(),
             Self::Remote(..) => GroupEvents::of(None),
         }
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        !matches!(self, Self::Replica(replica) if !replica.has_joined())
+    }
+
+    /// The address under which the group lists this process, whenever it is a member.
+    pub(super) fn member_address(&self) -> Option<String> {
+        if let Self::Replica(replica) = self {
+            return replica.address();
+        }
+        let Status { id, members, .. } = self.status()?;
+        members.into_iter().find(|it| it.0 == id).map(|it| it.1)
+    }
+
+    pub(super) fn saved_keys(&self) -> Option<ReadSavedKeys> {
+        let Self::Replica(replica) = self else { return None };
+        Some(Box::new(replica.saved_keys()?))
     }
 
     /// Why a rolling update has to wait for this process, if it does.

@@ -127,11 +127,11 @@ impl RunningApp {
         }
         let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
             let relay = RelayClient::new(runtime.clone());
-            let app = App::new(settings, runtime, relay.client.clone());
+            let app = App::new(settings, runtime, relay.client.clone(), None);
             Self { app, stops, unstarted: Some(mode), relay: Some(relay), background: Vec::new() }
         } else {
             let participant = Participant::start(mode, &Awaited::default()).await?;
-            let app = App::new(settings, runtime, participant.client());
+            let app = App::new(settings, runtime, participant.client(), participant.saved_keys());
             let mut running =
                 Self { app, stops, unstarted: None, relay: None, background: Vec::new() };
             running.adopt(participant);
@@ -156,6 +156,8 @@ impl RunningApp {
         let watchdog = Arc::clone(&state.watchdog).run(state.settings.time_to_live, holders);
         self.background.push(client.spawn(watchdog));
         state.participant.send_replace(Some(Arc::new(participant)));
+        self.background.push(client.spawn(self.app.clone().log_blocking_configs()));
+        self.background.push(client.spawn(self.app.clone().report_configs()));
     }
 
     /// Returns when the service stops and its supervised work has ended.

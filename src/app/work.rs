@@ -5,7 +5,7 @@
 //!     ▲─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 
-use super::handle::{App, KnownShards};
+use super::handle::{App, IN_WORK, KnownShards};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
@@ -29,12 +29,12 @@ const MOVES_JOINED: Duration = Duration::from_millis(500);
 
 /// The application's work for the guard `G`. An error or a panic has become text, so that the
 /// supervisor cannot take an error of the work for one of the recipe.
-struct BoxedWork<G>(Arc<dyn Fn(Arc<G>) -> WorkFuture + Send + Sync>);
+struct BoxedWork<G>(Arc<dyn Fn(Arc<G>) -> WorkFuture + Send + Sync>, App);
 type WorkFuture = BoxFuture<'static, Result<(), String>>;
 
 impl<G> Clone for BoxedWork<G> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self(Arc::clone(&self.0), self.1.clone())
     }
 }
 
@@ -76,7 +76,7 @@ impl App {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<AnyError>,
     {
-        self.supervise(name.into(), Supervised::Leader(boxed_work(state, work)));
+        self.supervise(name.into(), Supervised::Leader(boxed_work(self, state, work)));
     }
 
     /// Takes part in the [set of `count` shards](crate::recipes::shards) with this name, and calls
@@ -96,7 +96,7 @@ impl App {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<AnyError>,
     {
-        self.supervise(name.into(), Supervised::Shards(count, boxed_work(state, work)));
+        self.supervise(name.into(), Supervised::Shards(count, boxed_work(self, state, work)));
     }
 
     /// Calls `work` for each slot of the [job](crate::recipes::job), in one of the processes.
@@ -114,7 +114,10 @@ impl App {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<AnyError>,
     {
-        self.supervise(name.into(), Supervised::Job(Box::new(schedule), boxed_work(state, work)));
+        self.supervise(
+            name.into(),
+            Supervised::Job(Box::new(schedule), boxed_work(self, state, work)),
+        );
     }
 
     fn supervise(&self, name: String, work: Supervised) {
@@ -154,6 +157,7 @@ impl App {
     }
 
     async fn attempt(&self, name: &str, work: Supervised) -> Result<()> {
+        self.unless_stopping(self.until_configured()).await?;
         let session = self.session().await?;
         match work {
             Supervised::Leader(work) => lead(self.clone(), session, name.to_owned(), work).await,
@@ -163,7 +167,7 @@ impl App {
             Supervised::Job(schedule, work) => {
                 let job =
                     session.job(name, *schedule).metrics_label(name).late_after_failure(PAUSE_MIN);
-                job.run_until(self.address().to_owned(), self.stopping(), async move |run| {
+                job.run_until(self.address().to_owned(), self.work_stopping(), async move |run| {
                     work.call(run).await
                 })
                 .await
@@ -173,6 +177,7 @@ impl App {
 }
 
 fn boxed_work<S, G, F, E>(
+    app: &App,
     state: S,
     work: impl Fn(S, Arc<G>) -> F + Send + Sync + 'static,
 ) -> BoxedWork<G>
@@ -182,15 +187,19 @@ where
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: Into<AnyError>,
 {
-    BoxedWork(Arc::new(move |guard| {
+    let boxed = move |guard| -> WorkFuture {
         let working = work(state.clone(), guard);
         Box::pin(async move { working.await.map_err(|error| with_causes(&*error.into())) })
-    }))
+    };
+    BoxedWork(Arc::new(boxed), app.clone())
 }
 
 impl<G> BoxedWork<G> {
     async fn call(&self, guard: Arc<G>) -> Result<(), String> {
-        let ended = AssertUnwindSafe(async { self.0(guard).await }).catch_unwind().await;
+        // The application may have opened a configuration since the start of the attempt.
+        self.1.check_configs().await?;
+        let work = IN_WORK.scope((), async { self.0(guard).await });
+        let ended = AssertUnwindSafe(work).catch_unwind().await;
         ended.unwrap_or_else(|panic| Err(format!("it has panicked: {}", panic_text(&*panic))))
     }
 }
@@ -204,7 +213,10 @@ async fn lead(app: App, session: Session, name: String, work: BoxedWork<Leadersh
         *known.own.lock().ignore_poison() = Arc::downgrade(&lead);
         work.call(lead).await
     };
-    election.run_as_leader_until(app.address().to_owned(), app.stopping(), term).await.map(drop)
+    election
+        .run_as_leader_until(app.address().to_owned(), app.work_stopping(), term)
+        .await
+        .map(drop)
 }
 
 async fn own(
@@ -224,7 +236,7 @@ async fn own(
         let _listed = ListedShard(Arc::clone(&known), shard.index());
         work.call(shard).await
     };
-    shards.own_until(app.address().to_owned(), app.stopping(), listed_work).await
+    shards.own_until(app.address().to_owned(), app.work_stopping(), listed_work).await
 }
 
 /// Takes a shard off the list when its work ends or is dropped.

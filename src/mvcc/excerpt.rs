@@ -8,13 +8,16 @@ use super::backup::{BackupOrigin, BackupVerifier};
 use super::hash;
 use super::head::Head;
 use super::policy::PolicyRow;
-use super::records::{Format, Image, KeyChange, LeaseRow, MetaRow, StoredValue, Table, TableRow};
-use super::snapshot::{MAGIC, ROW_HEADER_BYTES, TRAILER, VERSION, write_row};
+use super::read::key_value;
+use super::records::{
+    Format, Image, KeyChange, LargeValue, LeaseRow, MetaRow, StoredValue, Table, TableRow,
+};
+use super::snapshot::{MAGIC, ROW_HEADER_BYTES, SnapshotRow, TRAILER, VERSION, write_row};
 use super::tables;
 use super::view::View;
 use crate::api::Position;
 use crate::error::Fault;
-use crate::types::{AnchorUsage, LeaseId};
+use crate::types::{AnchorUsage, KeyValue, LeaseId};
 use bytes::{BufMut, Bytes, BytesMut};
 use selection::{RowSelection, RowSizes};
 use std::collections::BTreeMap;
@@ -192,4 +195,30 @@ impl View {
         rows.encode(Head::KEY, &head);
         Ok(rows)
     }
+}
+
+/// The current keys in a backup.
+pub(crate) fn keys_of_backup(backup: &[u8]) -> Result<BTreeMap<Bytes, KeyValue>, Fault> {
+    let mut keys = BTreeMap::new();
+    let mut verifier = BackupVerifier::new();
+    verifier.push(backup, |SnapshotRow { table, key, row }| {
+        if *table == Table::Latest {
+            let image = Image::decode(key, row)?;
+            let value = match &image.value {
+                StoredValue::Inline(value) => value.clone(),
+                StoredValue::Large { .. } => Bytes::new(),
+            };
+            keys.insert(key.clone(), key_value(key.clone(), &image, value));
+        } else if *table == Table::Values {
+            let large = LargeValue::decode(key, row)?;
+            let written = tables::parse_position_key(key).map(|it| it.revision);
+            if let Some(entry) =
+                keys.get_mut(&large.key).filter(|it| Some(it.mod_revision) == written)
+            {
+                entry.value = large.value;
+            }
+        }
+        Ok(())
+    })?;
+    verifier.info().map(|_| keys)
 }

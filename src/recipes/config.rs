@@ -18,14 +18,21 @@
 
 mod builder;
 mod derived;
+mod earlier_value;
 mod handle;
 mod history;
 mod local;
+mod open_configs;
+mod reload;
 mod rules;
+mod uses;
 
 pub use builder::ConfigBuilder;
 pub use derived::Derived;
 pub use handle::{Config, ConfigVersion};
+pub(crate) use open_configs::{OpenConfigs, ReadSavedKeys};
+pub(crate) use uses::reports_prefix;
+pub use uses::{ConfigRefusal, ConfigUse};
 
 #[cfg(test)]
 mod tests;

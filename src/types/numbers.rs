@@ -40,6 +40,7 @@ number! {
     /// let read_at = Revision::from(7);
     /// assert_eq!(read_at.next().get(), 8); // where to watch from after a read at 7
     /// ```
+    #[derive(Default)]
     Revision
 }
 number! {

@@ -26,7 +26,7 @@ def with_anchor(name):
 
 
 BY_NAME = {with_anchor(name): goal for goal in GOALS for name in goal.scenarios.split()}
-ALL = ["large-config", "bad-value+anchor", *BY_NAME, "conformance", "gain-anchor"]
+ALL = ["large-config", "bad-value+anchor", "refused-config+anchor", *BY_NAME, "conformance", "gain-anchor"]
 
 
 def of(name):

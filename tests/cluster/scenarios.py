@@ -292,6 +292,18 @@ def crash_at_once(trial):
 
 
 @scenario()
+def refused_config(trial):
+    trial.start()
+    trial.quorate("config", "set", "counter/settings", '{"step":2}', "--wait")
+    old_pods = trial.pods()
+    trial.kubectl("set", "env", trial.workload, "STEP_MAX=1")
+    check_that_rollout_stops(trial, old_pods, DNS_CACHE_SECONDS + 10)
+    if "above STEP_MAX" not in trial.quorate("get", "--prefix", "quorate/config-use/"):
+        raise Failure("the new pod does not report its refusal")
+    trial.undo()
+
+
+@scenario()
 def dropped_packets(trial):
     trial.start()
     old_pods = trial.pods()

@@ -21,6 +21,7 @@ mod saves;
 mod service;
 mod shards;
 mod stored_values;
+mod switches;
 mod transact;
 mod versions;
 mod waiting;

@@ -5,6 +5,8 @@ use quorate::{Client, Codec, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::Ipv6Addr;
+use std::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,6 +61,9 @@ fn unknown_fields_are_found_at_any_depth_and_aliases_and_omitted_fields_are_know
         "tenants":{"sk-123":{"rate":1,"c":{"d":1}}}} "#;
     let found = Codec::Json.unknown_fields::<Rich>(format!("\u{feff}{stored}").as_bytes());
     assert_eq!(found, ["former.a", "b", "tagged.0.key", "tenants.*.c"]);
+    let (_, reported) = Codec::Json.decode_with_ignored::<Rich>(b"", stored.as_bytes()).unwrap();
+    assert_eq!(reported, ["former.a", "tenants.*.c"]);
+    assert!(Codec::Json.unknown_fields::<BTreeMap<Ipv6Addr, u8>>(br#"{"0::1":1}"#).is_empty());
     assert!(Codec::Json.unknown_fields::<serde_json::Value>(stored.as_bytes()).is_empty());
 
     let many = format!("[{}]", vec![r#"{"omitted":null,"new":1}"#; 5000].join(","));
@@ -176,7 +181,7 @@ async fn the_same_bytes_cause_no_reload_no_copy_and_no_conflict() {
         timeout(SECOND, derived.changed()).await.unwrap_err();
         assert_eq!(derived.revision(), limit.revision());
         let copies = async || client.range(quorate::KeyRange::prefix("quorate/config/")).await;
-        assert_eq!(copies().await?.count, 2);
+        assert_eq!(copies().await?.count, 3, "two copies, and the revision of the last rewrite");
         assert!(limit.set_if(&2, first).await?);
         limit.set(&1).await?;
         assert!(!limit.set_if(&3, first).await?, "the value was another one in between");
@@ -199,7 +204,7 @@ async fn a_process_reads_its_own_write_and_a_late_event_does_not_undo_it() {
     let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
     // The check of this value holds the watch back until the gate is dropped.
     let (gate, wait) = std::sync::mpsc::channel::<()>();
-    let wait = std::sync::Mutex::new(wait);
+    let wait = Mutex::new(wait);
     let (checked, mut has_checked) = tokio::sync::watch::channel(0);
     let check = move |value: &u32| {
         checked.send_replace(*value);
@@ -238,13 +243,104 @@ async fn concurrent_writes_of_the_same_bytes_do_not_conflict() {
 #[tokio::test]
 async fn a_write_of_the_same_bytes_repeats_a_build_that_has_failed() {
     on_a_client(async |client| {
-        let results = std::sync::Mutex::new(vec![Ok(2), Err("the file is missing"), Ok(1)]);
+        let results = Mutex::new(vec![Ok(2), Err("the file is missing"), Ok(1)]);
         let build = move |_: &u32| results.lock().unwrap().pop().unwrap();
         let mut derived = client.config("file", 1).await?.map(build).await?;
         client.put("file", "2").await?;
         timeout(SECOND, derived.changed()).await.unwrap_err();
         client.put("file", "2").await?;
         assert_eq!(*derived.changed().await?, 2);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_read_decodes_once_and_a_type_sees_only_stored_values() {
+    static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "serde_json::Value")]
+    struct Switch {
+        enabled: bool,
+    }
+    impl From<serde_json::Value> for Switch {
+        fn from(it: serde_json::Value) -> Self {
+            SEEN.lock().unwrap().push(it.to_string());
+            Self { enabled: it.get("active").unwrap_or(&it["enabled"]) == true }
+        }
+    }
+    on_a_client(async |client| {
+        let [old, new] = [r#"{"active":true}"#, r#"{"enabled":false}"#];
+        client.put("switch", old).await?;
+        assert!(client.map::<Switch>("").get("switch").await?.unwrap().enabled);
+        assert_eq!(*SEEN.lock().unwrap(), [old]);
+        let switch = client.config("switch", Switch { enabled: false }).await?;
+        switch.set(&Switch { enabled: false }).await?;
+        assert_eq!(client.get("switch").await?.unwrap().value, new);
+        assert!(SEEN.lock().unwrap().iter().all(|it| it == old || it == new));
+        Ok(())
+    })
+    .await;
+}
+
+#[test]
+fn a_renamed_field_keeps_the_last_change_of_either_release() {
+    #[derive(Serialize, Deserialize)]
+    struct One {
+        seats: u32,
+        mail: Option<u32>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Two {
+        seats: u32,
+        #[serde(alias = "mail")]
+        email: Option<u32>,
+    }
+    let email =
+        |it: &str| Codec::Json.decode::<Two>(b"", it.as_bytes()).map(|it| it.email.unwrap());
+    let (stored, dropped) = edited(r#"{"seats":1,"mail":7,"next":1}"#, |it: &mut Two| it.seats = 2);
+    assert_eq!((&*stored, dropped.len()), (r#"{"seats":2,"next":1,"email":7}"#, 0));
+    let stored = edited(&stored, |it: &mut One| it.seats = 3).0;
+    assert_eq!(stored, r#"{"seats":3,"next":1,"email":7}"#);
+    let stored = edited(&stored, |it: &mut One| it.mail = Some(8)).0;
+    let stored = edited(&stored, |it: &mut One| it.seats = 4).0;
+    assert_eq!(email(&stored).unwrap(), 8);
+    assert_eq!(edited(&stored, |_: &mut Two| {}).0, r#"{"seats":4,"next":1,"email":8}"#);
+    for ambiguous in [r#""email":1,"email":2"#, r#""email":1,"mail":2"#, r#""mail":1,"email":2"#] {
+        email(&format!(r#"{{"seats":1,{ambiguous}}}"#)).unwrap_err();
+    }
+}
+
+#[test]
+fn an_error_names_the_field() {
+    for value in ["\"fast\"", "-1", "[1]", "{}", "true", "null"] {
+        let stored = format!("{{\r\n \"tenants\": {{\"sk-1\": {{\"rate\": {value}}}}}}}");
+        let error = Codec::Json.decode::<Rich>(b"", stored.as_bytes()).err().unwrap();
+        assert!(error.to_string().contains("in `tenants.*.rate`"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_can_remove_a_field_wait_for_its_set_and_return_to_a_rewrite() {
+    on_a_client(async |client| {
+        for key in ["a", "b"] {
+            client.put(key, r#"{"rate":1,"password":"x"}"#).await?;
+        }
+        client.map::<Old>("").drop_unknown_fields().update("a", |it| it).await?;
+        client.config("b", Old { rate: 0 }).await?.replace(&Old { rate: 1 }).await?;
+        for key in ["a", "b"] {
+            assert_eq!(client.get(key).await?.unwrap().value, r#"{"rate":1}"#);
+        }
+
+        let mut limit = client.config_with("limit", 100).await?;
+        let rewrite = client.put("limit", "100").await?;
+        assert_eq!(limit.set(&100).await?, rewrite);
+        assert_eq!(*limit.changed().await?, 100);
+        let refused = client.put("limit", "bad").await?;
+        client.compact(limit.set(&1).await?).await?;
+        limit.rollback(refused).await.unwrap_err();
+        limit.rollback(rewrite).await?;
+        assert_eq!(*limit.get(), 100);
         Ok(())
     })
     .await;

@@ -19,8 +19,10 @@ pub struct Settings {
 }
 
 /// Reads the settings, and keeps them current.
-pub async fn settings(app: &App) -> quorate::Result<Config<Settings>> {
-    app.config("counter/settings", Settings { step: 1 }).keep(0).await
+pub async fn settings(app: &App, step_max: u64) -> quorate::Result<Config<Settings>> {
+    let check =
+        move |it: &Settings| (it.step <= step_max).then_some(()).ok_or("step is above STEP_MAX");
+    app.config("counter/settings", Settings { step: 1 }).validate(check).keep(0).await
 }
 
 /// The work of the leader. A step is one transaction, so the work can stop at any moment.

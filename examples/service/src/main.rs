@@ -7,6 +7,7 @@
 //! | `QUORATE_DATA_DIR`, without these two | The process is a member of the group |
 //! | `QUORATE_ENDPOINTS`, without `QUORATE_DATA_DIR` | The process is a remote client |
 //! | `TIME_TO_LIVE_SECONDS` | When another process leads after the leader is killed; 10 by default |
+//! | `STEP_MAX` | The process refuses settings with a larger step; no limit by default |
 //! | `HTTP_LISTEN` | The address of the probes and of `/metrics`; `127.0.0.1:8080` by default |
 //!
 //! The exit code is 0 after SIGTERM or Ctrl-C, and 1 after a failure. A supervisor should then start it again.
@@ -41,6 +42,8 @@ async fn main() -> ExitCode {
 async fn run() -> Result<()> {
     let seconds = variable("TIME_TO_LIVE_SECONDS").map_or(Ok(10), |it| it.parse());
     let seconds = seconds.context("set TIME_TO_LIVE_SECONDS to a whole number")?;
+    let step_max = variable("STEP_MAX").map_or(Ok(u64::MAX), |it| it.parse());
+    let step_max = step_max.context("set STEP_MAX to a whole number")?;
     let mut builder = App::from_vars("counter", variables())?
         .anchors(quorate_anchors::open)
         .stop_on_signals()
@@ -67,7 +70,7 @@ async fn run() -> Result<()> {
         if is_fixed {
             tasks.spawn(learner::advise(app.clone(), options.heartbeat, probed.advice.clone()));
         }
-        let settings = counter::settings(&app).await?;
+        let settings = counter::settings(&app, step_max).await?;
         probed.settings.get_or_init(|| settings.clone());
         app.spawn_leader("counter", (app.clone(), settings), counter::count);
         app.stopping().await;

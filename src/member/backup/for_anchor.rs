@@ -5,7 +5,7 @@ use crate::api::locate::LastEntry;
 use crate::erased::boxed;
 use crate::error::Error;
 use crate::member::local_member::LocalMember;
-pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions};
+pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
 use crate::mvcc::{BackupVerifier, LogPosition};
 use crate::raft::format::position;
 use crate::raft::{LogId, calls, run_blocking};

@@ -16,6 +16,7 @@
 //! | [`rollout`] | whether a rolling update has to wait for this replica |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
 //! | [`route`] | sends the client's calls to the own member or to remote ones |
+//! | [`saved_keys`] | reads the keys in the anchor's backup |
 //! | [`vacancy`] | the port of a replica that is not a member |
 //!
 //! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
@@ -29,6 +30,7 @@ mod pilot;
 mod rollout;
 mod round;
 mod route;
+mod saved_keys;
 mod saver;
 mod vacancy;
 
@@ -396,6 +398,16 @@ impl Replica {
             return restart(cause);
         }
         (shared.rollout.state() == RolloutState::Holds).then(|| shared.awaited.get())
+    }
+
+    /// Whether a working group has served this replica at some time.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.0.shared.rollout.state() == RolloutState::Joined
+    }
+
+    /// A function that reads the keys in the backup, if the replica has an anchor.
+    pub(crate) fn saved_keys(&self) -> Option<impl Fn() -> saved_keys::SavedKeysRead + use<>> {
+        Some(saved_keys::reader(self.0.shared.roster.anchor.clone()?, self.client()))
     }
 
     /// Subscribes to the events of this replica's member, whenever it has one, and to refoundings. The stream ends when

@@ -1,32 +1,24 @@
-//! Opens a configuration: stores the default, finds the first value, and starts the task that keeps the value current.
+//! The options of a configuration, and the start of the task that keeps its value current.
 
 use super::handle::Config;
 use super::history::ValueHistory;
-use super::local::{ConfigMeters, LocalValue, ValueOrigin, ValueUpdater};
-use super::rules::{Decoded, ValueCheck, ValueRules};
-use crate::backoff::Backoff;
-use crate::client::{Client, Codec};
-use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
-use crate::recipes::retry::report_retry;
-use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
+use super::local::{ConfigMeters, LocalValue, ValueUpdater};
+use super::open_configs::{ConfigRow, OpenConfigs};
+use super::reload::{InOutage, Reload};
+use super::rules::{ValueCheck, ValueRules};
+use crate::client::Client;
+use crate::error::{Error, Reason, Result};
+use crate::types::Revision;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::{self, Display};
-use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
 const KEPT_BY_DEFAULT: usize = 20;
 /// Each reader lists the keys of the history after each change, so the history has to be short.
 const KEPT_MAX: usize = 100;
-/// How long the group may take to answer before a configuration opens without it.
-const OUTAGE_AFTER: Duration = Duration::from_secs(2);
-/// The timeout of a read of the member's copy, and the pause before the next one.
-const COPY_TIME: Duration = Duration::from_secs(1);
-const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 impl Client {
     /// Opens the shared value under `key`. If the key does not exist, `default` is stored there as JSON. From then on
@@ -108,6 +100,9 @@ impl Client {
             label: None,
             in_outage: InOutage::Fail,
             cancel: None,
+            service: None,
+            allows_fallback: false,
+            is_for_work: false,
         }
     }
 }
@@ -130,14 +125,10 @@ pub struct ConfigBuilder<T> {
     label: Option<&'static str>,
     in_outage: InOutage,
     cancel: Option<(watch::Receiver<bool>, Error)>,
-}
-
-/// What opening does if the group does not answer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum InOutage {
-    Fail,
-    TakeCopy,
-    TakeCopyOrDefault,
+    service: Option<Arc<OpenConfigs>>,
+    allows_fallback: bool,
+    /// Whether supervised work opens the configuration, and may use it at once.
+    is_for_work: bool,
 }
 
 impl<T> fmt::Debug for ConfigBuilder<T> {
@@ -170,7 +161,8 @@ impl<T> ConfigBuilder<T> {
     /// such fields are named in the log, and kept by [`Config::set`].
     ///
     /// A misspelled field then has no effect. But during a rolling update, the old release also
-    /// refuses each value that has a field of the new one.
+    /// refuses each value that has a field of the new one. The check is that of
+    /// [`Codec::unknown_fields`](crate::Codec::unknown_fields).
     pub fn deny_unknown_fields(mut self) -> Self {
         self.denies_unknown = true;
         self
@@ -203,10 +195,24 @@ impl<T> ConfigBuilder<T> {
     }
 
     /// Like [`open_in_outage`](Self::open_in_outage), but without a good copy the configuration
-    /// opens with its default, after three seconds. **This process then differs from those that
-    /// have the stored value**, until it gets that value.
+    /// opens with its default, after three seconds. This process then differs from those that
+    /// have the stored value, until it gets that value. The work of an `App` waits for it.
     pub fn default_in_outage(mut self) -> Self {
         self.in_outage = InOutage::TakeCopyOrDefault;
+        self
+    }
+
+    /// Lets an `App` be ready and start work although it refuses the stored value, and has only
+    /// its default or an outdated value. Use it for a setting whose default is always safe, or for
+    /// the setting of one tenant. Outside of an `App` it has no effect.
+    pub fn allow_fallback(mut self) -> Self {
+        self.allows_fallback = true;
+        self
+    }
+
+    pub(crate) fn of_service(mut self, configs: Arc<OpenConfigs>, is_for_work: bool) -> Self {
+        self.is_for_work = is_for_work;
+        self.service = Some(configs);
         self
     }
 
@@ -250,7 +256,9 @@ where
     let rules = Arc::new(ValueRules::new(key, checks, options.denies_unknown));
     rules.run_checks(&default, "the default")?;
     let (default, meters) = (Arc::new(default), ConfigMeters::new(label));
-    let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone());
+    let row =
+        options.service.clone().map(|it| ConfigRow::new(it, &rules.key, options.allows_fallback));
+    let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone(), row);
     let reload =
         Reload { client: client.clone(), rules: rules.clone(), history: history.clone(), default };
     let opened = select_biased! {
@@ -266,226 +274,8 @@ where
             never = updater.sample_staleness(&own_client).fuse() => match never {},
         }
     });
+    if let Some(service) = options.service.filter(|_| options.is_for_work) {
+        service.check_key(&rules.key).await.map_err(|detail| Reason::ValueRefused { detail })?;
+    }
     Ok(Config { local, rules, history, meters })
-}
-
-/// Writes the default if the key does not exist. Returns the error of a write that failed but does not prevent reading.
-async fn store_default<T: Serialize>(
-    client: &Client,
-    rules: &ValueRules<T>,
-    history: &ValueHistory,
-    default: &T,
-) -> Result<Option<Error>> {
-    if client.get(&rules.key).await?.is_some() {
-        return Ok(None);
-    }
-    let stored = match rules.to_stored(default) {
-        Ok((stored, _)) => stored,
-        // JSON cannot represent `default` at all, for example because it is a map with structs as keys.
-        Err(error) if !Codec::Json.can_write(default) => return Err(error),
-        Err(error) => return Ok(Some(error)),
-    };
-    let written = match client.put_if_absent(&rules.key, stored.clone()).await {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Some(error)),
-        written => written?,
-    };
-    if let Some(revision) = written {
-        history.remember(revision, revision, &stored);
-        history.copy_now().await;
-    }
-    Ok(None)
-}
-
-/// Turns what is stored under the key into the local value.
-struct Reload<T> {
-    client: Client,
-    rules: Arc<ValueRules<T>>,
-    history: Arc<ValueHistory>,
-    default: Arc<T>,
-}
-
-/// The watch of the key, and the revision of the key's last write if it exists.
-type KeyPosition = (RangeWatch, Option<Revision>);
-
-impl<T: Serialize + Send + Sync + 'static> Reload<T> {
-    /// Stores the default if necessary, and puts the group's value into effect.
-    fn read_group<'a>(
-        &'a self,
-        updater: &'a ValueUpdater<T>,
-        in_outage: InOutage,
-    ) -> BoxFuture<'a, Result<KeyPosition>> {
-        Box::pin(async move {
-            let mut pauses = Backoff::outage();
-            loop {
-                match self.read_once(updater).await {
-                    Err(error) if in_outage != InOutage::Fail && error.is_retryable() => {
-                        report_retry(&self.client, &error);
-                    }
-                    // No caller could try again, so wait as a watch does.
-                    Err(error) if updater.is_provisional() && !self.client.is_final(&error) => {
-                        self.client.warn("a configuration cannot be read, and stays stale", error);
-                        self.client.sleep(REFUSAL_PAUSE).await;
-                    }
-                    read => return read,
-                }
-                self.client.sleep(pauses.next()).await;
-            }
-        })
-    }
-
-    async fn read_once(&self, updater: &ValueUpdater<T>) -> Result<KeyPosition> {
-        let Self { client, rules, history, default } = self;
-        history.refuse_long_key().await?;
-        let unstored = store_default(client, rules, history, default).await?;
-        let (range, entries, read_at) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
-        match entries.first() {
-            Some(entry) => self.begin_with(entry, read_at, updater).await?,
-            None => {
-                updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
-                unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
-            }
-        }
-        Ok((range, entries.first().map(|entry| entry.mod_revision)))
-    }
-
-    /// Completes when `in_outage` allows the configuration to open with its present value.
-    async fn open_without_group(&self, updater: &ValueUpdater<T>, in_outage: InOutage) {
-        if in_outage == InOutage::Fail {
-            return pending().await;
-        }
-        self.client.sleep(OUTAGE_AFTER).await;
-        while self.client.ended().is_none() {
-            let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
-            if let Ok(Some(entry)) = read.timeout(COPY_TIME).await
-                && let Ok(Ok(decoded)) = self.decode_in_background(&entry).await
-            {
-                return self.put_into_effect(&entry, decoded, entry.mod_revision, updater);
-            }
-            if in_outage == InOutage::TakeCopyOrDefault {
-                return;
-            }
-            self.client.sleep(COPY_TIME).await;
-        }
-        pending().await
-    }
-
-    /// Keeps the value current, and returns the error that has ended that. Without `opened`, first
-    /// waits for the group. The member's copy replaces the default meanwhile.
-    async fn follow(&self, opened: Option<KeyPosition>, updater: &ValueUpdater<T>) -> Error {
-        let opened = match opened {
-            Some(opened) => Ok(opened),
-            None => select_biased! {
-                opened = self.read_group(updater, InOutage::TakeCopy).fuse() => opened,
-                never = self.open_without_group(updater, InOutage::TakeCopy).then(|()| pending()) => never,
-            },
-        };
-        updater.set_provisional(false);
-        match opened {
-            Ok((range, seen)) => self.keep_current(range, seen, updater).await,
-            Err(error) => error,
-        }
-    }
-
-    /// Puts the stored value into effect, or else the newest earlier value that is good.
-    async fn begin_with(
-        &self,
-        entry: &KeyValue,
-        read_at: Revision,
-        updater: &ValueUpdater<T>,
-    ) -> Result<()> {
-        // This normally runs in the application's task. After an outage it runs on the thread
-        // that renews sessions, which a slow check must not block.
-        let decoded = match updater.is_provisional() {
-            true => self.decode_in_background(entry).await?,
-            false => self.rules.decode_stored(&entry.value),
-        };
-        let Err(error) = decoded.map(|value| self.adopt(entry, value, read_at, updater)) else {
-            return Ok(());
-        };
-        let accept = |stored: &[u8]| self.rules.decode_stored(stored);
-        if let Some(good) = self.history.newest_before(entry, accept).await? {
-            self.history.remember(good.revision, entry.create_revision, &good.stored);
-            let earlier =
-                KeyValue { mod_revision: good.revision, value: good.stored, ..entry.clone() };
-            self.put_into_effect(&earlier, good.value, read_at, updater);
-        }
-        updater.report_refusal(error, read_at);
-        Ok(())
-    }
-
-    /// Applies each change of the key to the local value, until the watch fails permanently. Returns that error. `seen`
-    /// is the revision of the key's last write, if the key exists.
-    async fn keep_current(
-        &self,
-        mut range: RangeWatch,
-        mut seen: Option<Revision>,
-        updater: &ValueUpdater<T>,
-    ) -> Error {
-        loop {
-            let (entry, known_at) = match range.next().await {
-                Ok(RangeUpdate::Reread(mut entries, read_at)) => (entries.pop(), read_at),
-                Ok(RangeUpdate::Changes(mut changes)) => match changes.events.pop() {
-                    Some(Event::Put { kv, .. }) => (Some(kv), changes.revision),
-                    Some(Event::Delete { .. }) => (None, changes.revision),
-                    None => continue,
-                },
-                Err(error) => return error,
-            };
-            // A read after a compaction can return the same value again, whose refusal must not count twice.
-            let written = entry.as_ref().map(|entry| entry.mod_revision);
-            if std::mem::replace(&mut seen, written) == written && updater.is_refusing() {
-                continue;
-            }
-            let Some(entry) = entry else {
-                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
-                continue;
-            };
-            match self.decode_in_background(&entry).await {
-                Ok(Ok(value)) => self.adopt(&entry, value, known_at, updater),
-                Ok(Err(refusal)) => updater.report_refusal(refusal, known_at),
-                Err(closed) => return closed,
-            }
-        }
-    }
-
-    /// Decodes and checks a value. The outer error means that the client has ended.
-    async fn decode_in_background(&self, entry: &KeyValue) -> Result<Result<Decoded<T>>> {
-        let rules = Arc::clone(&self.rules);
-        let stored = entry.value.clone();
-        let decode = move || rules.decode_stored(&stored);
-        if self.rules.is_slow_for(&entry.value) {
-            self.client.run_blocking(decode).await
-        } else {
-            Ok(decode())
-        }
-    }
-
-    /// Puts `value`, the good value of `entry`, into the history and into effect.
-    fn adopt(
-        &self,
-        entry: &KeyValue,
-        value: Decoded<T>,
-        known_at: Revision,
-        updater: &ValueUpdater<T>,
-    ) {
-        // The application may ask for the history as soon as it sees the value, so this comes first.
-        self.history.remember(entry.mod_revision, entry.create_revision, &entry.value);
-        self.put_into_effect(entry, value, known_at, updater);
-    }
-
-    fn put_into_effect(
-        &self,
-        entry: &KeyValue,
-        Decoded { value, unknown }: Decoded<T>,
-        known_at: Revision,
-        updater: &ValueUpdater<T>,
-    ) {
-        let origin = ValueOrigin::of_write(entry.mod_revision, &entry.value, known_at);
-        if updater.take_effect(Arc::new(value), origin)
-            && let Some(fields) = unknown
-        {
-            let key = &self.rules.key;
-            tracing::warn!(key, fields, "a configuration has unknown fields, which have no effect");
-        }
-    }
 }

@@ -8,6 +8,7 @@ use crate::types::Revision;
 use futures::{FutureExt, select_biased};
 use std::fmt::{self, Display};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl<T: Send + Sync + 'static> Config<T> {
     /// A program seldom uses a setting as it is stored: it parses it, or merges it with a file. `map` builds such a
@@ -64,11 +65,13 @@ impl<T: Send + Sync + 'static> Config<T> {
         // Clone before the read. In the other order, a change between the two steps would not be reported.
         let mut source = self.local.clone();
         let mut writes = source.writes();
+        let mut is_provisional = source.is_provisional.load(Ordering::Acquire);
         let (value, mut seen) = source.current();
         let mut built_from = Arc::downgrade(&value);
         let meters = self.meters.of_derived();
+        let row = source.updater.upgrade().and_then(|it| Some(it.row.as_ref()?.for_derived()));
         let mut updater = match build(&value) {
-            Ok(derived) => ValueUpdater::new(derived, seen, meters),
+            Ok(derived) => ValueUpdater::new(derived, seen, meters, row),
             Err(error) => {
                 let Some(entry) = source.client.get(&self.rules.key).await? else {
                     return Err(error);
@@ -77,16 +80,22 @@ impl<T: Send + Sync + 'static> Config<T> {
                 let Some(good) = self.history.newest_before(&entry, accept).await? else {
                     return Err(error);
                 };
-                let updater = ValueUpdater::new(good.value, good.revision, meters);
-                updater.report_refusal(error, 0.into());
+                let updater = ValueUpdater::new(good.value, good.revision, meters, row);
+                updater.report_refusal(error, seen, 0.into());
                 updater
             }
         };
+        updater.set_provisional(is_provisional);
         updater.is_provisional = Arc::clone(&source.is_provisional);
         let build = Arc::new(build);
+        let history = Arc::clone(&self.history);
         let local = LocalValue::updated_by(&self.local.client, updater, async move |updater| {
             let updates = async {
                 loop {
+                    if is_provisional && !updater.is_provisional() && source.revision() == seen {
+                        is_provisional = false;
+                        updater.set_provisional(false);
+                    }
                     let woken = select_biased! {
                         changed = source.changed().fuse() => changed.map(drop),
                         _ = writes.changed().fuse() => Ok(()),
@@ -107,15 +116,19 @@ impl<T: Send + Sync + 'static> Config<T> {
                     let build = Arc::clone(&build);
                     match source.client.run_blocking(move || build(&value)).await {
                         Ok(Ok(derived)) => {
-                            let origin = ValueOrigin { revision, stored: None, known_at: 0.into() };
+                            let origin =
+                                ValueOrigin { revision, ..ValueOrigin::of_default(0.into()) };
                             updater.take_effect(derived, origin);
                         }
-                        Ok(Err(refusal)) => updater.report_refusal(refusal, 0.into()),
+                        Ok(Err(refusal)) => updater.report_refusal(refusal, revision, 0.into()),
                         Err(closed) => return closed,
                     }
                 }
             };
-            updater.run_to_end(updates).await;
+            select_biased! {
+                () = updater.run_to_end(updates).fuse() => {}
+                never = updater.check_earlier_value(&history, true).fuse() => match never {},
+            }
         });
         Ok(Derived { local })
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// After this many conflicts, `set` writes without a condition, so that it cannot starve.
 const CONFLICTS_MAX: usize = 8;
@@ -155,7 +156,8 @@ impl<T> Config<T> {
 
     /// Waits until the value has changed since the last call on this clone, or since the clone was made. Returns the
     /// new value. Several changes may be reported as one. A stored value that is refused is not reported,
-    /// nor is a write of the bytes that are in use.
+    /// nor is a write of the bytes that are in use. Only the first call on a clone also reports
+    /// such a write through that clone.
     ///
     /// # Errors
     ///
@@ -262,8 +264,11 @@ impl<T> Config<T> {
     ) -> Result<Revision> {
         self.history.remember(revision, old.map_or(revision, |it| it.create_revision), stored);
         if let Some(updater) = self.local.updater.upgrade() {
-            updater.take_effect(Arc::new(value), ValueOrigin::of_write(revision, stored, revision));
+            let mut origin = ValueOrigin::of_write(revision, stored, revision);
+            origin.unknown_fields = self.rules.ignored_in(stored);
+            updater.take_effect(Arc::new(value), origin);
         }
+        self.local.has_written.store(true, Ordering::Relaxed);
         self.history.copy_now().await;
         self.local.client.saved(revision).report_not_saved().await?;
         Ok(revision)
@@ -364,6 +369,22 @@ impl<T: Serialize> Config<T> {
             conflicts += 1;
             client.sleep(pauses.next()).await;
         }
+    }
+
+    /// Stores the value like [`set`](Self::set), but drops the stored fields that `T` does not know.
+    ///
+    /// # Errors
+    ///
+    /// As for `set`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn replace(&self, value: &T) -> Result<Revision> {
+        let (stored, decoded) = self.rules.to_stored(value)?;
+        let old = self.local.client.get(&self.rules.key).await?;
+        let written = self.local.client.put(&self.rules.key, stored.clone()).await?;
+        self.finish_write(old, written, &stored, decoded).await
     }
 
     /// Stores `value` like [`set`](Self::set), if the stored bytes have not changed since the write

@@ -4,6 +4,7 @@
 //! ```text
 //! quorate/config/api%2Flimits/00000000000000000041 = {"burst":20}     api/limits had this value from revision 41 on
 //! quorate/config/api%2Flimits/00000000000000000057 = {"burst":30}
+//! quorate/config/api%2Flimits/00000000000000000057+ = 64              its last rewrite
 //! ```
 //!
 //! Only a process of the application can tell that a value is good, so the readers write the copies. A reader first
@@ -13,11 +14,13 @@
 //! - A copy is written only by a process whose check has accepted the value.
 //! - The transaction that adds a copy also deletes all but the newest ones. It fails if another copy was added since
 //!   the writer has listed them, so concurrent writers cannot exceed the limit.
-//! - A value gets no copy if the copy before it has the same bytes.
+//! - A value gets no copy if the copy before it has the same bytes. The key with `+` then
+//!   has the revision of that *rewrite*, so that a rollback finds it after a compaction.
 //! - A failure to write a copy fails no call, and delays no change of the value.
 
+use super::open_configs::SavedKeys;
 use crate::backoff::Backoff;
-use crate::client::Client;
+use crate::client::{Client, Codec};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::recipes::retry::report_retry;
@@ -56,12 +59,12 @@ pub(super) struct EarlierValue<T> {
 }
 
 pub(super) struct ValueHistory {
-    client: Client,
-    key: String,
+    pub(super) client: Client,
+    pub(super) key: String,
     prefix: String,
     /// How many copies stay. With 0 this process writes none.
     kept: usize,
-    /// The newest `kept` values that this process has accepted, and whose copies may be missing.
+    /// The newest values that this process has accepted, and whose copies may be missing.
     uncopied: Mutex<Values>,
     accepted: Notify,
 }
@@ -99,11 +102,13 @@ impl ValueHistory {
         }
         let mut uncopied = self.uncopied.lock().ignore_poison();
         let value = AcceptedValue { stored: Bytes::copy_from_slice(stored), created };
-        if uncopied.range(..revision).next_back().is_some_and(|(_, before)| *before == value) {
-            return;
+        // The first and the last of several equal values are enough.
+        let mut equal = uncopied.range(..revision).rev().take_while(|it| *it.1 == value);
+        if let (Some((&last, _)), Some(_)) = (equal.next(), equal.next()) {
+            uncopied.remove(&last);
         }
         uncopied.insert(revision, value);
-        if uncopied.len() > self.kept {
+        if uncopied.len() > 2 * self.kept {
             uncopied.pop_first();
         }
         self.accepted.notify_one();
@@ -165,6 +170,7 @@ impl ValueHistory {
             if let Some(&before) = copies.range(..revision).next_back().filter(|it| *it >= created)
                 && self.copy_of(before).await?.as_ref() == Some(stored)
             {
+                self.note_rewrite(before, revision).await?;
                 left.remove(&revision);
                 continue;
             }
@@ -180,6 +186,41 @@ impl ValueHistory {
             }
         }
         Ok(())
+    }
+
+    async fn note_rewrite(&self, copy: Revision, revision: Revision) -> Result<()> {
+        loop {
+            let (last, written) = self.last_rewrite(copy).await?;
+            let key = self.key_of(copy) + "+";
+            if last >= revision
+                || self.client.update_if(key, written, revision.to_string()).await?.is_some()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The revision of the last rewrite of a copy's value, and that of the key that names it.
+    pub(super) async fn last_rewrite(&self, copy: Revision) -> Result<(Revision, Revision)> {
+        let Some(entry) = self.client.get(self.key_of(copy) + "+").await? else {
+            return Ok((copy, 0.into()));
+        };
+        Ok((Codec::Json.decode(b"", &entry.value).unwrap_or(copy), entry.mod_revision))
+    }
+
+    /// Whether a process has accepted a value after `revision`.
+    pub(super) async fn has_copy_after(&self, revision: Revision) -> Result<bool> {
+        Ok(self.revisions(Consistency::Linearizable).await?.0.last() > Some(&revision))
+    }
+
+    /// `entry` as it was with its last accepted value, according to the keys of a backup.
+    pub(super) fn newest_in(&self, saved: &SavedKeys, entry: &KeyValue) -> Option<KeyValue> {
+        let [first, last] =
+            [entry.create_revision, u64::MAX.into()].map(|it| Bytes::from(self.key_of(it)));
+        saved.range(first..=last).rev().filter(|_| self.kept > 0).find_map(|(_, copy)| {
+            let mod_revision = self.revision_of(copy)?;
+            Some(KeyValue { mod_revision, value: copy.value.clone(), ..entry.clone() })
+        })
     }
 
     /// The revisions that have a copy, and the revision of the read.
@@ -200,18 +241,22 @@ impl ValueHistory {
         Ok(copies)
     }
 
-    /// The value of `revision`, if the history has it. A write that has changed nothing has no
-    /// copy of its own, and is found until the group compacts it.
+    /// The value of `revision`, if the history has it. A rewrite shares the copy before it.
     pub(super) async fn value_of(&self, revision: Revision) -> Result<Option<Bytes>> {
         if let Some(copy) = self.copy_of(revision).await? {
             return Ok(Some(copy));
         }
-        let written = match self.client.get(&self.key).at(revision).await {
+        let (copies, _) = self.revisions(Consistency::Linearizable).await?;
+        let Some(&before) = copies.range(..revision).next_back() else { return Ok(None) };
+        let copy = self.copy_of(before).await?;
+        let is_rewrite = match self.client.get(&self.key).at(revision).await {
             Err(error) if error.is_retryable() => return Err(error),
-            read => read.ok().flatten().filter(|it| it.mod_revision == revision),
+            Err(_) => self.last_rewrite(before).await?.0 >= revision,
+            Ok(read) => {
+                read.is_some_and(|it| it.mod_revision == revision && Some(it.value) == copy)
+            }
         };
-        let before = self.all_copies().await?.into_iter().find(|copy| copy.0 < revision);
-        Ok(before.map(|copy| copy.1).filter(|copy| written.is_some_and(|it| it.value == copy)))
+        Ok(copy.filter(|_| is_rewrite))
     }
 
     async fn copy_of(&self, revision: Revision) -> Result<Option<Bytes>> {

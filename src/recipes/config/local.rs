@@ -2,6 +2,10 @@
 //!
 //! A task changes the value through the [`ValueUpdater`]. The application reads it through clones of the [`LocalValue`].
 
+use super::earlier_value::is_outdated;
+use super::history::ValueHistory;
+use super::open_configs::{ConfigRow, ValueStanding, ValueStatus};
+use super::uses::ConfigRefusal;
 use crate::client::{Client, Task};
 use crate::error::{Error, Result};
 use crate::recipes::meters::{CounterMeter, GaugeMeter, Metric, RaisedGauge};
@@ -34,6 +38,7 @@ const REFUSED: Metric = Metric {
 
 /// How often the metric of staleness is updated.
 const STALE_SAMPLE: Duration = Duration::from_secs(1);
+const REASON_CHARS_MAX: usize = 500;
 
 #[derive(Clone)]
 pub(super) struct ConfigMeters {
@@ -63,11 +68,10 @@ impl ConfigMeters {
 
 struct State<T> {
     value: Arc<T>,
-    /// The revision at which the value was written; 0 for the application's default.
-    revision: Revision,
+    status: ValueStatus,
     /// The revision at which this process first saw these bytes.
     changed_at: Revision,
-    /// Signals each write, also one of the same bytes.
+    /// Signals each write, also one of the same bytes, and the end of a provisional value.
     writes: watch::Sender<()>,
     /// The stored form of the value. `None` for the default, and for a derived value.
     stored: Option<Bytes>,
@@ -86,32 +90,44 @@ pub(super) struct ValueOrigin {
     pub(super) revision: Revision,
     pub(super) stored: Option<Bytes>,
     pub(super) known_at: Revision,
+    pub(super) unknown_fields: Option<String>,
 }
 
 impl ValueOrigin {
     pub(super) fn of_write(revision: Revision, stored: &[u8], known_at: Revision) -> Self {
         // A slice of a large answer would keep all of it in memory.
-        Self { revision, stored: Some(Bytes::copy_from_slice(stored)), known_at }
+        Self {
+            revision,
+            stored: Some(Bytes::copy_from_slice(stored)),
+            ..Self::of_default(known_at)
+        }
     }
 
     pub(super) fn of_default(known_at: Revision) -> Self {
-        Self { revision: 0.into(), stored: None, known_at }
+        Self { revision: 0.into(), stored: None, known_at, unknown_fields: None }
     }
 }
 
 pub(super) struct ValueUpdater<T> {
     sender: watch::Sender<State<T>>,
     meters: ConfigMeters,
+    /// `None` outside of a service.
+    pub(super) row: Option<ConfigRow>,
     /// True while the group has not confirmed a value that was opened in an outage. A derived value
     /// shares this flag with its configuration.
     pub(super) is_provisional: Arc<AtomicBool>,
 }
 
 impl<T> ValueUpdater<T> {
-    pub(super) fn new(value: Arc<T>, revision: Revision, meters: ConfigMeters) -> Self {
+    pub(super) fn new(
+        value: Arc<T>,
+        revision: Revision,
+        meters: ConfigMeters,
+        row: Option<ConfigRow>,
+    ) -> Self {
         let state = State {
             value,
-            revision,
+            status: ValueStatus { revision, ..ValueStatus::default() },
             changed_at: revision,
             writes: watch::Sender::new(()),
             stored: None,
@@ -122,7 +138,7 @@ impl<T> ValueUpdater<T> {
             stale: None,
         };
         let updater =
-            Self { sender: watch::Sender::new(state), meters, is_provisional: Arc::default() };
+            Self { sender: watch::Sender::new(state), meters, row, is_provisional: Arc::default() };
         updater.meter_revision(revision);
         updater
     }
@@ -130,20 +146,25 @@ impl<T> ValueUpdater<T> {
     /// Puts a value into effect. Returns whether that is a change, which wakes the callers of
     /// `changed`. The same bytes under a new revision are no change.
     pub(super) fn take_effect(&self, value: Arc<T>, origin: ValueOrigin) -> bool {
-        self.sender.send_if_modified(|state| {
+        self.change(|state| {
             if origin.known_at < state.known_at {
                 return false;
             }
             let is_change = match origin.stored {
                 Some(_) => origin.stored != state.stored,
-                None => origin.revision != state.revision,
+                None => origin.revision != state.status.revision,
             };
             self.meter_revision(origin.revision);
-            state.revision = origin.revision;
+            state.status.revision = origin.revision;
             state.stored = origin.stored;
             state.known_at = origin.known_at;
             state.last_error = None;
             state.refusing = None;
+            state.status.refused = None;
+            state.status.unknown_fields = origin.unknown_fields;
+            if let ValueStanding::Earlier | ValueStanding::Outdated = state.status.standing {
+                state.status.standing = ValueStanding::Confirmed;
+            }
             if is_change {
                 state.value = value;
                 state.changed_at = origin.revision;
@@ -155,20 +176,32 @@ impl<T> ValueUpdater<T> {
 
     /// Keeps the value under a new revision, and wakes no caller of `changed`.
     pub(super) fn set_revision(&self, revision: Revision) {
-        self.change_silently(|state| state.revision = revision);
+        self.change_silently(|state| state.status.revision = revision);
     }
 
-    /// Reports a value that has no effect.
-    pub(super) fn report_refusal(&self, error: Error, known_at: Revision) {
-        tracing::warn!(%error, "a stored value is refused; the last good one stays");
+    /// Reports that the value of `revision` has no effect.
+    pub(super) fn report_refusal(&self, error: Error, revision: Revision, known_at: Revision) {
+        let in_use = self.sender.borrow().status.revision;
+        match in_use.get() {
+            0 => tracing::warn!(%error, "a stored value is refused; only the default is left"),
+            _ => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
+        }
+        let reason = error.to_string().chars().take(REASON_CHARS_MAX).collect();
         self.meters.refused.increment();
         self.change_silently(|state| {
             if known_at >= state.known_at {
                 state.known_at = known_at;
                 state.last_error = Some(error);
+                state.status.refused = Some(ConfigRefusal { revision, reason });
                 state.refusing.get_or_insert_with(|| self.meters.refusing.raise());
             }
         });
+    }
+
+    /// Tells the service that the group will not confirm a provisional value.
+    pub(super) fn report_denial(&self, error: &Error) {
+        let refusal = ConfigRefusal { revision: 0.into(), reason: error.to_string() };
+        self.change_silently(|state| state.status.refused = Some(refusal));
     }
 
     pub(super) fn report_unstored_default(&self, error: Error) {
@@ -184,8 +217,44 @@ impl<T> ValueUpdater<T> {
         self.is_provisional.load(Ordering::Acquire)
     }
 
+    /// Records whether the value is only a copy or the default, or else comes from the group.
     pub(super) fn set_provisional(&self, is_provisional: bool) {
         self.is_provisional.store(is_provisional, Ordering::Release);
+        let is_strict = self.row.as_ref().is_some_and(|it| !it.allows_fallback);
+        self.change_silently(|State { status, writes, .. }| {
+            writes.send_replace(());
+            let is_earlier = status.refused.is_some() && status.revision.get() > 0;
+            status.standing = match (is_provisional, is_strict && is_earlier) {
+                (true, _) => ValueStanding::Provisional,
+                (false, true) => ValueStanding::Earlier,
+                (false, false) => ValueStanding::Confirmed,
+            };
+        });
+    }
+
+    /// If the process has started with an earlier value, decides whether that is outdated.
+    pub(super) async fn check_earlier_value(
+        &self,
+        history: &ValueHistory,
+        is_derived: bool,
+    ) -> Infallible {
+        let mut writes = self.sender.borrow().writes.subscribe();
+        while self.sender.borrow().status.standing == ValueStanding::Provisional {
+            _ = writes.changed().await;
+        }
+        let status = self.sender.borrow().status.clone();
+        if status.standing == ValueStanding::Earlier {
+            let standing = match Box::pin(is_outdated(history, status.revision, is_derived)).await {
+                true => ValueStanding::Outdated,
+                false => ValueStanding::Confirmed,
+            };
+            self.change_silently(|State { status, .. }| {
+                if status.standing == ValueStanding::Earlier {
+                    status.standing = standing;
+                }
+            });
+        }
+        pending().await
     }
 
     /// Keeps the metric of staleness current.
@@ -218,10 +287,22 @@ impl<T> ValueUpdater<T> {
     }
 
     fn change_silently(&self, change: impl FnOnce(&mut State<T>)) {
-        self.sender.send_if_modified(|state| {
+        self.change(|state| {
             change(state);
             false
         });
+    }
+
+    /// Updates the service's table under the lock of the state, so that both change in one order.
+    fn change(&self, change: impl FnOnce(&mut State<T>) -> bool) -> bool {
+        self.sender.send_if_modified(|state| {
+            let before = state.status.clone();
+            let wakes_readers = change(state);
+            if let Some(row) = self.row.as_ref().filter(|_| state.status != before) {
+                row.publish(state.status.clone());
+            }
+            wakes_readers
+        })
     }
 }
 
@@ -240,6 +321,10 @@ pub(super) struct LocalValue<T> {
     pub(super) is_provisional: Arc<AtomicBool>,
     /// Owns the task that updates the state.
     _task: Arc<Task>,
+    /// Whether the application has written the value through this clone.
+    pub(super) has_written: AtomicBool,
+    /// Whether `changed` has returned a value on this clone.
+    has_reported: bool,
 }
 
 impl<T> Clone for LocalValue<T> {
@@ -253,6 +338,8 @@ impl<T> Clone for LocalValue<T> {
             updater: self.updater.clone(),
             is_provisional: self.is_provisional.clone(),
             _task: self._task.clone(),
+            has_written: false.into(),
+            has_reported: false,
         }
     }
 }
@@ -269,28 +356,32 @@ impl<T> LocalValue<T> {
     {
         let updater = Arc::new(updater);
         let state = updater.sender.subscribe();
+        let task = Arc::new(client.spawn(task(Arc::clone(&updater))));
+        updater.row.iter().for_each(|row| row.keep_open(&task));
         Self {
             client: client.clone(),
             state,
             updater: Arc::downgrade(&updater),
             is_provisional: updater.is_provisional.clone(),
-            _task: Arc::new(client.spawn(task(updater))),
+            _task: task,
+            has_written: false.into(),
+            has_reported: false,
         }
     }
 
     pub(super) fn current(&self) -> (Arc<T>, Revision) {
         let state = self.state.borrow();
-        (state.value.clone(), state.revision)
+        (state.value.clone(), state.status.revision)
     }
 
     pub(super) fn revision(&self) -> Revision {
-        self.state.borrow().revision
+        self.state.borrow().status.revision
     }
 
     /// Whether this process has used the bytes `stored` ever since `revision`.
     pub(super) fn has_used_since(&self, revision: Revision, stored: &Bytes) -> bool {
         let state = self.state.borrow();
-        (state.changed_at..=state.revision).contains(&revision)
+        (state.changed_at..=state.status.revision).contains(&revision)
             && state.stored.as_ref() == Some(stored)
     }
 
@@ -313,7 +404,12 @@ impl<T> LocalValue<T> {
     }
 
     pub(super) async fn changed(&mut self) -> Result<Arc<T>> {
-        next_change(&mut self.state, &self.client, |state| &state.end, |state| state.value.clone())
-            .await
+        // `set` and then `changed` must return also if the value was stored already. If later
+        // calls did so too, a program that answers each change with a `set` would never rest.
+        if *self.has_written.get_mut() && !self.has_reported {
+            self.state.mark_changed();
+        }
+        let next = next_change(&mut self.state, &self.client, |it| &it.end, |it| it.value.clone());
+        next.await.inspect(|_| self.has_reported = true)
     }
 }

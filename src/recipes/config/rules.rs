@@ -20,6 +20,7 @@ pub(super) struct Decoded<T> {
 pub(super) type ValueCheck<T> = Box<dyn Fn(&T) -> Result<(), String> + Send + Sync>;
 
 type Encoder<T> = fn(&T, &[u8]) -> Result<(Bytes, Vec<String>)>;
+type Decoder<T> = fn(&[u8], &[u8]) -> Result<(T, Vec<String>)>;
 
 pub(super) struct ValueRules<T> {
     pub(super) key: String,
@@ -28,7 +29,7 @@ pub(super) struct ValueRules<T> {
     /// These three need `T: DeserializeOwned`, a bound that `Config::set` lacks and must not gain.
     encoder: Encoder<T>,
     find_unknown: fn(&[u8]) -> Vec<String>,
-    decoder: fn(&[u8], &[u8]) -> Result<T>,
+    decoder: Decoder<T>,
 }
 
 impl<T> ValueRules<T> {
@@ -42,18 +43,21 @@ impl<T> ValueRules<T> {
             denies_unknown_fields,
             encoder: |value, stored| Codec::Json.encode_over(value, stored),
             find_unknown: |stored| Codec::Json.unknown_fields::<T>(stored),
-            decoder: |key, stored| Codec::Json.decode(key, stored),
+            decoder: |key, stored| Codec::Json.decode_with_ignored(key, stored),
         }
     }
 
     /// Whether `decode_stored` can take long enough to delay the renewal of sessions.
     pub(super) fn is_slow_for(&self, stored: &[u8]) -> bool {
-        !self.checks.is_empty() || stored.len() > QUICK_BYTES_MAX
+        !self.checks.is_empty() || self.denies_unknown_fields || stored.len() > QUICK_BYTES_MAX
     }
 
-    /// Like `decode_good`, and also names the unknown fields.
-    pub(super) fn decode_stored(&self, stored: &[u8]) -> Result<Decoded<T>> {
-        Ok(Decoded { value: self.decode_good(stored)?, unknown: self.unknown_in(stored) })
+    pub(super) fn decode_good(&self, stored: &[u8]) -> Result<T> {
+        self.decode_stored(stored).map(|it| it.value)
+    }
+
+    pub(super) fn ignored_in(&self, stored: &[u8]) -> Option<String> {
+        listed(&(self.decoder)(b"", stored).ok()?.1)
     }
 
     fn unknown_in(&self, stored: &[u8]) -> Option<String> {
@@ -61,8 +65,8 @@ impl<T> ValueRules<T> {
     }
 
     /// Decodes and checks a stored value.
-    pub(super) fn decode_good(&self, stored: &[u8]) -> Result<T> {
-        let value = (self.decoder)(self.key.as_bytes(), stored)?;
+    pub(super) fn decode_stored(&self, stored: &[u8]) -> Result<Decoded<T>> {
+        let (value, ignored) = (self.decoder)(self.key.as_bytes(), stored)?;
         if self.denies_unknown_fields
             && let Some(fields) = self.unknown_in(stored)
         {
@@ -72,14 +76,14 @@ impl<T> ValueRules<T> {
             return Err(Reason::ValueRefused { detail }.into());
         }
         self.run_checks(&value, "the value")?;
-        Ok(value)
+        Ok(Decoded { value, unknown: listed(&ignored) })
     }
 
     /// Encodes a value for a write. The checks get the decoded form, as they do in a reader: it differs from `value` if
     /// the type skips or normalizes a field.
     pub(super) fn to_stored(&self, value: &T) -> Result<(Bytes, T)> {
         let (stored, _) = (self.encoder)(value, b"")?;
-        let decoded = (self.decoder)(self.key.as_bytes(), &stored)?;
+        let (decoded, _) = (self.decoder)(self.key.as_bytes(), &stored)?;
         self.run_checks(&decoded, "the value")?;
         Ok((stored, decoded))
     }

@@ -1,0 +1,163 @@
+//! Makes readiness and work wait for the open configurations, and reports these to the group.
+
+use super::handle::App;
+use super::participant::Participant;
+use crate::backoff::Backoff;
+use crate::client::{Codec, Session};
+use crate::erased::boxed;
+use crate::error::{Error, ErrorKind, Result};
+use crate::recipes::config::{ConfigUse, reports_prefix};
+use futures::{FutureExt, StreamExt, select_biased, stream};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+const WRITES_AT_ONCE: usize = 16;
+/// The pause after the group has refused a report. Each denial is a record in an audit log.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+
+impl App {
+    /// Adds the configurations to the answer of the participant for a readiness probe.
+    pub(super) fn unreadiness_with_configs(
+        &self,
+        of_participant: Option<String>,
+    ) -> Option<String> {
+        // Without a group, a rollout may have to go on before a configuration can be read.
+        let has_joined = self.look(Participant::has_joined) == Some(true);
+        let table = self.0.configs.table.borrow();
+        let blocking = table.blocking.values().next().map(|it| format!("not ready: {it}"));
+        let awaited = table.awaited.first().filter(|_| has_joined).map(|key| {
+            format!("not ready: the group has not confirmed the configuration {key:?} yet")
+        });
+        let unreadiness = blocking.or(of_participant).or(awaited);
+        self.0.configs.was_ready.fetch_or(unreadiness.is_none(), Ordering::Relaxed);
+        unreadiness
+    }
+
+    /// Waits until work may start with the open configurations.
+    pub(super) async fn until_configured(&self) {
+        let mut table = self.0.configs.table.subscribe();
+        _ = table.wait_for(|it| it.unconfirmed.is_empty() && it.blocking.is_empty()).await;
+    }
+
+    /// Like `until_configured`, but fails if a configuration blocks the work.
+    pub(super) async fn check_configs(&self) -> Result<(), String> {
+        let mut table = self.0.configs.table.subscribe();
+        let table = table.wait_for(|it| it.unconfirmed.is_empty() || !it.blocking.is_empty()).await;
+        table.ok().and_then(|it| it.blocking.values().next().cloned()).map_or(Ok(()), Err)
+    }
+
+    /// Completes when the service stops, or a configuration blocks the work.
+    pub(super) fn work_stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut table = self.0.configs.table.subscribe();
+        let stopping = self.stopping();
+        async move {
+            select_biased! {
+                () = stopping.fuse() => {}
+                () = table.wait_for(|it| !it.blocking.is_empty()).map(drop) => {}
+            }
+        }
+    }
+
+    /// Logs each time that the configurations begin to block the service.
+    pub(super) async fn log_blocking_configs(self) {
+        let mut table = self.0.configs.table.subscribe();
+        loop {
+            _ = table.wait_for(|it| !it.blocking.is_empty()).await;
+            if let Err(reason) = self.check_configs().await {
+                tracing::error!("the service is not ready, and does no work: {reason}");
+            }
+            _ = table.wait_for(|it| it.blocking.is_empty()).await;
+        }
+    }
+
+    /// Keeps one key for each open configuration on the shared session.
+    #[boxed]
+    pub(super) async fn report_configs(self) {
+        let mut table = self.0.configs.table.subscribe();
+        let mut has_warned = false;
+        let mut warn = |error: Error| {
+            if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "`quorate config status` cannot list this process");
+            }
+        };
+        // A service without configurations needs no session.
+        _ = table.wait_for(|it| !it.unreported.is_empty()).await;
+        while self.ready().await.is_ok() && !self.is_stopping() {
+            match self.session().await {
+                Ok(session) => _ = session.run(self.report_on(&session, &mut warn)).await,
+                Err(error) => {
+                    warn(error);
+                    sleep(REFUSAL_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn report_on(&self, session: &Session, warn: &mut (dyn FnMut(Error) + Send)) {
+        let table = &self.0.configs.table;
+        let mut changes = table.subscribe();
+        // `None` after a failed write, whose outcome may be unknown.
+        let mut stored = BTreeMap::<String, Option<ConfigUse>>::new();
+        let mut keys = table.borrow().open_keys();
+        let mut pauses = Backoff::outage();
+        let mut retry_at = None;
+        loop {
+            table.send_if_modified(|it| {
+                keys.append(&mut it.unreported);
+                false
+            });
+            let reports = std::mem::take(&mut keys).into_iter().filter_map(|key| {
+                let report = table.borrow().use_of(&key);
+                (stored.get(&key).cloned() != report.clone().map(Some)).then_some((key, report))
+            });
+            let writes = Vec::from_iter(reports.map(|(key, report)| async move {
+                (self.write_report(session, &key, report.clone()).await, key, report)
+            }));
+            let mut writes = stream::iter(writes).buffer_unordered(WRITES_AT_ONCE);
+            while let Some((written, key, report)) = writes.next().await {
+                match written {
+                    Ok(()) if report.is_none() => drop(stored.remove(&key)),
+                    Ok(()) => drop(stored.insert(key, report)),
+                    Err(error) => {
+                        let may_pass =
+                            error.is_retryable() || error.kind() == ErrorKind::LeaseExpired;
+                        let at =
+                            Instant::now() + if may_pass { pauses.next() } else { REFUSAL_PAUSE };
+                        retry_at = Some(retry_at.map_or(at, |it| at.min(it)));
+                        stored.insert(key, None);
+                        if !may_pass {
+                            warn(error);
+                        }
+                    }
+                }
+            }
+            let changed = changes.wait_for(|it| !it.unreported.is_empty()).map(drop);
+            let Some(at) = retry_at else {
+                pauses.reset();
+                changed.await;
+                continue;
+            };
+            if at <= Instant::now() || timeout_at(at, changed).await.is_err() {
+                retry_at = None;
+                keys.extend(stored.iter().filter(|it| it.1.is_none()).map(|it| it.0.clone()));
+            }
+        }
+    }
+
+    #[boxed]
+    async fn write_report(
+        &self,
+        session: &Session,
+        key: &str,
+        report: Option<ConfigUse>,
+    ) -> Result<()> {
+        let key = format!("{}{}", reports_prefix(key), session.lease_id());
+        let Some(report) = report else { return session.client().delete(key).await.map(drop) };
+        let member = self.look(Participant::member_address).flatten();
+        let report = ConfigUse { process: self.address().to_owned(), member, ..report };
+        let put = session.client().put(key, Codec::Json.encode(&report)?);
+        put.lease(session.lease_id()).await.map(drop)
+    }
+}

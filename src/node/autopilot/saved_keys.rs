@@ -1,0 +1,48 @@
+//! Reads the keys in the anchor's backup, for a service that starts while no group serves.
+
+use crate::anchor::link::AnchorLink;
+use crate::anchor::rules::choose_source;
+use crate::client::Client;
+use crate::member::backup::for_anchor::keys_of_backup;
+use crate::poison::IgnorePoison;
+use crate::types::KeyValue;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, WeakShared};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+
+pub(super) type SavedKeysRead = BoxFuture<'static, Option<Arc<BTreeMap<Bytes, KeyValue>>>>;
+
+/// Concurrent calls of the returned function share one read of the store.
+pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> SavedKeysRead {
+    let running = Mutex::new(None::<WeakShared<SavedKeysRead>>);
+    move || {
+        let mut running = running.lock().ignore_poison();
+        let start = || on_own_runtime(Arc::clone(&anchor), client.clone()).boxed().shared();
+        let read = running.as_ref().and_then(WeakShared::upgrade).unwrap_or_else(start);
+        *running = read.downgrade();
+        read.boxed()
+    }
+}
+
+/// Only tasks on the replica's runtime may call the store.
+async fn on_own_runtime(
+    anchor: Arc<AnchorLink>,
+    client: Client,
+) -> Option<Arc<BTreeMap<Bytes, KeyValue>>> {
+    let (sender, answer) = oneshot::channel();
+    let _task = client.spawn(async move { _ = sender.send(complete_backup(&anchor).await) });
+    let Some(backup) = answer.await.ok()?? else { return Some(Arc::default()) };
+    client.run_blocking(move || keys_of_backup(&backup)).await.ok()?.ok().map(Arc::new)
+}
+
+/// Returns `Some(None)` for a new service, and `None` if the backup may lack saved writes.
+async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>> {
+    let (record, _) = anchor.fetch_record().await.ok()??;
+    let (version, backup) = anchor.fetch_backup().await.ok()?;
+    choose_source(&record, None, Ok(backup.as_ref().map(|it| it.position))).ok()?;
+    let is_new = version.is_none() && record.group.is_none() && !anchor.is_adopting;
+    (backup.is_some() || is_new).then(|| backup.map(|it| it.data))
+}

@@ -1,0 +1,58 @@
+//! Decides whether a process of a service may work with the earlier value that it has started with.
+//!
+//! After an operator's mistake no process accepts the stored value, and the earlier one is right.
+//! If a process has accepted a later value, the earlier one would undo an operator's change.
+
+use super::history::ValueHistory;
+use super::uses::ConfigUse;
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::Result;
+use crate::types::Revision;
+use std::time::Duration;
+
+/// A process without a report adds a good value to the history within two seconds. So the history
+/// is read for longer than that.
+const READS: usize = 4;
+const READ_PAUSE: Duration = Duration::from_millis(600);
+
+/// Whether another process has accepted a value after that of the revision `earlier`.
+///
+/// For a derived value only the last reports count. A process accepts a value, in the history and
+/// in its first report, before it derives anything from it.
+pub(super) async fn is_outdated(
+    history: &ValueHistory,
+    earlier: Revision,
+    is_derived: bool,
+) -> bool {
+    let ValueHistory { client, key, .. } = history;
+    let (rewritten, _) = answered(client, || history.last_rewrite(earlier)).await;
+    let has_later = |it: &ConfigUse| it.revision > earlier.max(rewritten);
+    for reads_left in (0..READS).rev() {
+        client.sleep(READ_PAUSE).await;
+        if is_derived && reads_left > 0 {
+            continue;
+        }
+        if answered(client, || client.config_uses(key)).await.iter().any(has_later)
+            || (!is_derived && answered(client, || history.has_copy_after(earlier)).await)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Repeats a read during an outage. A read that the group refuses shows nothing.
+async fn answered<T: Default, F>(client: &Client, read: impl Fn() -> F) -> T
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut pauses = Backoff::outage();
+    loop {
+        match Box::pin(read()).await {
+            Err(error) if error.is_retryable() => {}
+            answer => return answer.unwrap_or_default(),
+        }
+        client.sleep(pauses.next()).await;
+    }
+}

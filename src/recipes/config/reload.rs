@@ -1,0 +1,335 @@
+//! Stores the default of a configuration, finds its first value, and keeps the value current.
+
+use super::history::ValueHistory;
+use super::local::{ValueOrigin, ValueUpdater};
+use super::open_configs::SavedKeys;
+use super::rules::{Decoded, ValueRules, guarded};
+use crate::backoff::Backoff;
+use crate::client::{Client, Codec};
+use crate::error::{Error, ErrorKind, Result};
+use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::retry::report_retry;
+use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
+use futures::future::{BoxFuture, join};
+use futures::{FutureExt, select_biased};
+use serde::Serialize;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the group may take to answer before a configuration opens without it.
+const OUTAGE_AFTER: Duration = Duration::from_secs(2);
+/// The timeout of a read of the member's copy, and the pause before the next one.
+const COPY_TIME: Duration = Duration::from_secs(1);
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// What opening does if the group does not answer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum InOutage {
+    Fail,
+    TakeCopy,
+    TakeCopyOrDefault,
+}
+
+/// Writes the default if the key does not exist. Returns the error of a write that failed but does not prevent reading.
+async fn store_default<T: Serialize>(
+    client: &Client,
+    rules: &ValueRules<T>,
+    history: &ValueHistory,
+    default: &T,
+) -> Result<Option<Error>> {
+    if client.get(&rules.key).await?.is_some() {
+        return Ok(None);
+    }
+    let stored = match rules.to_stored(default) {
+        Ok((stored, _)) => stored,
+        // JSON cannot represent `default` at all, for example because it is a map with structs as keys.
+        Err(error) if !Codec::Json.can_write(default) => return Err(error),
+        Err(error) => return Ok(Some(error)),
+    };
+    let written = match client.put_if_absent(&rules.key, stored.clone()).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Some(error)),
+        written => written?,
+    };
+    if let Some(revision) = written {
+        history.remember(revision, revision, &stored);
+        history.copy_now().await;
+    }
+    Ok(None)
+}
+
+/// Turns what is stored under the key into the local value.
+pub(super) struct Reload<T> {
+    pub(super) client: Client,
+    pub(super) rules: Arc<ValueRules<T>>,
+    pub(super) history: Arc<ValueHistory>,
+    pub(super) default: Arc<T>,
+}
+
+/// The watch of the key, and the revision of the key's last write if it exists.
+type KeyPosition = (RangeWatch, Option<Revision>);
+
+impl<T: Serialize + Send + Sync + 'static> Reload<T> {
+    /// Stores the default if necessary, and puts the group's value into effect.
+    pub(super) fn read_group<'a>(
+        &'a self,
+        updater: &'a ValueUpdater<T>,
+        in_outage: InOutage,
+    ) -> BoxFuture<'a, Result<KeyPosition>> {
+        Box::pin(async move {
+            let mut pauses = Backoff::outage();
+            loop {
+                match self.read_once(updater).await {
+                    Err(error) if in_outage != InOutage::Fail && error.is_retryable() => {
+                        report_retry(&self.client, &error);
+                    }
+                    // No caller could try again, so wait as a watch does.
+                    Err(error) if updater.is_provisional() && !self.client.is_final(&error) => {
+                        if error.kind() == ErrorKind::PermissionDenied {
+                            updater.report_denial(&error);
+                        }
+                        self.client.warn("a configuration cannot be read, and stays stale", error);
+                        self.client.sleep(REFUSAL_PAUSE).await;
+                    }
+                    read => return read,
+                }
+                self.client.sleep(pauses.next()).await;
+            }
+        })
+    }
+
+    async fn read_once(&self, updater: &ValueUpdater<T>) -> Result<KeyPosition> {
+        let Self { client, rules, history, default } = self;
+        history.refuse_long_key().await?;
+        let unstored = store_default(client, rules, history, default).await?;
+        let (range, entries, read_at) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
+        match entries.first() {
+            Some(entry) => self.begin_with(entry, read_at, updater).await?,
+            None => {
+                updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
+                unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
+            }
+        }
+        Ok((range, entries.first().map(|entry| entry.mod_revision)))
+    }
+
+    /// Completes when `in_outage` allows the configuration to open with its present value.
+    pub(super) async fn open_without_group(&self, updater: &ValueUpdater<T>, in_outage: InOutage) {
+        if in_outage == InOutage::Fail {
+            return pending().await;
+        }
+        self.client.sleep(OUTAGE_AFTER).await;
+        if in_outage == InOutage::TakeCopyOrDefault {
+            // A store that does not answer must not delay the default.
+            return select_biased! {
+                _ = self.take_copy(updater).fuse() => {}
+                () = self.client.sleep(COPY_TIME + COPY_TIME / 10).fuse() => {}
+            };
+        }
+        while self.client.ended().is_none() {
+            if self.take_copy(updater).await {
+                return;
+            }
+            self.client.sleep(COPY_TIME).await;
+        }
+        pending().await
+    }
+
+    /// Takes the value from the member's copy or the anchor's backup, whichever is newer. Returns
+    /// whether the configuration can open. With an answer of the anchor it always can.
+    fn take_copy<'a>(&'a self, updater: &'a ValueUpdater<T>) -> BoxFuture<'a, bool> {
+        let of_member = async {
+            let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
+            let Ok(Some(entry)) = read.timeout(COPY_TIME).await else { return false };
+            self.take_entry(&entry, None, updater).await
+        };
+        let of_anchor = async {
+            let saved = updater.row.as_ref()?.configs.read_saved.as_ref()?().await?;
+            if let Some(entry) = saved.get(self.rules.key.as_bytes()) {
+                self.take_entry(entry, Some(&saved), updater).await;
+            }
+            Some(())
+        };
+        join(of_member, of_anchor).map(|(is_good, saved)| is_good || saved.is_some()).boxed()
+    }
+
+    /// Returns whether `entry` is good. If not, takes the last accepted value in the backup.
+    async fn take_entry(
+        &self,
+        entry: &KeyValue,
+        saved: Option<&SavedKeys>,
+        updater: &ValueUpdater<T>,
+    ) -> bool {
+        let revision = entry.mod_revision;
+        let error = match self.decode_in_background(entry).await {
+            Ok(Ok(decoded)) => {
+                self.put_into_effect(entry, decoded, revision, updater);
+                return true;
+            }
+            Ok(Err(error)) => error,
+            Err(_) => return false,
+        };
+        if let Some(earlier) = saved.and_then(|it| self.history.newest_in(it, entry))
+            && let Ok(Ok(decoded)) = self.decode_in_background(&earlier).await
+        {
+            self.put_into_effect(&earlier, decoded, revision, updater);
+        }
+        if !updater.is_refusing() {
+            updater.report_refusal(error, revision, revision);
+        }
+        false
+    }
+
+    /// Keeps the value current, and returns the error that has ended that. Without `opened`, first
+    /// waits for the group. A copy replaces the default meanwhile.
+    pub(super) async fn follow(
+        &self,
+        opened: Option<KeyPosition>,
+        updater: &ValueUpdater<T>,
+    ) -> Error {
+        let opened = match opened {
+            Some(opened) => Ok(opened),
+            None => select_biased! {
+                opened = self.read_group(updater, InOutage::TakeCopy).fuse() => opened,
+                never = self.open_without_group(updater, InOutage::TakeCopy).then(|()| pending()) => never,
+            },
+        };
+        let (range, seen) = match opened {
+            Ok(position) => position,
+            Err(error) => return error,
+        };
+        updater.set_provisional(false);
+        let check = updater.check_earlier_value(&self.history, false);
+        select_biased! {
+            error = self.keep_current(range, seen, updater).fuse() => error,
+            never = check.fuse() => match never {},
+        }
+    }
+
+    /// Puts the stored value into effect, or else the newest earlier value that is good.
+    async fn begin_with(
+        &self,
+        entry: &KeyValue,
+        read_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) -> Result<()> {
+        // This normally runs in the application's task. After an outage it runs on the thread
+        // that renews sessions, which a slow check must not block.
+        let decoded = match updater.is_provisional() {
+            true => self.decode_in_background(entry).await?,
+            false => self.rules.decode_stored(&entry.value),
+        };
+        decoded.iter().for_each(|it| self.log_other_default(&it.value, updater));
+        let Err(error) = decoded.map(|value| self.adopt(entry, value, read_at, updater)) else {
+            return Ok(());
+        };
+        let accept = |stored: &[u8]| self.rules.decode_stored(stored);
+        if let Some(good) = self.history.newest_before(entry, accept).await? {
+            self.history.remember(good.revision, entry.create_revision, &good.stored);
+            let earlier =
+                KeyValue { mod_revision: good.revision, value: good.stored, ..entry.clone() };
+            self.put_into_effect(&earlier, good.value, read_at, updater);
+        }
+        updater.report_refusal(error, entry.mod_revision, read_at);
+        Ok(())
+    }
+
+    /// Only a service logs this, because it can remember the keys that it has named.
+    fn log_other_default(&self, stored: &T, updater: &ValueUpdater<T>) {
+        // Compare without the order, which is random in a `HashMap` or `HashSet`.
+        let parts = |value: &T| {
+            let json = guarded(|| Codec::Json.encode(value)).unwrap_or_default();
+            let mut parts =
+                Vec::from_iter(json.split(|it| b",{}[]".contains(it)).map(<[u8]>::to_vec));
+            parts.sort();
+            parts
+        };
+        if let Some(row) = &updater.row
+            && parts(stored) != parts(&self.default)
+            && row.may_log_default()
+        {
+            let key = &self.rules.key;
+            tracing::info!(
+                key,
+                "a stored configuration differs from the default, and overrides it"
+            );
+        }
+    }
+
+    /// Applies each change of the key to the local value, until the watch fails permanently. Returns that error. `seen`
+    /// is the revision of the key's last write, if the key exists.
+    async fn keep_current(
+        &self,
+        mut range: RangeWatch,
+        mut seen: Option<Revision>,
+        updater: &ValueUpdater<T>,
+    ) -> Error {
+        loop {
+            let (entry, known_at) = match range.next().await {
+                Ok(RangeUpdate::Reread(mut entries, read_at)) => (entries.pop(), read_at),
+                Ok(RangeUpdate::Changes(mut changes)) => match changes.events.pop() {
+                    Some(Event::Put { kv, .. }) => (Some(kv), changes.revision),
+                    Some(Event::Delete { .. }) => (None, changes.revision),
+                    None => continue,
+                },
+                Err(error) => return error,
+            };
+            // A read after a compaction can return the same value again, whose refusal must not count twice.
+            let written = entry.as_ref().map(|entry| entry.mod_revision);
+            if std::mem::replace(&mut seen, written) == written && updater.is_refusing() {
+                continue;
+            }
+            let Some(entry) = entry else {
+                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
+                continue;
+            };
+            match self.decode_in_background(&entry).await {
+                Ok(Ok(value)) => self.adopt(&entry, value, known_at, updater),
+                Ok(Err(refusal)) => updater.report_refusal(refusal, entry.mod_revision, known_at),
+                Err(closed) => return closed,
+            }
+        }
+    }
+
+    /// Decodes and checks a value. The outer error means that the client has ended.
+    async fn decode_in_background(&self, entry: &KeyValue) -> Result<Result<Decoded<T>>> {
+        let rules = Arc::clone(&self.rules);
+        let stored = entry.value.clone();
+        let decode = move || rules.decode_stored(&stored);
+        if self.rules.is_slow_for(&entry.value) {
+            self.client.run_blocking(decode).await
+        } else {
+            Ok(decode())
+        }
+    }
+
+    /// Puts `value`, the good value of `entry`, into the history and into effect.
+    fn adopt(
+        &self,
+        entry: &KeyValue,
+        value: Decoded<T>,
+        known_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) {
+        // The application may ask for the history as soon as it sees the value, so this comes first.
+        self.history.remember(entry.mod_revision, entry.create_revision, &entry.value);
+        self.put_into_effect(entry, value, known_at, updater);
+    }
+
+    fn put_into_effect(
+        &self,
+        entry: &KeyValue,
+        Decoded { value, unknown }: Decoded<T>,
+        known_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) {
+        let mut origin = ValueOrigin::of_write(entry.mod_revision, &entry.value, known_at);
+        origin.unknown_fields.clone_from(&unknown);
+        if updater.take_effect(Arc::new(value), origin)
+            && let Some(fields) = unknown
+        {
+            let key = &self.rules.key;
+            tracing::warn!(key, fields, "a configuration has unknown fields, which have no effect");
+        }
+    }
+}

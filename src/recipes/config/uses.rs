@@ -1,0 +1,79 @@
+//! What each process of a service reports about a configuration.
+//!
+//! ```text
+//! quorate/config-use/api%2Flimits/<lease> = {"process":"10.0.0.7:8080","revision":57}
+//! ```
+
+use crate::client::{Client, Codec};
+use crate::error::Result;
+use crate::types::{KeyRange, KeyValue, Revision, recipe_prefix};
+use serde::{Deserialize, Serialize};
+
+/// The value of a configuration that one process uses. Returned by [`Client::config_uses`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ConfigUse {
+    /// The address of the application, or the name of its process.
+    pub process: String,
+    /// The address of the process's replica or member. `None` for a remote client.
+    pub member: Option<String>,
+    /// The revision of the value in use; 0 for the default.
+    pub revision: Revision,
+    /// A later value that the process refuses.
+    pub refused: Option<ConfigRefusal>,
+    /// Whether that refusal keeps the process from being ready, and from starting work.
+    pub is_blocked: bool,
+    /// The fields of the value in use that have no effect, because the type lacks them.
+    pub unknown_fields: Option<String>,
+}
+
+/// A stored value that a process refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConfigRefusal {
+    /// The revision of the value.
+    pub revision: Revision,
+    /// The start of the text of [`Config::last_error`](super::Config::last_error).
+    pub reason: String,
+}
+
+impl ConfigUse {
+    /// Whether the process has taken or refused the write of this revision, or a later one.
+    #[must_use]
+    pub fn has_seen(&self, revision: Revision) -> bool {
+        self.refused.as_ref().map_or(self.revision, |it| it.revision) >= revision
+    }
+}
+
+impl Client {
+    /// Lists the processes that have opened this key with `App::config`, in the order of their
+    /// names. A process is missing while it has no session, if it has version 0.1.3, and if it
+    /// [may not write](crate::_docs::configuration#permissions) its report.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or refuses the read.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn config_uses(&self, key: impl AsRef<str>) -> Result<Vec<ConfigUse>> {
+        let reports = KeyRange::prefix(reports_prefix(key.as_ref()));
+        let (entries, _) = self.range(reports).read_all().await?;
+        Ok(reports_in(&entries))
+    }
+}
+
+pub(crate) fn reports_prefix(key: &str) -> String {
+    recipe_prefix("config-use", key)
+}
+
+/// An unreadable report counts as a process that has seen no value.
+fn reports_in(entries: &[KeyValue]) -> Vec<ConfigUse> {
+    let of_sessions = entries.iter().filter(|it| it.lease.is_some());
+    let mut reports: Vec<ConfigUse> =
+        of_sessions.map(|it| Codec::Json.decode(b"", &it.value).unwrap_or_default()).collect();
+    reports.sort_by(|one, other| one.process.cmp(&other.process));
+    reports
+}

@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Only check the form of the file. This needs no group
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Also import queues, ids and barriers whose ids this group could repeat
+    /// Also import ids and barriers that this group could repeat, and tasks over others with their id
     #[arg(long)]
     force: bool,
 }
@@ -72,6 +72,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     }
     let keys = counted(count, "key");
     if args.dry_run {
+        needs.note_unchecked(out);
         return out.either(format!("would import {keys}"), &json!({ "would_import": count }));
     }
     let client = connection.connect().await?;

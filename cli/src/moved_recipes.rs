@@ -2,6 +2,7 @@
 //!
 //! `Client::ids` and queues make their ids from revisions, so a group with a lower revision would
 //! repeat them. A barrier stores the revision up to which parties pass, and so would admit all.
+//! A queue is imported nevertheless, because a push skips the id of a stored task.
 
 use crate::escape;
 use crate::failure::{Exit, Failure};
@@ -13,6 +14,8 @@ use std::hash::{BuildHasher, RandomState};
 
 /// How many recipes a message names.
 const NAMED_MAX: usize = 10;
+/// A group reaches this revision only by beginning at the clock, above those of earlier groups.
+const CLOCK_REVISION_MIN: u64 = 1 << 50;
 
 /// A key of the form `<namespace>quorate/<kind>/<name>/<rest>`.
 pub(crate) struct RecipeKey<'a> {
@@ -57,6 +60,7 @@ fn number(value: &[u8]) -> Option<u64> {
 #[derive(Default)]
 pub(crate) struct RecipeNeeds {
     recipes: BTreeMap<Vec<u8>, Need>,
+    counters: Vec<(Vec<u8>, i64)>,
     hasher: RandomState,
 }
 
@@ -64,10 +68,12 @@ pub(crate) struct RecipeNeeds {
 struct Need {
     /// The group must have reached this revision.
     revision: u64,
-    /// The export of version 0.1.2 lacks the revision, so the group must have the recipe already.
+    /// The export of version 0.1.2 lacks the revision, so the group must have the recipe already,
+    /// or must have begun at the clock.
     is_revision_unknown: bool,
     /// Without its history a configuration still works.
     is_history: bool,
+    is_queue: bool,
     /// The hash of each task, by its id.
     tasks: HashMap<u64, u64>,
 }
@@ -80,18 +86,48 @@ impl RecipeNeeds {
             ("barrier", "released") => number(value),
             ("config", revision) => revision.parse().ok(),
             ("queue", _) => key.task_id(),
+            ("counter", "value") => {
+                let count = serde_json::from_slice(value).ok();
+                return self.counters.extend(count.map(|it| (key.prefix.to_vec(), it)));
+            }
             _ => return,
         };
         let need = self.recipes.entry(key.prefix.to_vec()).or_default();
         need.revision = need.revision.max(revision.unwrap_or(0));
         need.is_revision_unknown |= key.is_sequence() && revision.is_none();
         need.is_history = key.kind == "config";
+        need.is_queue = key.kind == "queue";
         need.tasks.extend(key.task_id().map(|id| (id, self.hasher.hash_one(value))));
+    }
+
+    /// Names what a dry run cannot check.
+    pub(crate) fn note_unchecked(&self, out: Output) {
+        let may_be_refused = |it: &Need| !it.tasks.is_empty() || !(it.is_history || it.is_queue);
+        let each = self.recipes.iter().filter(|it| may_be_refused(it.1));
+        let prefixes = Vec::from_iter(each.map(|it| escape::bytes(it.0)));
+        if !prefixes.is_empty() {
+            out.note(format!("the group can still refuse the ids in {}", named(&prefixes)));
+        }
+    }
+
+    async fn note_falling_counters(&self, client: &Client, out: Output) {
+        let mut falling = Vec::new();
+        for (prefix, count) in &self.counters {
+            // The user may lack the right to read.
+            let Ok(stored) = client.get([prefix, &b"value"[..]].concat()).await else { break };
+            if stored.and_then(|it| serde_json::from_slice(&it.value).ok()) > Some(*count) {
+                falling.push(escape::bytes(prefix));
+            }
+        }
+        if !falling.is_empty() {
+            out.note(format!("the import lowers {}, so numbers can repeat", named(&falling)));
+        }
     }
 
     pub(crate) async fn check(&self, client: &Client, out: Output) -> Result<(), Failure> {
         let mut refused = Vec::new();
         let mut histories = Vec::new();
+        let mut queues = Vec::new();
         let mut unchecked = Vec::new();
         for (prefix, need) in &self.recipes {
             let found = match client.range(KeyRange::prefix(prefix)).count_only().await {
@@ -99,12 +135,16 @@ impl RecipeNeeds {
                 found => found?,
             };
             unchecked.extend(need.is_revision_unknown.then(|| escape::bytes(prefix)));
-            if found.revision.get() < need.revision
-                || (need.is_revision_unknown && found.count == 0)
-            {
-                let list = if need.is_history { &mut histories } else { &mut refused };
+            let may_be_lower = found.count == 0 && found.revision.get() < CLOCK_REVISION_MIN;
+            if found.revision.get() < need.revision || (need.is_revision_unknown && may_be_lower) {
+                let list = match need {
+                    Need { is_history: true, .. } => &mut histories,
+                    Need { is_queue: true, .. } => &mut queues,
+                    _ => &mut refused,
+                };
                 list.push(escape::bytes(prefix));
-            } else if !need.tasks.is_empty() {
+            }
+            if !need.tasks.is_empty() {
                 self.refuse_used_ids(client, prefix, need).await?;
             }
         }
@@ -117,6 +157,15 @@ impl RecipeNeeds {
             return Err(Failure::new(Exit::ConditionFailed, text).hint(
                 "use `backup` and `restore`; or export with this version, and import into a new \
                  group with --revisions-from-clock; or remove these lines; or give --force",
+            ));
+        }
+        self.note_falling_counters(client, out).await;
+        if !queues.is_empty() {
+            out.note(format!(
+                "new tasks in {} can come before the imported ones, and repeat the ids of finished \
+                 ones. Until the imported tasks are done, producers need version 0.1.3 or newer \
+                 and the right to read. A group with --revisions-from-clock avoids all that",
+                named(&queues)
             ));
         }
         if !unchecked.is_empty() {

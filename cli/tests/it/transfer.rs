@@ -97,7 +97,7 @@ async fn recipes_are_imported_only_into_a_group_that_cannot_repeat_their_ids() {
     let id = from.ids("orders").next().await.unwrap();
     let file = old.run(&["export", ""]).ok().stdout;
     let import = |file: &str| run_with_input(&mut new.command(&["import"]), file.as_bytes());
-    import(&file).exits(11, "shop/quorate/ids/orders/, shop/quorate/queue/mail/");
+    import(&file).exits(11, "shop/quorate/ids/orders/");
     import(r#"{"key":"quorate/barrier/a/released","value":"9"}"#).exits(11, "barrier/a/");
     assert_eq!(to.range(..).await.unwrap().count, 0);
 
@@ -113,4 +113,24 @@ async fn recipes_are_imported_only_into_a_group_that_cannot_repeat_their_ids() {
     import(of_0_1_2).exits(11, "--force");
     run_with_input(&mut new.command(&["import", "--force"]), of_0_1_2.as_bytes()).ok();
     import(of_0_1_2).ok();
+}
+
+#[tokio::test]
+async fn a_queue_of_0_1_2_is_imported_and_later_pushes_replace_no_task() {
+    let group = Group::start(1);
+    let client = group.client().await;
+    client.counter("invoices").add(50).await.unwrap();
+    let mut file = r#"{"key":"quorate/counter/invoices/value","value":"7"}
+        {"key":"quorate/queue/mail/sequence","value":""}"#
+        .to_owned();
+    for id in 6..11 {
+        file += &format!("\n{{\"key\":\"quorate/queue/mail/task/{id:020}\",\"value\":\"1\"}}");
+    }
+    run_with_input(&mut group.command(&["import"]), file.as_bytes())
+        .exits(0, "lowers quorate/counter/invoices/");
+    let queue = client.queue("mail");
+    for _ in 0..10 {
+        queue.push(&2).await.unwrap();
+    }
+    assert_eq!(queue.count().await.unwrap(), 15);
 }

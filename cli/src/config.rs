@@ -3,19 +3,29 @@
 //! The command line has neither the application's type nor its check. So it never writes to the history, which is in
 //! `quorate/config/<escaped key>/<revision>`: the application's processes add a value there once they have accepted it.
 
+mod changes;
+mod source;
+pub(crate) mod status;
+
 use crate::anchor::locate::required_group;
 use crate::anchor::replace::{self, Replacing};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table};
-use crate::{escape, input, keys, syntax, typed};
+use crate::{escape, input, keys, typed};
+use changes::FieldChange;
 use quorate::auth::recipe_prefix;
-use quorate::{Client, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision, limits};
+use quorate::{Client, Codec, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision};
 use serde_json::{Value, json};
+use source::Format;
+use status::Waiting;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+
+/// How many changed fields a write names.
+const CHANGES_NAMED_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -30,8 +40,14 @@ pub(crate) struct Args {
 enum Action {
     /// Print the stored value
     Get(Key),
-    /// Store a JSON value. The command line cannot run the application's check
+    /// Store a value of JSON, TOML or YAML. With --wait, fail if the application refuses it
     Set(Set),
+    /// Show which value each process uses, or why it refuses the stored one
+    Status {
+        /// Only this key
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        key: Option<String>,
+    },
     /// List the last values that the application has accepted, the newest first
     History(Key),
     /// Store a value of the history again
@@ -49,15 +65,23 @@ struct Key {
 struct Set {
     #[command(flatten)]
     key: Key,
-    /// The value, as JSON; - is the standard input [default: -]
+    /// The value; - is the standard input [default: -]
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Read the value from this file
     #[arg(long, conflicts_with = "value")]
     file: Option<PathBuf>,
+    /// The format of the value, which is stored as JSON [default: by the file's ending, or json]
+    #[arg(long, ignore_case = true)]
+    format: Option<Format>,
+    /// Only show what would change, with the old and the new values
+    #[arg(long)]
+    dry_run: bool,
     /// Store it only if the last write of the key was at this revision; 0 if it must not exist
     #[arg(long, value_name = "REVISION", value_parser = typed::number)]
     if_revision: Option<u64>,
+    #[command(flatten)]
+    waiting: Waiting,
     #[command(flatten)]
     replacing: Replacing,
 }
@@ -70,16 +94,19 @@ struct Rollback {
     #[arg(value_parser = typed::number)]
     revision: u64,
     #[command(flatten)]
+    waiting: Waiting,
+    #[command(flatten)]
     replacing: Replacing,
 }
 
 impl Args {
     fn replacing(&self) -> Option<&Replacing> {
         match &self.action {
+            Action::Set(Set { dry_run: true, .. }) => None,
             Action::Set(Set { replacing, .. }) | Action::Rollback(Rollback { replacing, .. }) => {
                 Some(replacing)
             }
-            Action::Get(_) | Action::History(_) => None,
+            Action::Get(_) | Action::History(_) | Action::Status { .. } => None,
         }
     }
 
@@ -95,40 +122,127 @@ impl Args {
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let prefix = args.namespace.as_deref().unwrap_or_default().as_encoded_bytes();
     let connect = async || Ok::<_, Failure>(connection.connect().await?.namespace(prefix));
-    let revision = match args.action {
-        Action::Get(Key { key }) => return get(&connect().await?, &key, out).await,
-        Action::History(Key { key }) => return history(&connect().await?, &key, out).await,
-        Action::Set(Set { key: Key { key }, value, file, if_revision, replacing }) => {
+    let target = |key, replacing, waiting| WriteTarget { prefix, key, replacing, waiting };
+    match &args.action {
+        Action::Get(Key { key }) => get(&connect().await?, key, out).await,
+        Action::History(Key { key }) => history(&connect().await?, key, out).await,
+        Action::Status { key } => {
+            // The backup can have the reports of processes that have ended.
+            if let Some(unserved) = connection.unserved() {
+                return Err(Failure::new(Exit::Unavailable, unserved.cause.to_string()));
+            }
+            status::show(&connect().await?, key.clone(), out).await
+        }
+        Action::Set(set @ Set { key: Key { key }, .. }) => {
             // A missing endpoint is reported before the operator has typed a value.
             if connection.unserved().is_none() {
                 connection.endpoints()?;
             }
-            let value = match value.filter(|it| it != "-") {
-                Some(value) => value.into_encoded_bytes(),
-                None => read_value(file.as_deref().unwrap_or(Path::new("-")), out)?,
-            };
-            let put = Op::put(&key, clean_json(&value)?);
+            let value = set.json(out)?;
+            if set.dry_run {
+                return show_changes(&connect().await?, set, &value, out).await;
+            }
             let write = async |client: Client| {
-                let compares =
-                    Vec::from_iter(if_revision.map(|it| Compare::mod_revision(&key).equals(it)));
-                Ok(keys::write_if(&client.namespace(prefix), key.as_bytes(), compares, put.clone())
-                    .await?
-                    .0)
+                // The user may lack the right to read.
+                let changes = changes_to(&client, key, &value).await.ok();
+                let put = Op::put(key, value.clone());
+                Ok((keys::write_if(&client, key.as_bytes(), set.compares(), put).await?.0, changes))
             };
-            save(&replacing, connection, out, write).await?
+            target(key, &set.replacing, &set.waiting).write(connection, out, write).await
         }
-        Action::Rollback(Rollback { key: Key { key }, revision, replacing }) => {
+        Action::Rollback(Rollback { key: Key { key }, revision, replacing, waiting }) => {
             let write = async |client: Client| {
-                roll_back(&client.namespace(prefix), &key, revision.into()).await
+                Ok((roll_back(&client, key, (*revision).into()).await?, None))
             };
-            save(&replacing, connection, out, write).await?
+            target(key, replacing, waiting).write(connection, out, write).await
         }
-    };
-    out.note(
-        "the command line cannot run the application's check: `quorate config history KEY` lists the value once \
-         a process has accepted it",
-    );
-    out.either(format!("written at revision {revision}"), &json!({ "revision": revision }))
+    }
+}
+
+impl Set {
+    fn json(&self, out: Output) -> Result<String, Failure> {
+        let path = self.file.as_deref().unwrap_or(Path::new("-"));
+        let value = match self.value.clone().filter(|it| it != "-") {
+            Some(value) => value.into_encoded_bytes(),
+            None => source::read_value(path, out)?,
+        };
+        source::to_json(&value, self.format.or(Format::of_file(path)))
+    }
+
+    fn compares(&self) -> Vec<Compare> {
+        Vec::from_iter(self.if_revision.map(|it| Compare::mod_revision(&self.key.key).equals(it)))
+    }
+}
+
+async fn changes_to(client: &Client, key: &str, new: &str) -> quorate::Result<Vec<FieldChange>> {
+    let parse =
+        |it: &[u8]| Codec::Json.decode(b"", it).unwrap_or_else(|_| json!(escape::bytes(it)));
+    let old = client.get(key).await?.map(|it| parse(&it.value));
+    Ok(changes::between(old.as_ref(), Some(&parse(new.as_bytes()))))
+}
+
+async fn show_changes(client: &Client, set: &Set, new: &str, out: Output) -> Result<(), Failure> {
+    let key = &set.key.key;
+    // With a read in place of the write, this only checks the condition.
+    keys::write_if(client, key.as_bytes(), set.compares(), Op::range(key).keys_only()).await?;
+    let changes = changes_to(client, key, new).await?;
+    if out.is_json() {
+        return out.json(&json!({ "changes": changes }));
+    }
+    changes.iter().try_for_each(|it| out.line(it.with_values()))?;
+    out.note(if changes.is_empty() { "no field would change" } else { "nothing was written" });
+    Ok(())
+}
+
+/// The revision of a write, and its changes if they are known.
+type Written = (Revision, Option<Vec<FieldChange>>);
+
+/// The options that `set` and `rollback` share.
+struct WriteTarget<'a> {
+    prefix: &'a [u8],
+    key: &'a String,
+    replacing: &'a Replacing,
+    waiting: &'a Waiting,
+}
+
+impl WriteTarget<'_> {
+    async fn write(
+        self,
+        connection: &Connection,
+        out: Output,
+        write: impl AsyncFn(Client) -> Result<Written, Failure>,
+    ) -> Result<(), Failure> {
+        let Self { prefix, key, replacing, waiting } = self;
+        let limit = connection.timeout();
+        let mut followed = None;
+        if waiting.wait && connection.unserved().is_none() {
+            let client = connection.connect().await?.namespace(prefix);
+            followed = Some((Waiting::followers(&client, key, limit).await?, client));
+        }
+        let write = async |client: Client| write(client.namespace(prefix)).await;
+        let (revision, changes) = save(replacing, connection, out, write).await?;
+        changes.iter().for_each(|it| note_changes(it, out));
+        let text = format!("written at revision {revision}");
+        if !waiting.wait {
+            out.note("the command line cannot run the application's check: --wait gets its result");
+            return out.either(text, &json!({ "revision": revision }));
+        }
+        let (before, client) =
+            followed.ok_or_else(|| status::not_taken(revision, "no process has been running"))?;
+        let count = waiting.until_taken((&client, key, revision), before, limit, out).await?;
+        let noun = if count == 1 { "process" } else { "processes" };
+        let object = json!({ "revision": revision, "taken_by": count });
+        out.either(format!("{text}, and taken by {count} {noun}"), &object)
+    }
+}
+
+fn note_changes(changes: &[FieldChange], out: Output) {
+    let named = Vec::from_iter(changes.iter().take(CHANGES_NAMED_MAX).map(FieldChange::summary));
+    out.note(match changes.len() - named.len() {
+        _ if named.is_empty() => "the write changes no field".to_owned(),
+        0 => format!("the write {}", named.join(", ")),
+        more => format!("the write {}, and {more} more", named.join(", ")),
+    });
 }
 
 /// Makes a write, and waits until it is saved. Changes the anchor itself if no member serves.
@@ -136,8 +250,8 @@ async fn save(
     flags: &Replacing,
     connection: &Connection,
     out: Output,
-    write: impl AsyncFn(Client) -> Result<Revision, Failure>,
-) -> Result<Revision, Failure> {
+    write: impl AsyncFn(Client) -> Result<Written, Failure>,
+) -> Result<Written, Failure> {
     let group = match connection.unserved() {
         Some(unserved) => {
             out.note(format!("{}: the command changes the anchor's backup", unserved.cause));
@@ -166,7 +280,7 @@ async fn roll_back(client: &Client, key: &str, revision: Revision) -> Result<Rev
 }
 
 /// The history's copy of the value of `revision`. A write of the same bytes shares the copy before
-/// it, which is found until the group compacts that write.
+/// it. The copy's key with `+` has the revision of the last such write.
 async fn copy_of(
     client: &Client,
     key: &str,
@@ -175,14 +289,19 @@ async fn copy_of(
     if let Some(copy) = client.get(copy_key(key, revision)).await? {
         return Ok(Some(copy));
     }
-    let written = match client.get(key).at(revision).await {
-        Err(error) if error.is_retryable() => return Err(error.into()),
-        read => read.ok().flatten().filter(|it| it.mod_revision == revision),
-    };
     let (copies, _) = client.range(copies(key)).read_all().await?;
     let before =
         copies.into_iter().rfind(|it| revision_of(key, it).is_some_and(|it| it < revision));
-    Ok(before.filter(|copy| written.is_some_and(|it| it.value == copy.value)))
+    let Some(copy) = before else { return Ok(None) };
+    let is_rewrite = match client.get(key).at(revision).await {
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        Err(_) => {
+            let last = client.get([&copy.key[..], b"+"].concat()).await?;
+            last.and_then(|it| serde_json::from_slice(&it.value).ok()) >= Some(revision.get())
+        }
+        Ok(read) => read.is_some_and(|it| it.mod_revision == revision && it.value == copy.value),
+    };
+    Ok(is_rewrite.then_some(copy))
 }
 
 async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
@@ -300,22 +419,4 @@ fn one_line(value: &[u8]) -> String {
         Some(text) => text.lines().map(str::trim).collect::<Vec<_>>().join(" "),
         None => escape::bytes(value),
     }
-}
-
-fn read_value(path: &Path, out: Output) -> Result<Vec<u8>, Failure> {
-    if input::is_standard_input(path) && io::stdin().is_terminal() {
-        out.note("type the value, and end it with Ctrl-D");
-    }
-    // UTF-16 needs up to twice the bytes of what is stored.
-    input::bytes(path, "value", 2 * limits::REQUEST_BYTES_MAX)
-}
-
-/// Checks that a value is JSON. Returns it in UTF-8, without a byte order mark, carriage returns and space around it.
-/// The rest stays as it was typed: to parse and print it would reorder the fields, and round long numbers.
-fn clean_json(value: &[u8]) -> Result<String, Failure> {
-    let refuse = |why: &str| Failure::usage(format!("the value is not stored, because {why}"));
-    let text =
-        input::to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
-    syntax::check_json(&text).map_err(|why| refuse(&why))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"))
 }

@@ -19,6 +19,7 @@ pub(crate) enum Exit {
     Denied = 10,
     ConditionFailed = 11,
     NotSaved = 12,
+    NotTaken = 13,
     // `lock` and `elect` pass on the code of their command, so their own codes are ones that commands seldom use.
     SessionLost = 123,
     NotAcquired = 124,

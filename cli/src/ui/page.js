@@ -216,12 +216,28 @@ function shards({ shards }) {
 }
 
 function configs({ configs }) {
-  const columns = [["Key"], ["Stored value"], ["Revision", "number"]];
-  return workList(configs, "get --prefix quorate/config/", columns, ({ name, is_accepted, revision }) => [[
-    isolated(name),
-    element("span", `dot ${is_accepted ? "good" : "warning"}`, is_accepted ? "accepted" : "not accepted by any process"),
-    revision,
-  ]]);
+  const columns = [["Key and processes"], ["Stored value"], ["Revision", "number"]];
+  const states = {
+    current: ["good", "in use"],
+    behind: ["warning", "not seen yet"],
+    silent: ["warning", "no report"],
+    refuses: ["warning", "refused"],
+    blocked: ["bad", "refused: not ready, does no work"],
+  };
+  const dot = ([level, text]) => element("span", `dot ${level}`, text);
+  const summary = (it) => {
+    if (it.count === 0) return it.is_accepted ? ["good", "accepted"] : ["warning", "not accepted by any process"];
+    return [it.current === it.count ? "good" : "warning", `used by ${count(it.current)} of ${count(it.count)}`];
+  };
+  const process = ({ name, state, detail, revision }) => [
+    small(isolated(name)),
+    [dot(states[state]), detail && small(isolated(detail))],
+    revision === "0" ? "default" : revision ?? NONE,
+  ];
+  return workList(configs, "config status", columns, (it) => [
+    [isolated(it.name), dot(summary(it)), it.revision],
+    ...it.processes.map(process),
+  ]);
 }
 
 function jobs({ jobs }) {

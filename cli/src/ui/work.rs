@@ -5,6 +5,7 @@
 
 use super::holdings::{Costed, ROWS_MAX};
 use super::text::printable;
+use crate::config::status::KeyStatus;
 use crate::output::millis;
 use crate::{jobs, scan, shards};
 use quorate::recipes::job::JobStatus;
@@ -38,8 +39,17 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
         (Err(error), Work::Configs) if error.kind() == ErrorKind::PermissionDenied => {
             return Ok((json!({ "listed": [], "is_complete": true }), COST_MAX));
         }
-        (names, _) => names?.into_iter(),
+        (names, _) => names?,
     };
+    if let Work::Configs = work {
+        // A configuration with `keep(0)` has reports, but no history.
+        names.extend(
+            scan::recipe_names(client, "config-use", ROWS_MAX + 1).await.unwrap_or_default(),
+        );
+        names.sort();
+        names.dedup();
+    }
+    let mut names = names.into_iter();
     let (mut listed, mut cost) = (Vec::new(), 0);
     for name in names.by_ref().take(ROWS_MAX) {
         let row = match work {
@@ -121,7 +131,27 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
         client.range(KeyRange::key(key)).keys_only().await.map(|mut page| page.entries.pop())
     };
     let Some(stored) = first(key).await? else { return Ok(None) };
-    let is_accepted = crate::config::is_accepted(client, key, &stored).await? == Some(true);
-    let revision = stored.mod_revision.to_string();
-    Ok(Some((json!({ "revision": revision, "is_accepted": is_accepted }), 2)))
+    let all = match KeyStatus::read(client, key).await {
+        Err(error) if error.is_retryable() => return Err(error),
+        status => status.map(|it| it.processes()).unwrap_or_default(),
+    };
+    let current = all.iter().filter(|it| it.state == "current").count();
+    let is_accepted =
+        current > 0 || crate::config::is_accepted(client, key, &stored).await? == Some(true);
+    let processes = all.iter().take(ROWS_MAX).map(|it| {
+        json!({
+            "name": printable(it.process.as_bytes()),
+            "revision": it.revision.map(|it| it.to_string()),
+            "state": it.state,
+            "detail": it.detail.as_ref().map(|it| crate::escape::bytes(it.as_bytes())),
+        })
+    });
+    let row = json!({
+        "revision": stored.mod_revision.to_string(),
+        "is_accepted": is_accepted,
+        "current": current,
+        "count": all.len(),
+        "processes": processes.collect::<Value>(),
+    });
+    Ok(Some((row, 2 + all.len())))
 }

@@ -102,3 +102,79 @@ async fn a_conditional_write_of_the_same_value_counts_as_accepted_and_a_watch_be
     let watch = Running::start(&mut group.command(&["watch", "a", "--with-existing"]));
     assert!(watch.stdout_line("put").ends_with('7'));
 }
+
+#[test]
+fn toml_and_yaml_become_json_and_a_dry_run_only_shows_the_changes() {
+    let group = Group::start(1);
+    let set = |name: &str, text: &str, flags: &[&str]| {
+        let path = group.path(name);
+        std::fs::write(&path, format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"))).unwrap();
+        group.run(&[&["config", "set", "k", "--file", &path], flags].concat())
+    };
+    let stored = || group.run(&["config", "get", "k"]).ok().json();
+    set("a.TOML", "on = true # why\n[limits]\nfrom = 2027-01-01", &[]).exits(0, "adds the value");
+    let first = json!({ "on": true, "limits": { "from": "2027-01-01" } });
+    let yaml = "---\non: false # why\nlimits:\n  zones: ['no', eu]";
+    assert_eq!(
+        set("a.yml", yaml, &["--dry-run"]).ok().stdout,
+        "removes limits.from: \"2027-01-01\"\nadds limits.zones: [\"no\",\"eu\"]\n\
+         changes on: true -> false\n"
+    );
+    for (name, text, words) in [
+        ("a.yaml", "a:\n  payouts: off", "a.payouts is ambiguous"),
+        ("a.yaml", "mode: 0755", "mode is ambiguous"),
+        ("a.yaml", "a: 1\na: 2", "line 2"),
+        ("a.yaml", "a: 1\n---\na: 2", "further documents"),
+        ("a.yaml", "a: .inf", "line 1"),
+        ("a.yaml", "a:\n\u{a0}\u{a0}b: 1", "line 2 has a special space"),
+        ("a.yaml", "a = 1", "one text"),
+        ("a.yaml", "# none", "no settings"),
+        ("a.toml", "", "no settings"),
+        ("a.toml", "a = nan", "no nan"),
+        ("a.conf", "a = 1", "--format"),
+    ] {
+        set(name, text, &[]).exits(2, words);
+    }
+    assert_eq!(stored(), first);
+    set("a.conf", yaml, &["--format", "YAML"]).exits(0, "adds limits.zones, changes on\n");
+    assert_eq!(stored(), json!({ "on": false, "limits": { "zones": ["no", "eu"] } }));
+}
+
+/// Runs a service whose check takes a `limit` up to `limit_max`, until the runtime is dropped.
+pub fn follower(group: &Group, name: &str, limit_max: u32) -> tokio::runtime::Runtime {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let builder = quorate::App::from_vars("shop", [("QUORATE_ENDPOINTS", &group.addresses()[0])]);
+    runtime.spawn(builder.unwrap().address(name).run(async move |app| {
+        let check = move |it: &u32| if *it <= limit_max { Ok(()) } else { Err("it is too high") };
+        let _limit = app.config("limit", 1).validate(check).await?;
+        std::future::pending::<quorate::Result<()>>().await
+    }));
+    wait_for(name, || group.run(&["config", "status"]).stdout.contains(name));
+    runtime
+}
+
+#[test]
+fn a_wait_succeeds_only_if_all_processes_take_the_value() {
+    let group = Group::start(1);
+    let set = |key, value, flags: &[&str]| {
+        group.run(&[&["config", "set", key, value, "--wait"], flags].concat())
+    };
+    set("limit", "5", &["--timeout=2s"]).exits(13, "nothing was written");
+    group.run(&["config", "status"]).exits(3, "no process");
+    let _services = [follower(&group, "north", 100), follower(&group, "south", 10)];
+    assert_eq!(set("limit", "5", &["--json"]).ok().json()["taken_by"], 2);
+    set("limit", "5", &[]).exits(0, "changes no field");
+    group.run(&["config", "status", "limit"]).ok();
+
+    set("limit", "50", &[]).exits(13, "south refuses it: ").exits(13, "it is too high");
+    let status = group.run(&["config", "status", "--json"]).exits(7, "").json();
+    assert_eq!(
+        [0, 1].map(|at| status[0]["processes"][at]["state"].clone()),
+        ["refuses", "current"]
+    );
+    set("limit", "6", &["--processes=3", "--timeout=2s"]).exits(13, "only 2 of 3");
+
+    let report = r#"{"process":"paused","member":"elsewhere:1"}"#;
+    group.run(&["put", "quorate/config-use/limit/1", report, "--ttl=60s"]).ok();
+    set("limit", "7", &["--timeout=2s"]).exits(13, "paused is silent").exits(13, "the member ");
+}

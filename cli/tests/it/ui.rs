@@ -415,6 +415,20 @@ fn a_configuration_shows_whether_a_process_has_accepted_its_value() {
     }
 }
 
+#[test]
+fn the_page_names_a_process_that_refuses_a_configuration() {
+    let Some(mut browser) = Browser::start() else { return };
+    let group = Group::start(1);
+    group.run(&["put", "limit", "50"]).ok();
+    let _services =
+        [("north", 100), ("south", 10)].map(|it| crate::config::follower(&group, it.0, it.1));
+    let ui = Ui::start(&group);
+    browser.open(&ui.url());
+    for words in ["used by 1 of 2", "south", "does no work", "it is too high"] {
+        browser.wait_for_text("#configs", words);
+    }
+}
+
 /// Writes `docs/ui.png`. The dark and the narrow page go to cargo's folder for temporary files of tests.
 #[test]
 #[ignore = "not a test: it makes the picture in the documentation"]

@@ -1,0 +1,222 @@
+//! `config status` and `--wait`: what the processes of a service report about a configuration.
+
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table, or_dash, rounded};
+use crate::{scan, typed};
+use quorate::recipes::config::ConfigUse;
+use quorate::{Client, ErrorKind, KeyRange, Revision};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// How many processes an error names.
+const NAMED_MAX: usize = 10;
+const NO_PROCESS: &str = "check the spelling, and that a service of version 0.1.4 or newer runs, \
+                          opens it with `App::config`, and may write its report";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Waiting {
+    /// Wait up to --timeout until all processes have taken the value. Fail if one refuses it or
+    /// stays silent, or if none follows the key
+    #[arg(long, conflicts_with = "take_over")]
+    pub(super) wait: bool,
+    /// Wait for at least this many processes, and not for members that report nothing
+    #[arg(long, requires = "wait", value_name = "COUNT", value_parser = typed::number)]
+    processes: Option<u64>,
+}
+
+/// The reports for one key.
+pub(crate) struct KeyStatus {
+    /// The revision of the stored value; 0 if the key does not exist.
+    pub(crate) revision: Revision,
+    uses: Vec<ConfigUse>,
+    /// The addresses of the members without a report, if the service runs in the members.
+    silent: Vec<String>,
+}
+
+impl KeyStatus {
+    pub(crate) async fn read(client: &Client, key: &str) -> quorate::Result<Self> {
+        let uses = client.config_uses(key).await?;
+        let stored = client.range(KeyRange::key(key)).keys_only().await?.entries.pop();
+        let reporting = BTreeSet::from_iter(uses.iter().filter_map(|it| it.member.as_ref()));
+        let mut silent = Vec::new();
+        if !reporting.is_empty() {
+            silent.extend(client.status().await?.members.into_iter().map(|(_, address)| address));
+            silent.retain(|it| !reporting.contains(it));
+        }
+        Ok(Self { revision: stored.map_or(0.into(), |it| it.mod_revision), uses, silent })
+    }
+
+    /// Those that lack the stored value come first.
+    pub(crate) fn processes(&self) -> Vec<ProcessRow> {
+        let silent = self.silent.iter().map(|address| ProcessRow {
+            process: address.clone(),
+            revision: None,
+            state: "silent",
+            detail: Some("this member is down or older, or has not opened the key".to_owned()),
+        });
+        let reporting = self.uses.iter().map(|it| ProcessRow {
+            process: it.process.clone(),
+            revision: Some(it.revision),
+            state: match &it.refused {
+                Some(_) if it.is_blocked => "blocked",
+                Some(_) => "refuses",
+                None if it.revision == self.revision => "current",
+                None => "behind",
+            },
+            detail: it.refused.as_ref().map(|it| it.reason.clone()).or_else(|| ignored_by(it)),
+        });
+        let mut rows = Vec::from_iter(reporting.chain(silent));
+        rows.sort_by_key(|it| it.state == "current");
+        rows
+    }
+}
+
+#[derive(serde::Serialize)]
+pub(crate) struct ProcessRow {
+    pub(crate) process: String,
+    pub(crate) revision: Option<Revision>,
+    pub(crate) state: &'static str,
+    pub(crate) detail: Option<String>,
+}
+
+fn ignored_by(report: &ConfigUse) -> Option<String> {
+    report.unknown_fields.as_ref().map(|it| format!("ignores the unknown fields {it}"))
+}
+
+pub(super) async fn show(client: &Client, key: Option<String>, out: Output) -> Result<(), Failure> {
+    let keys = match key {
+        Some(key) => vec![key],
+        None => scan::recipe_names(client, "config-use", usize::MAX).await?,
+    };
+    let mut table = Table::new(&["KEY", "PROCESS", "STATE", "USES", "DETAIL"]);
+    let mut listed = Vec::new();
+    let mut all_agree = true;
+    for key in keys {
+        let status = KeyStatus::read(client, &key).await?;
+        let processes = status.processes();
+        for ProcessRow { process, revision, state, detail } in &processes {
+            let uses =
+                revision.map(|it| if it.get() == 0 { "default".into() } else { it.to_string() });
+            table.row([key.as_str(), process, state, &or_dash(uses), &or_dash(detail.as_ref())]);
+            all_agree &= *state == "current";
+        }
+        if !processes.is_empty() {
+            listed.push(json!({ "key": key, "revision": status.revision, "processes": processes }));
+        }
+    }
+    if listed.is_empty() {
+        let text = "no process reports such a configuration";
+        return Err(Failure::new(Exit::NotFound, text).hint(NO_PROCESS));
+    }
+    match out.is_json() {
+        true => out.json(&Value::from(listed))?,
+        false => table.print(out)?,
+    }
+    all_agree.then_some(()).ok_or(Failure::silent(Exit::Degraded as u8))
+}
+
+impl Waiting {
+    /// Returns the processes that follow `key`. A misspelt key fails here, before it is written.
+    pub(super) async fn followers(
+        client: &Client,
+        key: &str,
+        limit: Duration,
+    ) -> Result<Vec<ConfigUse>, Failure> {
+        let began = Instant::now();
+        while began.elapsed() < limit {
+            // Only a missing key stops the write, which may be that of an urgent switch.
+            let Ok(status) = KeyStatus::read(client, key).await else { return Ok(Vec::new()) };
+            if !status.uses.is_empty() || status.revision.get() > 0 {
+                return Ok(status.uses);
+            }
+            sleep(POLL_MAX).await;
+        }
+        let text = "nothing was written, because the key does not exist, and no process follows it";
+        Err(Failure::new(Exit::NotTaken, text).hint(NO_PROCESS))
+    }
+
+    /// Returns how many processes have taken the write of `revision`.
+    pub(super) async fn until_taken(
+        &self,
+        (client, key, revision): (&Client, &str, Revision),
+        before: Vec<ConfigUse>,
+        limit: Duration,
+        out: Output,
+    ) -> Result<usize, Failure> {
+        let began = Instant::now();
+        let fail = |why: String| not_taken(revision, &why);
+        let unreadable = |error| fail(format!("the reports cannot be read: {error}"));
+        // A process that is cut off loses its report with its session, but has not agreed.
+        let mut known = by_process(before);
+        loop {
+            let mut status = KeyStatus::read(client, key).await.map_err(unreadable)?;
+            if status.revision != revision
+                && !is_same(client, key, revision).await.map_err(unreadable)?
+            {
+                return Err(fail("another write has replaced it".to_owned()));
+            }
+            status.silent.retain(|_| self.processes.is_none());
+            for (name, mut reports) in by_process(status.uses) {
+                let mut vanished = ConfigUse::default();
+                vanished.process.clone_from(&name);
+                let earlier = known.entry(name).or_default();
+                reports.resize(reports.len().max(earlier.len()), vanished);
+                *earlier = reports;
+            }
+            let all = Vec::from_iter(known.values().flatten());
+            let needed = self.processes.unwrap_or(1).max(1);
+            let is_enough = all.len() as u64 >= needed;
+            let have_answered =
+                status.silent.is_empty() && all.iter().all(|it| it.has_seen(revision));
+            if !(is_enough && have_answered) && began.elapsed() < limit {
+                sleep((began.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
+                continue;
+            }
+            let mut faults = Vec::from_iter(all.iter().filter_map(|it| match &it.refused {
+                _ if !it.has_seen(revision) => {
+                    Some(format!("{} is silent after {}", it.process, rounded(limit)))
+                }
+                refused => Some(format!("{} refuses it: {}", it.process, refused.as_ref()?.reason)),
+            }));
+            faults.extend(status.silent.iter().map(|it| {
+                format!("the member {it} is silent: give --processes if it need not follow the key")
+            }));
+            faults.extend((!is_enough).then(|| match all.len() {
+                0 => format!("no process follows the key: {NO_PROCESS}"),
+                count => format!("only {count} of {needed} processes follow the key"),
+            }));
+            if faults.is_empty() {
+                let ignored = BTreeSet::from_iter(all.iter().copied().filter_map(ignored_by));
+                ignored.into_iter().for_each(|it| out.note(format!("a process {it}")));
+                return Ok(all.len());
+            }
+            faults.truncate(NAMED_MAX);
+            return Err(fail(faults.join("; ")));
+        }
+    }
+}
+
+pub(super) fn not_taken(revision: Revision, why: &str) -> Failure {
+    Failure::new(Exit::NotTaken, format!("the value is stored at revision {revision}, but {why}"))
+        .hint("see `quorate config status`; `quorate config rollback` undoes the write")
+}
+
+/// Several processes can have one name.
+fn by_process(reports: Vec<ConfigUse>) -> BTreeMap<String, Vec<ConfigUse>> {
+    let mut named = BTreeMap::<_, Vec<_>>::new();
+    reports.into_iter().for_each(|it| named.entry(it.process.clone()).or_default().push(it));
+    named
+}
+
+/// Whether the key still has the bytes of the write of `revision`.
+async fn is_same(client: &Client, key: &str, revision: Revision) -> quorate::Result<bool> {
+    let written = match client.get(key).at(revision).await {
+        Err(error) if error.kind() == ErrorKind::Compacted => return Ok(false),
+        read => read?,
+    };
+    Ok(written.map(|it| it.value) == client.get(key).await?.map(|it| it.value))
+}

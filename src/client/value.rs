@@ -17,6 +17,7 @@ use bytes::Bytes;
 use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::any::type_name;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use unknown::{DECODINGS_MAX, MARK};
@@ -106,7 +107,7 @@ impl Codec {
     pub fn encode_readable<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         let read = |bytes: &[u8]| -> Result<T> {
-            self.read(bytes, self.write_stack_max())
+            self.read(bytes, self.write_stack_max(), None)
                 .map_err(|why| self.unreadable::<T>(&scan, &why))
         };
         let again = read(&bytes)?;
@@ -150,7 +151,7 @@ impl Codec {
     /// [`WrongType`](Reason::WrongType) if the value is not a `T`, or its decoding panics. The error names `key`, and
     /// contains no data of the value.
     pub fn decode<T: DeserializeOwned>(self, key: &[u8], value: &[u8]) -> Result<T> {
-        self.read(value, READ_STACK_MAX).map_err(|why| wrong_type(key, &why))
+        self.read(value, READ_STACK_MAX, None).map_err(|why| wrong_type(key, &why))
     }
 
     /// Like [`decode`](Self::decode), and also returns the paths of the fields that `T` ignores,
@@ -168,7 +169,7 @@ impl Codec {
         value: &[u8],
     ) -> Result<(T, Vec<String>)> {
         let mut ignored = Vec::new();
-        let read = self.read_noting(value, READ_STACK_MAX, Some(&mut ignored));
+        let read = self.read(value, READ_STACK_MAX, Some(&mut ignored));
         Ok((read.map_err(|it| wrong_type(key, &it))?, ignored.into_iter().map(|it| it.1).collect()))
     }
 
@@ -218,7 +219,8 @@ impl Codec {
             return Ok((new, Vec::new()));
         };
         let mut ignored = Vec::new();
-        let known = self.read_noting::<T>(stored, READ_STACK_MAX, Some(&mut ignored));
+        let known = self.read::<T>(stored, READ_STACK_MAX, Some(&mut ignored));
+        ignored.retain(|_| known.is_ok());
         let known = known.ok().and_then(|it| to_json(&it)).unwrap_or_else(|| text.to_owned());
         let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
         let mut kept = BTreeSet::new();
@@ -232,10 +234,8 @@ impl Codec {
         let mut lost = unknown::lost_fields(&old, &known, "");
         lost.retain(|it| ignored.contains(&it.name) || !it.is_explained);
         lost.retain(|it| !(is_good && kept.contains(&it.value.as_ptr())));
-        Ok((
-            if is_good { merged.into() } else { new },
-            lost.into_iter().map(|it| it.path).collect(),
-        ))
+        let dropped = lost.into_iter().map(|it| it.path).collect();
+        Ok((if is_good { merged.into() } else { new }, dropped))
     }
 
     /// `None` unless `stored` is JSON that can have fields.
@@ -292,44 +292,12 @@ impl Codec {
     }
 
     /// Returns the decoded value, or an error message. The message contains no data of the value, which may be secret.
-    fn read<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
-        self.read_noting(stored, stack, None)
-    }
-
-    fn read_noting<T: DeserializeOwned>(
-        self,
-        stored: &[u8],
-        stack: usize,
-        ignored: IgnoredFields<'_>,
-    ) -> Result<T, String> {
-        // The application's `Deserialize` may panic on a value that an operator has stored. That must not end the task
-        // that keeps a `Config` or a `Mirror` current.
-        catch_unwind(AssertUnwindSafe(|| self.deserialize(stored, stack, ignored)))
-            .unwrap_or_else(|_| Err(format!("decoding it as a {} has panicked", type_name::<T>())))
-    }
-
-    fn deserialize<T: DeserializeOwned>(
-        self,
-        stored: &[u8],
-        stack: usize,
-        mut ignored: IgnoredFields<'_>,
-    ) -> Result<T, String> {
-        match self {
-            Self::Json => {
-                let mut json = text::to_utf8(stored);
-                let mut read = from_json(&json, ignored.as_deref_mut());
-                for _ in 0..DECODINGS_MAX {
-                    let Err(error) = &read else { break };
-                    let Some(newer) = unknown::without_outdated(&json, error) else { break };
-                    json = newer.into_bytes().into();
-                    read = from_json(&json, ignored.as_deref_mut());
-                }
-                read.or_else(|error| {
-                    let again =
-                        if NUMBERS_ARE_TEXT { from_plain_numbers(&json, &error) } else { None };
-                    again.ok_or_else(|| text::describe_json_error(&json, &error))
-                })
-            }
+    fn read<T>(self, stored: &[u8], stack: usize, ignored: IgnoredFields<'_>) -> Result<T, String>
+    where
+        T: DeserializeOwned,
+    {
+        let read = || match self {
+            Self::Json => from_json(&text::to_utf8(stored), ignored),
             Self::Bincode => {
                 read_in_any_form(|| codec::decode_value(stored, stack)).map_err(|unfit| match unfit
                 {
@@ -337,7 +305,11 @@ impl Codec {
                     Unfit::Custom(text) => text::redact(&text, |text| text.is_in_bytes(stored)),
                 })
             }
-        }
+        };
+        // The application's `Deserialize` may panic on a value that an operator has stored. That must not end the task
+        // that keeps a `Config` or a `Mirror` current.
+        catch_unwind(AssertUnwindSafe(read))
+            .unwrap_or_else(|_| Err(format!("decoding it as a {} has panicked", type_name::<T>())))
     }
 
     /// The error for a value that was written but could not be read back.
@@ -370,30 +342,40 @@ impl Codec {
 /// The error names a comment or a pasted character, which those of serde_json do not.
 #[cfg(feature = "node")]
 pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
-    Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX).map(drop)
+    Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX, None).map(drop)
 }
 
 fn from_json<T: DeserializeOwned>(
     json: &[u8],
-    ignored: IgnoredFields<'_>,
-) -> serde_json::Result<T> {
-    if let Some(ignored) = ignored
-        && let Ok(text) = str::from_utf8(json)
-    {
+    mut ignored: IgnoredFields<'_>,
+) -> Result<T, String> {
+    let mut decode = |json: &[u8]| {
+        let Some((ignored, text)) = ignored.as_mut().zip(str::from_utf8(json).ok()) else {
+            return serde_json::from_slice(json);
+        };
+        ignored.clear();
         let mut reader = serde_json::Deserializer::from_str(text);
-        match serde_ignored::deserialize(&mut reader, |it| {
-            ignored.extend(unknown::ignored_field(&it))
-        }) {
-            Ok(value) => return reader.end().map(|()| value),
-            // The value may still be good: serde_ignored refuses a map with floats as keys.
-            Err(_) => ignored.clear(),
-        }
+        let note = |it: serde_ignored::Path<'_>| ignored.extend(unknown::ignored_field(&it));
+        let read = serde_ignored::deserialize(&mut reader, note);
+        // After an error the value may still be good: serde_ignored refuses floats as keys.
+        read.and_then(|it| reader.end().map(|()| it)).or_else(|_| serde_json::from_str(text))
+    };
+    let mut read = decode(json);
+    let mut json = Cow::from(json);
+    for _ in 0..DECODINGS_MAX {
+        let Err(error) = &read else { break };
+        let Some(newer) = unknown::without_outdated(&json, error) else { break };
+        json = newer.into_bytes().into();
+        read = decode(&json);
     }
-    serde_json::from_slice(json)
+    read.or_else(|error| {
+        let again = if NUMBERS_ARE_TEXT { from_plain_numbers(&json, &error) } else { None };
+        again.ok_or_else(|| text::describe_json_error(&json, &error))
+    })
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
-    to_json(&Codec::Json.read::<T>(json.as_bytes(), READ_STACK_MAX).ok()?)
+    to_json(&Codec::Json.read::<T>(json.as_bytes(), READ_STACK_MAX, None).ok()?)
 }
 
 fn to_json<T: Serialize>(value: &T) -> Option<String> {

@@ -47,7 +47,8 @@ pub(super) struct ProcessSlot {
     tasks: Vec<TaskStarter>,
     /// Set if the process is a replica.
     pub(super) service: Option<ServiceStarter>,
-    has_run: bool,
+    /// Whether the next start of the service returns before it is ready.
+    pub(super) skips_wait: bool,
 }
 
 pub(super) struct Driver {
@@ -103,7 +104,7 @@ impl Driver {
             running: None,
             tasks: Vec::new(),
             service,
-            has_run: false,
+            skips_wait: false,
         });
     }
 
@@ -218,7 +219,7 @@ impl Driver {
         let slot = &mut self.slots[index];
         let world = self.network.of_process(index, slot.clock.clone());
         // After a restart the replica may have no majority, until the test restarts another one.
-        let waits_until_ready = !std::mem::replace(&mut slot.has_run, true);
+        let waits_until_ready = !std::mem::replace(&mut slot.skips_wait, true);
         let mut process = TestProcess::new(
             index,
             world,

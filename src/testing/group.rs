@@ -173,14 +173,20 @@ impl Group {
     ///
     /// The errors of [`Client::connect`].
     pub async fn add_client(&self) -> Result<usize> {
-        self.add_process(None).await
+        self.add_process(None, false).await
     }
 
-    pub(super) async fn add_process(&self, service: Option<ServiceStarter>) -> Result<usize> {
+    pub(super) async fn add_process(
+        &self,
+        service: Option<ServiceStarter>,
+        skips_wait: bool,
+    ) -> Result<usize> {
         let processes = Arc::clone(&self.processes);
         let add = move |driver: &mut Driver| {
             driver.add_slot(service);
-            processes.fetch_add(1, Ordering::Relaxed)
+            let index = processes.fetch_add(1, Ordering::Relaxed);
+            driver.slots[index].skips_wait = skips_wait;
+            index
         };
         let index = self.ask(add).await;
         self.restart(index).await.map(|()| index)

@@ -59,7 +59,24 @@ impl Group {
         &self,
         service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
     ) -> Result<usize> {
-        self.add_process(Some(starter(service))).await
+        self.add_process(Some(starter(service)), false).await
+    }
+
+    /// Like [`add_replica`](Self::add_replica), but returns as soon as the service runs. Use it to
+    /// test that a release does not become [ready](App::readiness).
+    ///
+    /// # Errors
+    ///
+    /// The error of a service that fails at once.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `add_replica`.
+    pub async fn open_replica(
+        &self,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<usize> {
+        self.add_process(Some(starter(service)), true).await
     }
 
     /// Replaces each running replica by one that runs `service`, with a new index and an empty

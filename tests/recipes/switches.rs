@@ -89,7 +89,7 @@ async fn serve(release: Release, shared: Shared, index: usize, builder: AppBuild
             shard.stop_requested().await;
             anyhow::Ok(())
         });
-        app.spawn_job("bills", Schedule::every(SECOND * 10), note, |note, _| async move {
+        app.spawn_job("bills", Schedule::every(SECOND * 10)?, note, |note, _| async move {
             note();
             anyhow::Ok(())
         });
@@ -117,13 +117,16 @@ impl Shop {
 
     /// Starts a replica, and returns whether it is ready within this many seconds.
     async fn add(&mut self, release: Release, seconds: u32) -> bool {
-        self.last_index += 1;
         let shared = Arc::clone(&self.shared);
         let service = async move |index, builder| serve(release, shared, index, builder).await;
-        tokio::select! {
-            added = self.group.add_replica(service) => added.unwrap() == self.last_index,
-            () = self.group.run_for(SECOND * seconds) => false,
+        self.last_index = self.group.open_replica(service).await.unwrap();
+        for _ in 0..seconds * 10 {
+            self.group.run_for(SECOND / 10).await;
+            if self.probe(self.last_index).await == "ready" {
+                return true;
+            }
         }
+        false
     }
 
     async fn store(&self, at: usize, value: Value) {

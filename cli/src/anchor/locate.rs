@@ -6,8 +6,8 @@
 use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
 use crate::failure::{Exit, Failure, is_denial};
 use crate::output::Output;
+use crate::progress;
 use crate::survey::{self, confirm_majority};
-use crate::{progress, typed};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::{NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 //! Invariant: an error text never reveals the content of a value, which may be secret. The text can contain names of
 //! types, fields and variants, because these belong to the program.
 
-use super::parts::{JsonStep, inner_path, parts_around};
+use super::parts::part_at;
 use serde_json::error::Category;
 use std::borrow::Cow;
 
@@ -75,13 +75,7 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
 /// The path of the innermost field at this position of valid JSON.
 fn field_at(json: &str, line: usize, column: usize) -> Option<String> {
     let at = json.lines().nth(line.checked_sub(1)?)?.get(column..)?;
-    let mut path = String::new();
-    for (step, _) in parts_around(json, at) {
-        path = match step {
-            JsonStep::Field(name) => inner_path(&path, &name),
-            JsonStep::Item(index) => format!("{path}{index}."),
-        };
-    }
+    let (mut path, _) = part_at(json, at)?;
     path.pop().map(|_| path)
 }
 

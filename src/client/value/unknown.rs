@@ -5,7 +5,7 @@
 //!
 //! A *round trip* decodes the JSON as the type, and encodes the result.
 
-use super::parts::{JsonStep, NAME_CHARS_MAX, inner_path, parts, parts_around, position};
+use super::parts::{NAME_CHARS_MAX, inner_path, part_at, parts, position};
 use serde_ignored::Path;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) fn ignored_field(path: &Path<'_>) -> Option<(String, String)> {
         match path {
             Path::Root => String::new(),
             Path::Seq { parent, index } => format!("{}{index}.", prefix(parent)),
-            Path::Map { parent, key } => inner_path(&prefix(parent), key),
+            Path::Map { parent, key } => inner_path(&prefix(parent), key, false),
             Path::Some { parent } | Path::NewtypeStruct { parent } => prefix(parent),
             Path::NewtypeVariant { parent } => prefix(parent),
         }
@@ -67,38 +67,38 @@ pub(super) fn merge(texts: [&str; 3], keeps: &mut dyn FnMut(&str, &str) -> bool)
     if stored == known || stored.get(..1) != new.get(..1) || !new.starts_with(['[', '{']) {
         return new.to_owned();
     }
-    let [old, known, mut new] = texts.map(parts);
     let mut merged = Vec::new();
     if stored.starts_with('[') {
-        let earlier = matching_items(&new, &known);
-        for (step, item) in &new {
-            let texts = earlier.get(step).and_then(|it| Some([*old.get(it)?, known[it], item]));
+        let [old, known, new] = texts.map(|it| Vec::from_iter(parts(it).iter().map(|it| it.1)));
+        for (earlier, item) in matching_items(&new, &known).into_iter().zip(new) {
+            let texts = earlier.and_then(|at| Some([*old.get(at)?, known[at], item]));
             let texts = texts.filter(|[old, known, _]| is_same_item(old, known));
-            merged.push(merge(texts.unwrap_or([*item; 3]), keeps));
+            merged.push(merge(texts.unwrap_or([item; 3]), keeps));
         }
         return format!("[{}]", merged.join(","));
     }
-    // The types of JSON of the unknown fields, and of those that the type reads by an alias.
+    let [known, mut added] = [known, new].map(|it| BTreeMap::from_iter(parts(it)));
+    // Two names can be those of one field only if their values have the same type in JSON.
     let kind = |it: &str| ["n", "tf", "\"", "[", "{"].iter().position(|all| all.contains(&it[..1]));
     let [mut unknown, mut aliased] = [BTreeSet::new(), BTreeSet::new()];
-    for (step, name, value) in in_order(&old) {
+    for (name, value) in parts(stored) {
         let mark = if stored[..position(stored, value)].ends_with(MARK) { MARK } else { "" };
-        if let Some(new) = new.remove(step) {
-            let known = known.get(step).unwrap_or(&value);
-            merged.push(entry(name, mark, &merge([value, known, new], keeps)));
-        } else if !known.contains_key(step) && keeps(name, value) {
-            unknown.extend([kind(value), kind("null")]);
-            unknown.extend(["0", "t", "\"", "[", "{"].map(kind).iter().filter(|_| value == "null"));
-            merged.push(entry(name, "", value));
-        } else if !known.contains_key(step) {
+        if let Some(new) = added.remove(&name) {
+            let known = known.get(&name).unwrap_or(&value);
+            merged.push(entry(&name, mark, &merge([value, known, new], keeps)));
+        } else if !known.contains_key(&name) && keeps(&name, value) {
+            unknown.insert(kind(value));
+            merged.push(entry(&name, "", value));
+        } else if !known.contains_key(&name) && value != "null" {
             aliased.insert(kind(value));
         }
     }
-    for (step, name, value) in in_order(&new) {
-        let may_be_renamed = unknown.contains(&kind(value)) && !aliased.contains(&kind(value));
+    for (name, value) in added {
+        let fits = |it: &_| value == "null" || [kind(value), kind("null")].contains(it);
+        let may_be_renamed = unknown.iter().any(fits) && !aliased.contains(&kind(value));
         // The default of a missing field must not replace the value under its new name.
-        if !may_be_renamed || known.get(step) != Some(&value) {
-            merged.push(entry(name, if may_be_renamed { MARK } else { "" }, value));
+        if !may_be_renamed || known.get(&name) != Some(&value) {
+            merged.push(entry(&name, if may_be_renamed { MARK } else { "" }, value));
         }
     }
     format!("{{{}}}", merged.join(","))
@@ -109,8 +109,7 @@ pub(super) fn without_outdated(json: &[u8], error: &serde_json::Error) -> Option
     let name = error.to_string().strip_prefix("duplicate field `")?.split('`').next()?.to_owned();
     let json = str::from_utf8(json).ok()?;
     let rest = json.lines().nth(error.line().checked_sub(1)?)?.get(error.column()..)?;
-    let object = parts_around(json, rest).last().map_or(json, |it| it.1);
-    let value = *parts(object).get(&JsonStep::Field(name.clone()))?;
+    let (_, value) = parts(part_at(json, rest)?.1).into_iter().find(|it| it.0 == name)?;
     let head = json[..position(json, value)].strip_suffix(&entry(&name, "", ""))?;
     let tail = json[position(json, value) + value.len()..].strip_prefix(',')?;
     rest.strip_prefix(':')?.starts_with(MARK).then(|| [head, tail].concat())
@@ -118,15 +117,6 @@ pub(super) fn without_outdated(json: &[u8], error: &serde_json::Error) -> Option
 
 fn field_path(parent: &str, name: &str) -> String {
     format!("{parent}{}", String::from_iter(name.chars().take(NAME_CHARS_MAX)).escape_debug())
-}
-
-/// The fields in the order of their text.
-fn in_order<'a>(parts: &'a BTreeMap<JsonStep, &str>) -> Vec<(&'a JsonStep, &'a str, &'a str)> {
-    let fields = parts.iter().filter_map(|(step, value)| match step {
-        JsonStep::Field(name) => Some((value.as_ptr(), (step, name.as_str(), *value))),
-        JsonStep::Item(_) => None,
-    });
-    BTreeMap::from_iter(fields).into_values().collect()
 }
 
 fn entry(name: &str, mark: &str, value: &str) -> String {
@@ -139,63 +129,41 @@ pub(super) fn lost_fields<'a>(stored: &'a str, known: &str, path: &str) -> Vec<L
     if stored == known || path.matches('.').count() > super::scan::JSON_DEPTH_MAX {
         return found;
     }
-    let (old, known) = (parts(stored), parts(known));
+    let (old, known) = (BTreeMap::from_iter(parts(stored)), BTreeMap::from_iter(parts(known)));
     let gained = known.iter().filter(|it| !old.contains_key(it.0)).map(|it| unordered(it.1));
     let gained = BTreeSet::from_iter(gained);
-    for (step, value) in old {
-        match (known.get(&step), step) {
-            (None, JsonStep::Field(name)) => {
-                let is_renamed = !gained.is_empty() && gained.contains(&unordered(value));
-                let (path, is_explained) = (field_path(path, &name), value == "null" || is_renamed);
-                found.push(LostField { name, path, value, is_explained });
-            }
-            (Some(known), JsonStep::Field(name)) => {
-                found.extend(lost_fields(value, known, &inner_path(path, &name)))
-            }
-            (known, JsonStep::Item(at)) => {
-                found.extend(lost_fields(value, known.unwrap_or(&""), &format!("{path}{at}.")))
-            }
+    let is_list = stored.starts_with('[');
+    for (name, value) in old {
+        if let Some(known) = known.get(&name).or(is_list.then_some(&"")) {
+            found.extend(lost_fields(value, known, &inner_path(path, &name, is_list)));
+        } else {
+            let is_explained = value == "null" || gained.contains(&unordered(value));
+            found.push(LostField { path: field_path(path, &name), name, value, is_explained });
         }
     }
     found.sort_by_key(|it| it.value.as_ptr());
     found
 }
 
-/// For each item of the new list, the equal item of the old list. An edited item has none: it
+/// For each item of the new list, the index of the equal old one. An edited item has none: it
 /// cannot be told from a replacement, which must not get the unknown fields.
-fn matching_items<'s>(
-    new: &'s BTreeMap<JsonStep, &str>,
-    old: &BTreeMap<JsonStep, &str>,
-) -> BTreeMap<&'s JsonStep, JsonStep> {
-    let mut matched = BTreeMap::new();
-    let mut left = old.clone();
-    // Prefer the same text, and among equal items the one at the same index.
-    for form in [str::to_owned, unordered] {
-        for keeps_index in [true, false] {
-            let key = |step: &JsonStep, item| (keeps_index.then(|| step.clone()), form(item));
-            let mut free = BTreeMap::<_, Vec<_>>::new();
-            for (step, item) in left.iter().rev() {
-                free.entry(key(step, *item)).or_default().push(step.clone());
-            }
-            for (step, item) in new {
-                if !matched.contains_key(step)
-                    && let Some(equal) = free.get_mut(&key(step, *item)).and_then(Vec::pop)
-                {
-                    left.remove(&equal);
-                    matched.insert(step, equal);
-                }
-            }
-        }
+fn matching_items(new: &[&str], old: &[&str]) -> Vec<Option<usize>> {
+    // Among equal items, prefer the one at the same index.
+    let stays = |at: &usize| new.get(*at) == old.get(*at);
+    let mut free = BTreeMap::<_, Vec<_>>::new();
+    for at in (0..old.len()).rev().filter(|at| !stays(at)) {
+        free.entry(unordered(old[at])).or_default().push(at);
     }
-    matched
+    let mut moved = |at: usize| free.get_mut(&unordered(new[at]))?.pop();
+    (0..new.len()).map(|at| if stays(&at) { Some(at) } else { moved(at) }).collect()
 }
 
 /// A text that ignores the order of fields and items, which is random in a `HashMap` or `HashSet`.
 pub(super) fn unordered(json: &str) -> String {
     fn text(value: &serde_json::Value) -> String {
         let fields = value.as_object().into_iter().flatten().map(|it| entry(it.0, "", &text(it.1)));
-        let mut all =
-            Vec::from_iter(value.as_array().into_iter().flatten().map(text).chain(fields));
+        let items = value.as_array().into_iter().flatten().map(text);
+        let mut all = Vec::from_iter(items.chain(fields));
         all.sort();
         if all.is_empty() { value.to_string() } else { format!("({})", all.join(",")) }
     }
@@ -205,7 +173,7 @@ pub(super) fn unordered(json: &str) -> String {
 /// Whether two items agree in their simple fields. The round trip of a set changes the order.
 fn is_same_item(stored: &str, known: &str) -> bool {
     let text = |json| serde_json::from_str::<String>(json).ok();
-    let known = parts(known);
+    let known = BTreeMap::from_iter(parts(known));
     parts(stored).iter().filter_map(|(step, it)| Some((*it, *known.get(step)?))).all(
         |(one, other)| text(one) == text(other) && one.parse::<f64>().ok() == other.parse().ok(),
     )

@@ -110,8 +110,9 @@ impl Args {
         }
     }
 
-    pub(crate) fn only_reads(&self) -> bool {
-        self.replacing().is_none()
+    pub(crate) fn can_read_backup(&self) -> bool {
+        // The backup can have the reports of processes that have ended.
+        self.replacing().is_none() && !matches!(self.action, Action::Status { .. })
     }
 
     pub(crate) fn takes_over(&self) -> bool {
@@ -127,7 +128,6 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         Action::Get(Key { key }) => get(&connect().await?, key, out).await,
         Action::History(Key { key }) => history(&connect().await?, key, out).await,
         Action::Status { key } => {
-            // The backup can have the reports of processes that have ended.
             if let Some(unserved) = connection.unserved() {
                 return Err(Failure::new(Exit::Unavailable, unserved.cause.to_string()));
             }
@@ -254,7 +254,10 @@ async fn save(
 ) -> Result<Written, Failure> {
     let group = match connection.unserved() {
         Some(unserved) => {
-            out.note(format!("{}: the command changes the anchor's backup", unserved.cause));
+            out.note(format!(
+                "{}: the command tries to change the anchor's backup",
+                unserved.cause
+            ));
             unserved.group.clone()
         }
         None if flags.take_over && connection.has_endpoints() => {

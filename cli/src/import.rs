@@ -31,7 +31,8 @@ pub(crate) struct Args {
     /// Only check the form of the file. This needs no group
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Also import ids and barriers that this group could repeat, and tasks over others with their id
+    /// Also import ids and barriers that this group could repeat, and tasks over others
+    /// with their id
     #[arg(long)]
     force: bool,
 }

@@ -203,7 +203,7 @@ impl Command {
 
     fn only_reads_keys(&self) -> bool {
         match self {
-            Self::Config(args) => args.only_reads(),
+            Self::Config(args) => args.can_read_backup(),
             other => matches!(other, Self::Get(_) | Self::Export(_)),
         }
     }

@@ -240,7 +240,7 @@ impl App {
     /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
     /// with [`Closed`](Reason::Closed).
     ///
-    /// - While no group serves, it opens from the anchor's backup. Work waits for the group's value.
+    /// - Without a group, it opens from the anchor's backup. Work waits for the group's value.
     /// - If the process refuses the stored value, and has only its default or an outdated value, it
     ///   is not ready and does no work. [`allow_fallback`](ConfigBuilder::allow_fallback) lets it.
     ///   Inside of supervised work, opening then fails with [`ValueRefused`](Reason::ValueRefused).

@@ -360,9 +360,11 @@ def crash_all(trial):
 
 
 # Runs the service, and kills it as soon as its own member has the harmful value.
+# Like `App::config`, it takes the member's copy only after two seconds.
 CRASH_AT_BAD_VALUE = """
 "$@" &
 trap 'kill $!; wait $!; exit' TERM
+sleep 2
 until [[ $(quorate get mode --serializable 2>&1) == *harmful* ]]; do sleep 1; done
 kill -KILL $!
 exit 1

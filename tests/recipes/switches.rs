@@ -186,6 +186,16 @@ async fn an_earlier_value_serves_after_a_mistake_but_not_behind_an_accepted_one(
 }
 
 #[tokio::test]
+async fn a_value_that_was_accepted_just_before_a_shutdown_outlasts_a_mistake() {
+    let mut shop = Shop::start(Release::First).await;
+    shop.turn_off(0, Release::First).await;
+    shop.store(0, json!("a mistake")).await;
+    shop.group.shutdown(0).await;
+    assert!(shop.add(Release::First, 20).await);
+    shop.group.run_until(|| shop.has_worked(1)).await;
+}
+
+#[tokio::test]
 async fn without_a_group_the_backup_gives_the_last_good_value() {
     let mut shop = Shop::start(Release::First).await;
     let large = json!({ "off": 1, "timeout": 0, "note": "x".repeat(50_000) });
@@ -288,7 +298,7 @@ async fn roll_releases(seed: u64) -> [u32; 2] {
             shop.store(running, json!({ "off": "all" })).await;
         }
         if step < 2 {
-            // Until the history has a value, a refusal of it looks like an operator's mistake.
+            // Until the backup's history has a value, a refusal of it looks like a mistake.
             shop.group.run_for(SECOND * 4).await;
             match below(2) {
                 0 => shop.group.kill(running).await,

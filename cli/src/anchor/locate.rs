@@ -1,4 +1,4 @@
-//! Finds the members of the group in `QUORATE_ANCHOR`. Endpoints that the operator gives come first.
+//! Finds the members of the group in `QUORATE_ANCHOR`. Given endpoints come first.
 //!
 //! Invariant: a command writes to members from the record only after they have renewed that record.
 //! A copy of the store has the addresses of the original service.
@@ -6,8 +6,8 @@
 use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
 use crate::failure::{Exit, Failure, is_denial};
 use crate::output::Output;
-use crate::progress;
 use crate::survey::{self, confirm_majority};
+use crate::{names, progress, typed};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::{NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;
@@ -96,10 +96,16 @@ async fn is_beside_replica(connection: &Connection) -> bool {
     has_variables && has_local_replica(connection).await
 }
 
-/// Whether a member answers at the default endpoint, and may have an anchor.
+/// Whether a member of the named group answers at the default endpoint, and may have an anchor.
 async fn has_local_replica(connection: &Connection) -> bool {
     let Ok(builder) = connection.builder() else { return false };
     let Ok(answer) = survey::ask(builder, ENDPOINT_DEFAULT).await else { return false };
+    let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !typed::trim(it).is_empty());
+    if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client, &answer.status).await)
+        && typed::trim(&wanted) != name
+    {
+        return false;
+    }
     let status = tokio::time::timeout(ANSWER_TIMEOUT, answer.client.anchor_status()).await;
     !matches!(status, Ok(Ok(None)))
 }

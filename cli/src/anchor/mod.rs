@@ -53,6 +53,7 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
     };
     let (state, meaning) = match record {
         None => ("none", "the record is missing or damaged"),
+        Some(it) if it.is_closed && contents.fault.is_some() => ("closed", "no replica can start"),
         Some(it) if it.is_closed => ("closed", "the next replica starts at once"),
         Some(it) if it.group.is_none() => ("blank", "a replica founds a group after one permit"),
         Some(_) => ("open", "the group runs, or has ended without a shutdown"),
@@ -92,7 +93,9 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
         table.row(["room", &or_dash(usage)]);
         table.print(out)?;
     }
-    contents.fault.map_or(Ok(()), |fault| Err(Failure::new(Exit::Degraded, fault)))
+    contents.fault.map_or(Ok(()), |fault| {
+        Err(Failure::new(Exit::Degraded, fault.trim_end_matches(": see `quorate anchor show`")))
+    })
 }
 
 pub(crate) fn usage_json(usage: &AnchorUsage) -> Value {

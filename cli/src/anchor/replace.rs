@@ -68,7 +68,9 @@ pub(crate) async fn restore(
             "the command reads the backup several times: name a regular file",
         ));
     }
-    let info = Backup::inspect(source.file).await?;
+    let info = Backup::inspect(source.file).await.map_err(|error| {
+        Failure::from(error).context(source.file.display().to_string()).hint("nothing was changed")
+    })?;
     if info.group_name != group.name() && !source.allows_other_name {
         let text =
             format!("the file is of the group {:?}, not of {:?}", info.group_name, group.name());
@@ -101,6 +103,7 @@ pub(super) async fn accept_loss(
 ) -> Result<(), Failure> {
     let contents = group.contents().await?;
     if contents.fault.is_none() {
+        contents.bytes.as_ref().ok_or_else(|| copy::no_backup(group))?;
         let text = "the anchor shows no loss, so nothing was changed";
         return Err(Failure::new(Exit::Refused, text).hint("see `quorate anchor show`"));
     }
@@ -190,8 +193,9 @@ async fn take_over(
     }
     if record.is_none_or(|it| !it.is_closed) {
         out.note(
-            "the group has not ended in order, so the command waits for the end of its permit. \
-             Writes that only the folders of replicas have will be lost",
+            "the group has not ended in order, so the command waits for the end of its permit. If \
+             it succeeds, writes that only the folders of replicas have are lost. If you end it, \
+             replicas go on with the old data after a permit",
         );
     }
     let spinner = progress::spinner("taking the anchor over");

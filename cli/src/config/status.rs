@@ -7,8 +7,8 @@ use quorate::recipes::config::ConfigUse;
 use quorate::{Client, ErrorKind, KeyRange, Revision};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(500);
@@ -202,7 +202,7 @@ impl Waiting {
 
 pub(super) fn not_taken(revision: Revision, why: &str) -> Failure {
     Failure::new(Exit::NotTaken, format!("the value is stored at revision {revision}, but {why}"))
-        .hint("see `quorate config status`; `quorate config rollback` undoes the write")
+        .hint("see `quorate config status`; `config history KEY` has the revisions for a rollback")
 }
 
 /// Several processes can have one name.

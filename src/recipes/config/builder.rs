@@ -266,11 +266,12 @@ where
         () = reload.open_without_group(&updater, in_outage).fuse() => None,
     };
     updater.set_provisional(opened.is_none());
+    let has_anchor = options.service.as_ref().is_some_and(|it| it.read_saved.is_some());
     let own_client = client.clone();
     let local = LocalValue::updated_by(&client, updater, async move |updater| {
         select_biased! {
             () = updater.run_to_end(reload.follow(opened, &updater)).fuse() => {}
-            never = reload.history.copy_in_background().fuse() => match never {},
+            never = reload.history.copy_in_background(has_anchor).fuse() => match never {},
             never = updater.sample_staleness(&own_client).fuse() => match never {},
         }
     });

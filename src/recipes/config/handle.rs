@@ -371,7 +371,7 @@ impl<T: Serialize> Config<T> {
         }
     }
 
-    /// Stores the value like [`set`](Self::set), but drops the stored fields that `T` does not know.
+    /// Stores the value like [`set`](Self::set), but drops the fields that `T` does not know.
     ///
     /// # Errors
     ///

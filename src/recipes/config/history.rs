@@ -122,7 +122,7 @@ impl ValueHistory {
         }
     }
 
-    pub(super) async fn copy_in_background(&self) -> Infallible {
+    pub(super) async fn copy_in_background(&self, has_anchor: bool) -> Infallible {
         let mut was_reported = false;
         loop {
             self.accepted.notified().await;
@@ -131,7 +131,10 @@ impl ValueHistory {
             if values.is_empty() {
                 continue;
             }
-            self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
+            // The backup of an anchor has no other history, and its replicas are few.
+            if !has_anchor {
+                self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
+            }
             let mut pauses = Backoff::outage();
             let copied = loop {
                 match self.copy_missing(&values).await {

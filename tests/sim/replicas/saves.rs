@@ -1,5 +1,5 @@
-//! `SCENARIO=saves`: the data grows past the anchor's limit, the store loses objects and writes, and
-//! a tool replaces the data. The checks of [`anchored`](super::anchored) hold too.
+//! `SCENARIO=saves`: the data grows past the anchor's limit, the store loses objects and writes,
+//! and a tool replaces the data. The checks of [`anchored`](super::anchored) hold too.
 //!
 //! | check | holds |
 //! |---|---|

@@ -362,6 +362,8 @@ def crash_all(trial):
 # Runs the service, and kills it as soon as its own member has the harmful value.
 # Like `App::config`, it takes the member's copy only after two seconds.
 CRASH_AT_BAD_VALUE = """
+coproc { read; }
+sleep() { read -t $1 -u $COPROC; }  # the image lacks that program
 "$@" &
 trap 'kill $!; wait $!; exit' TERM
 sleep 2

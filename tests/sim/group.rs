@@ -33,7 +33,7 @@ use tokio::time::Instant;
 pub const CLIENTS: HostId = CLIENT_HOSTS;
 
 /// The newest level, and the one of version 0.1.0.
-pub const NEWEST: u16 = 4;
+pub const NEWEST: u16 = 5;
 pub const OLDEST: u16 = 1;
 
 /// The quota of a group that is to run out of space.

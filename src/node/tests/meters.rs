@@ -162,6 +162,8 @@ async fn anchored_replica(values: &Values, folder: &std::path::Path) {
     let id = replica.member_id().unwrap();
     let revision = replica.client().put("saved", "").await.unwrap();
     replica.client().saved(revision).await.unwrap();
+    values.becomes(id, "anchor_limit_bytes", 512 << 10).await;
+    values.reaches(id, "anchor_used_bytes", 5).await;
     values.becomes(id, "anchor_permit_seconds", 3).await;
     values.reaches(id, "anchor_permit_left_seconds", 2).await;
     anchor.set_fault(Some(AnchorFault::Away));

@@ -27,6 +27,11 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     text
 }
 
+/// Like [`printable`], but cuts each part between semicolons by itself.
+pub(crate) fn clauses(line: &str) -> String {
+    Vec::from_iter(line.split(';').map(|it| printable(it.as_bytes()))).join(";")
+}
+
 fn is_invisible(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')

@@ -46,7 +46,7 @@ pub(super) fn view(
             None => json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() }),
         });
     json!({
-        "autopilot": list(autopilot.iter().map(|line| json!(text::printable(line.as_bytes())))),
+        "autopilot": list(autopilot.iter().map(|line| json!(text::clauses(line)))),
         "verdict": { "level": level, "text": text },
         "group": roster.map(|roster| format!("{:032x}", roster.group)),
         "group_name": group_name.map(|(_, name)| text::printable(name.as_bytes())),

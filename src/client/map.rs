@@ -367,7 +367,11 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// `put` does not read the stored value, so the read before it has to warn.
     pub(super) fn decode_entry(&self, kv: &KeyValue) -> Result<T> {
         let message = "an entry has unknown fields, which `put` drops and `update` keeps";
-        if !self.client.sender().runtime().warnings().is_due(message, &self.prefix) {
+        if !self.client.sender().runtime().warnings().may_search(
+            message,
+            &self.prefix,
+            kv.value.len(),
+        ) {
             return self.codec.decode(&kv.key, &kv.value);
         }
         let (value, ignored) = self.codec.decode_with_ignored(&kv.key, &kv.value)?;

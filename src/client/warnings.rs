@@ -1,5 +1,6 @@
 //! Limits the rate of warnings that thousands of locks, entries or instances could log at once.
 
+use crate::backoff::random;
 use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,6 +14,10 @@ use tracing::subscriber::NoSubscriber;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Within `WARN_EVERY`, a message is logged for at most this many subjects, such as maps.
 const SUBJECTS_MAX: usize = 16;
+/// A search for unknown fields slows a read by a third. So a client searches all values up to this
+/// many bytes a second, and beyond that one value in `SEARCHED_PART`.
+const SEARCHED_BYTES_MAX: usize = 64 * 1024;
+const SEARCHED_PART: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct LastWarnings(Mutex<BTreeMap<&'static str, RecentLines>>);
@@ -23,6 +28,8 @@ struct RecentLines {
     subjects: Vec<(Vec<u8>, Instant)>,
     /// The thread of the last line that was logged in the background.
     thread: Option<JoinHandle<()>>,
+    /// The start of the present second, and the bytes of the values that were read in it.
+    read: Option<(Instant, usize)>,
 }
 
 impl RecentLines {
@@ -35,8 +42,15 @@ impl RecentLines {
 }
 
 impl LastWarnings {
-    pub(super) fn is_due(&self, message: &'static str, subject: &[u8]) -> bool {
-        self.0.lock().ignore_poison().entry(message).or_default().is_due(subject)
+    /// Whether the caller should search a value of `bytes` for a reason to log `message`.
+    pub(super) fn may_search(&self, message: &'static str, subject: &[u8], bytes: usize) -> bool {
+        let mut all = self.0.lock().ignore_poison();
+        let recent = all.entry(message).or_default();
+        let read = recent.read.filter(|(since, _)| since.elapsed() < Duration::from_secs(1));
+        let (since, before) = read.unwrap_or_else(|| (Instant::now(), 0));
+        recent.read = Some((since, before.saturating_add(bytes)));
+        recent.is_due(subject)
+            && (before < SEARCHED_BYTES_MAX || random().is_multiple_of(SEARCHED_PART))
     }
 
     /// Counts a line if one is due.

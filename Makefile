@@ -191,7 +191,7 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
 	--features sim --test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
-	recipes:5000 replicas:10000 anchor:10000 saves:4000
+	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000
 ## Simulate thousands of seeds of each scenario, as required before a release
 sim-long:
 	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done

@@ -301,14 +301,14 @@ impl Response {
     pub(crate) fn at_level(mut self, level: Level) -> Self {
         #[cfg(feature = "node")]
         if let Self::Located(located) = &mut self
-            && level < Level::REPLICA_DETAILS
+            && level < Level::REPLICA_FAULTS
         {
-            Arc::make_mut(located).callee.remove_details();
+            Arc::make_mut(located).callee.remove_details(level);
         }
         match &mut self {
             _ if level >= Level::ANCHOR_USAGE => return self,
             Self::Events(events) => events.retain(status_layout::is_event_of_level_4),
-            Self::Status(it) => Arc::make_mut(it).alarms.retain(status_layout::is_alarm_of_level_4),
+            Self::Status(it) => status_layout::status_at_level_4(Arc::make_mut(it)),
             Self::Anchor(Some(status)) => Arc::make_mut(status).usage = None,
             Self::Propose(_) => self.convert_errors(level),
             _ => {}
@@ -410,13 +410,13 @@ impl Request {
     /// The request to send instead, if a callee with this format level cannot decode this one.
     pub(crate) fn at_level(&self, level: Level) -> Option<Self> {
         match self {
-            _ if level >= Level::REPLICA_DETAILS => None,
+            _ if level >= Level::REPLICA_FAULTS => None,
             // Such a member has no anchor. Its refusal would make the client leave it.
-            Self::Anchor { .. } => Some(Self::Status),
+            Self::Anchor { .. } if level < Level::ANCHOR => Some(Self::Status),
             #[cfg(feature = "node")]
             Self::Locate(locate) => {
                 let mut locate = Locate::clone(locate);
-                locate.caller.remove_details();
+                locate.caller.remove_details(level);
                 Some(Self::Locate(Arc::new(locate)))
             }
             _ => None,

@@ -128,10 +128,12 @@ named! {
         ServesWithoutPermit, SessionOutlivesPermit, ClaimsEarly, ClaimsWithOlderCopy, AnyVoterClaims,
         VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
-        JobStartIsNotSaved,
+        JobStartIsNotSaved, WatchesAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
         JointStepIsSkipped,
         // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
+        // Faults that last.
+        LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.
         ForeignCopyCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
         RestoreIgnoresClock, TailKeepsRevisions,

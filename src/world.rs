@@ -51,8 +51,8 @@ pub(crate) fn take_time_of_sync() {
 /// blocking wait for such a resource. Without the sleep that wait could not succeed, because it blocks the only thread
 /// on which those tasks run.
 #[cfg(feature = "testing")]
-pub(crate) async fn let_others_end() {
+pub(crate) async fn let_others_end(pause: std::time::Duration) {
     if is_simulated() {
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        tokio::time::sleep(pause).await;
     }
 }

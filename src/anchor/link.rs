@@ -4,8 +4,8 @@
 //! Invariant: only tasks on the replica's runtime call the store. An adapter can tie its
 //! connections to a runtime, and the runtime of a member ends with that member.
 
-use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
-use super::rules::{AnchorRules, PERIODS, RecordSwap};
+use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
+use super::rules::{AnchorRules, RecordSwap};
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use crate::backoff::random;
 use crate::erased::boxed;
@@ -28,18 +28,24 @@ pub(crate) struct AnchorLink {
     store: Arc<dyn Anchor>,
     name: String,
     pub(crate) permit: Duration,
-    /// The time limit of each call of the store.
-    pub(crate) call_limit: Duration,
+    period: Duration,
+    /// Set by a tool: the time limit of each call of the store.
+    pub(crate) call_limit: Option<Duration>,
+    /// How long the latest successful call has taken.
+    answer_time: Mutex<Option<Duration>>,
+    opened: Instant,
     pub(crate) bytes_max: usize,
     /// Whether the replica also has a list of peers, among which some may lack the anchor.
     pub(crate) is_adopting: bool,
     rules: Mutex<AnchorRules>,
-    /// Counts this replica's writes of the record, so that a slower read does not replace one.
-    writes: AtomicU64,
+    /// Counts the records that the rules have got, so that a slower read does not replace one.
+    updates: AtomicU64,
     troubles: Mutex<AnchorTroubles>,
     pub(crate) saving: watch::Sender<SaveProgress>,
     /// Notified when the record should be read, or renewed, at once.
     pub(crate) prompted: Notify,
+    /// Notified when no group serves this replica, and the backup may have newer data than it.
+    pub(crate) newer_backups: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +55,8 @@ pub(crate) struct AnchorTroubles {
     pub(crate) backup: BackupReport,
     /// The address of a leader of this name that has no anchor, and so needs no permit.
     pub(crate) unanchored_leader: Option<String>,
+    /// The record's nonce when this replica last handed the leadership over.
+    handed_over_at: Option<u64>,
 }
 
 /// What the leader knows about the backup. It is empty on other replicas.
@@ -106,17 +114,24 @@ impl AnchorLink {
         store: Arc<dyn Anchor>,
         name: &str,
         permit: Duration,
+        period: Duration,
         is_adopting: bool,
     ) -> Self {
+        let mut rules = AnchorRules::new(name.to_owned(), permit, period);
+        rules.shares_watch = !is_adopting;
         Self {
+            period,
+            answer_time: Mutex::default(),
+            opened: Instant::now(),
+            newer_backups: watch::Sender::new(()),
             bytes_max: store.backup_bytes_max().max(1),
-            call_limit: permit / PERIODS,
+            call_limit: None,
             store,
             name: name.to_owned(),
             permit,
             is_adopting,
-            rules: Mutex::new(AnchorRules::new(name.to_owned(), permit)),
-            writes: AtomicU64::new(0),
+            rules: Mutex::new(rules),
+            updates: AtomicU64::new(0),
             troubles: Mutex::default(),
             saving: watch::Sender::default(),
             prompted: Notify::new(),
@@ -133,7 +148,36 @@ impl AnchorLink {
 
     /// The interval of renewals.
     pub(crate) fn period(&self) -> Duration {
-        self.permit / PERIODS
+        self.period
+    }
+
+    /// The permit, but at most the default one. It sets the times on which no guarantee depends.
+    pub(crate) fn short_permit(&self) -> Duration {
+        self.period * PERIODS
+    }
+
+    /// Why the latest use of the record has failed, or that the first one takes too long.
+    pub(crate) fn record_error(&self) -> Option<AnchorError> {
+        let is_silent = self.answer_time.lock().ignore_poison().is_none()
+            && self.opened.elapsed() > self.period;
+        let silence = || AnchorError::Away("the anchor's store has not answered yet".to_owned());
+        self.troubles().record.clone().map(|it| it.0).or_else(|| is_silent.then(silence))
+    }
+
+    /// Whether this replica should not lead, because it cannot renew the permit. It waits for more
+    /// than a period, in which the other replicas notice an outage of the whole store.
+    pub(crate) fn should_hand_over(&self) -> bool {
+        let read = self.rules().current().map(|it| it.record.nonce);
+        let troubles = self.troubles();
+        let has_failed =
+            troubles.record.as_ref().is_some_and(|it| it.1.elapsed() >= self.period * 7 / 5);
+        // If the store is read-only for all replicas, each of them tries only once.
+        has_failed && (read.is_none() || read != troubles.handed_over_at)
+    }
+
+    pub(crate) fn note_hand_over(&self) {
+        let nonce = self.rules().record().map(|it| it.nonce);
+        self.troubles().handed_over_at = nonce;
     }
 
     /// The pause between two calls while the group does not serve, or the store fails.
@@ -169,7 +213,7 @@ impl AnchorLink {
     /// last period of the permit is left for the monitor to raise the alarm.
     pub(crate) fn lacks_backup(&self) -> bool {
         let report = &self.troubles().backup;
-        report.error().is_some() || report.age() > Some(self.permit - self.period())
+        report.error().is_some() || report.age() > Some(self.short_permit() - self.period())
     }
 
     /// Confirms no save until the saver has found the backup in the store again.
@@ -189,8 +233,24 @@ impl AnchorLink {
         ))
     }
 
+    /// A call may take a sixth of the permit. If the store has been quick, a late call is probably
+    /// lost, so it ends after one period, unless that limit may itself be stopping the group.
+    fn next_limit(&self) -> Duration {
+        let was_quick =
+            self.answer_time.lock().ignore_poison().is_some_and(|it| it < self.period / 5);
+        let has_permit = self.rules().has_any_permit(Instant::now());
+        let troubles = self.troubles();
+        let only_saves_fail = troubles.record.is_none() && troubles.backup.error().is_some();
+        let is_short = was_quick && has_permit && !only_saves_fail;
+        self.call_limit.unwrap_or(if is_short { self.period } else { self.permit / PERIODS })
+    }
+
     async fn call<T>(&self, call: AnchorFuture<'_, T>) -> Result<T, AnchorError> {
-        let answer = timeout(self.call_limit, call).await.unwrap_or_else(|late| Err(late.into()));
+        let began = Instant::now();
+        let answer = timeout(self.next_limit(), call).await.unwrap_or_else(|late| Err(late.into()));
+        if answer.is_ok() {
+            *self.answer_time.lock().ignore_poison() = Some(began.elapsed());
+        }
         answer.map_err(|error| {
             let cause = with_causes(&error);
             match error.kind() {
@@ -225,7 +285,7 @@ impl AnchorLink {
     /// Gives the rules the present record. Creates a blank one if it is missing.
     #[boxed]
     pub(crate) async fn read_record(&self) -> Result<(), AnchorError> {
-        let writes = self.writes.load(Ordering::SeqCst);
+        let updates = self.updates.load(Ordering::SeqCst);
         let saved = self.saving.borrow().saved;
         let found = self.fetch_record().await;
         if !matches!(found, Ok(Some(_))) {
@@ -242,7 +302,8 @@ impl AnchorLink {
         if record.phase == RecordPhase::Blank || record.saved < saved {
             self.doubt_backup();
         }
-        if writes == self.writes.load(Ordering::SeqCst) {
+        if updates == self.updates.load(Ordering::SeqCst) {
+            self.updates.fetch_add(1, Ordering::SeqCst);
             self.rules().note_record(Instant::now(), record, Some(version));
         }
         if self.rules().needs_backup(Instant::now()) {
@@ -265,10 +326,18 @@ impl AnchorLink {
             answer => answer?,
         };
         if is_written {
-            self.writes.fetch_add(1, Ordering::SeqCst);
+            self.updates.fetch_add(1, Ordering::SeqCst);
             self.rules().note_record(Instant::now(), swap.record.clone(), None);
         }
         Ok(is_written)
+    }
+
+    /// Writes the notes of `swap`, unless the record has changed, and reads the record again.
+    #[boxed]
+    pub(crate) async fn write_notes(&self, swap: &RecordSwap) -> Result<(), AnchorError> {
+        let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
+        self.call(call).await?;
+        self.read_record().await
     }
 
     #[boxed]

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
+//!          and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
 //! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
 //! ```
 //!
@@ -15,6 +16,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::time::Duration;
 
+/// The leader renews the permit at least this often in one permit.
+pub(crate) const PERIODS: u32 = 6;
+/// A longer permit is renewed as often as this one.
+pub(crate) const PERMIT_DEFAULT: Duration = Duration::from_secs(30);
 const FORMAT: u8 = 1;
 const MAGIC: &[u8; 4] = b"QANC";
 
@@ -47,6 +52,22 @@ pub(crate) struct AnchorRecord {
     /// A copy at this position, or at a later one, has all saved writes.
     pub(crate) saved: Option<CopyPosition>,
     pub(crate) lost: Option<LostWrites>,
+    #[serde(skip)]
+    pub(crate) notes: RecordNotes,
+}
+
+/// What version 0.1.4 adds to a record. Notes hold only for the record's nonce, and no guarantee
+/// needs them. Version 0.1.3 ignores them, and drops them with its next write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordNotes {
+    /// Set if the writer renews more often than [`PERIODS`] times in the record's permit.
+    pub(crate) period_ms: Option<u32>,
+    /// For how long replicas have watched this nonce.
+    pub(crate) watched_ms: u32,
+    /// Whether an operator has said that no group runs.
+    pub(crate) is_wait_ended: bool,
+    /// Whether a replica reaches the store, but not the group.
+    pub(crate) has_cut_off_replica: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +122,21 @@ struct SealedRecord {
     record: AnchorRecord,
 }
 
+#[derive(Deserialize)]
+struct SealedNotes {
+    notes: (u32, RecordNotes),
+}
+
+impl RecordNotes {
+    fn json(&self) -> String {
+        serde_json::to_string(self).expect("the notes have no map")
+    }
+
+    fn checksum(&self, of_record: u32) -> u32 {
+        crc32c::crc32c_append(of_record, self.json().as_bytes())
+    }
+}
+
 impl AnchorRecord {
     pub(crate) fn names(&self, group: u128) -> bool {
         self.group.is_some_and(|it| it.id == group)
@@ -113,6 +149,11 @@ impl AnchorRecord {
 
     pub(crate) fn permit(&self) -> Duration {
         Duration::from_millis(self.permit_ms.into())
+    }
+
+    /// The interval at which a working leader renews this record.
+    pub(crate) fn period(&self) -> Duration {
+        self.notes.period_ms.map_or(self.permit() / PERIODS, |it| Duration::from_millis(it.into()))
     }
 
     /// Whether the group has never had a permit, and its claimant has waited out all earlier ones.
@@ -128,7 +169,14 @@ impl AnchorRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
         let json = self.json();
         let checksum = crc32c::crc32c(json.as_bytes());
-        format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}}}"#).into_bytes()
+        let notes = match self.notes == RecordNotes::default() {
+            true => String::new(),
+            false => {
+                format!(r#","notes":[{},{}]"#, self.notes.checksum(checksum), self.notes.json())
+            }
+        };
+        format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}{notes}}}"#)
+            .into_bytes()
     }
 
     /// Fails unless the record is intact, and belongs to the group `name`.
@@ -144,7 +192,13 @@ impl AnchorRecord {
         let is_intact =
             |it: &SealedRecord| crc32c::crc32c(it.record.json().as_bytes()) == it.checksum;
         let sealed = serde_json::from_slice(bytes).ok().filter(is_intact);
-        sealed.map(|it| it.record).ok_or(AnchorError::DamagedRecord)
+        let SealedRecord { checksum, mut record } = sealed.ok_or(AnchorError::DamagedRecord)?;
+        if let Ok(SealedNotes { notes: (expected, notes) }) = serde_json::from_slice(bytes)
+            && notes.checksum(checksum) == expected
+        {
+            record.notes = notes;
+        }
+        Ok(record)
     }
 }
 

@@ -6,10 +6,10 @@
 //!
 //! | | rule |
 //! |---|---|
-//! | 1 | Every write of the record is a compare-and-swap, with a new nonce |
+//! | 1 | Every write of the record is a compare-and-swap. It has a new nonce, unless it only adds notes |
 //! | 2 | The leader reads the record, confirms its majority, and swaps. The permit counts from before the read |
 //! | 3 | Without a permit the leader serves nothing. No client trusts a session beyond the permit |
-//! | 4 | A replica that has watched one nonce for a whole permit may claim. It keeps all saved writes, and no uncommitted entry |
+//! | 4 | When replicas have watched one nonce for a whole permit, one may claim. It keeps all saved writes, and no uncommitted entry |
 //! | 5 | A voter that every majority needs may stop its member and claim at once. It has every write |
 //! | 6 | At its shutdown such a voter saves everything and *closes* the record. Any replica may then claim |
 //! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
@@ -18,12 +18,16 @@
 //! | 10 | A copy counts only if it descends from the anchor's data, or if the anchor has none |
 //! | 11 | A replica joins only after it has read a write of the record that followed its request |
 //! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |
+//! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
+//! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
 //!
 //! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
 //! serves at once, also during an outage of the store.
 
 use super::joiners::{Joiners, NONCES_KEPT};
-use super::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase, RecordedGroup};
+use super::objects::{
+    AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
+};
 use crate::api::founding::{EarlierRevisions, Tail};
 use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
@@ -31,8 +35,6 @@ use crate::types::LostWrites;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The leader renews the permit this often in one permit.
-pub(crate) const PERIODS: u32 = 6;
 /// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
 const CLOCK_PART: u32 = 20;
 /// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
@@ -43,9 +45,15 @@ const EARLIER_MEMBERS_MAX: usize = 7;
 pub(crate) struct AnchorRules {
     name: String,
     permit: Duration,
+    /// The interval of renewals.
+    period: Duration,
     sighting: Option<Sighting>,
     /// The id of a group, and the end of its permit.
     held: Option<(u128, Instant)>,
+    /// Rule 13: the latest time at which the permit of the replica's leader can end.
+    leaders_permit_ends: Option<Instant>,
+    /// False for a replica with a list of peers, which counts only time in which all peers answer.
+    pub(super) shares_watch: bool,
     nonces: Vec<u64>,
     joiners: Joiners,
     /// Set if the folder of the replica's present member was put back to an older state.
@@ -83,6 +91,8 @@ pub(crate) struct Sighting {
     watched: Duration,
     /// When the replica has last reached a newer copy than its own.
     outranked: Option<Instant>,
+    /// When the replica's leader has first reported a later permit than this record covers.
+    surpassed: Option<Instant>,
     /// Set if the replica has read the backup since this record: the group of that backup, if any.
     backup: Option<Option<RecordedGroup>>,
 }
@@ -132,13 +142,43 @@ impl Sighting {
     pub(crate) fn permit_ends(&self) -> Instant {
         self.since + self.record.permit() + self.record.permit() / CLOCK_PART
     }
+
+    /// Whether a working leader would have renewed the record by now.
+    pub(crate) fn is_unrenewed(&self) -> bool {
+        self.watched > self.record.period() * 11 / 10
+    }
+
+    /// The most watched time that notes can pass on. In the last period, a claimant looks for
+    /// newer copies.
+    fn shared_watch_max(&self) -> Duration {
+        self.record.permit().saturating_sub(self.record.period())
+    }
+
+    fn noted_watch(&self) -> Duration {
+        Duration::from_millis(self.record.notes.watched_ms.into()).min(self.shared_watch_max())
+    }
+
+    /// The write that changes only the notes. It gives no permit, so the watch of rule 4 goes on.
+    pub(crate) fn with_notes(&self, notes: RecordNotes) -> RecordSwap {
+        RecordSwap {
+            version: self.version(),
+            record: AnchorRecord { notes, ..self.record.clone() },
+        }
+    }
+
+    pub(crate) fn version(&self) -> Option<String> {
+        self.read.clone().map(|it| it.0)
+    }
 }
 
 impl AnchorRules {
-    pub(crate) fn new(name: String, permit: Duration) -> Self {
+    pub(crate) fn new(name: String, permit: Duration, period: Duration) -> Self {
         Self {
             name,
             permit,
+            period,
+            leaders_permit_ends: None,
+            shares_watch: true,
             sighting: None,
             held: None,
             nonces: Vec::new(),
@@ -151,9 +191,8 @@ impl AnchorRules {
         self.permit
     }
 
-    /// The interval of renewals.
     pub(crate) fn period(&self) -> Duration {
-        self.permit / PERIODS
+        self.period
     }
 
     pub(crate) fn record(&self) -> Option<&AnchorRecord> {
@@ -185,20 +224,60 @@ impl AnchorRules {
             let gap = same.read.as_ref().map_or(Duration::ZERO, |(_, at)| now - *at);
             same.watched += gap.min(self.permit / PERIODS * 2);
             same.read = read;
+            let has_new_notes = same.record.notes != record.notes;
             same.record = record;
+            if has_new_notes {
+                self.take_noted_watch();
+            }
             return;
         }
         self.nonces.insert(0, record.nonce);
         self.nonces.truncate(NONCES_KEPT);
         let watched = Duration::ZERO;
-        self.sighting =
-            Some(Sighting { record, read, since: now, watched, outranked: None, backup: None });
+        self.sighting = Some(Sighting {
+            record,
+            read,
+            since: now,
+            watched,
+            outranked: None,
+            surpassed: None,
+            backup: None,
+        });
+        self.take_noted_watch();
+    }
+
+    /// Other replicas may have watched at the same time as this one, so the times are not added.
+    fn take_noted_watch(&mut self) {
+        if let Some(it) = self.sighting.as_mut().filter(|_| self.shares_watch) {
+            it.watched = match bug(Bug::WatchesAreAdded) {
+                false => it.watched.max(it.noted_watch()),
+                true => it.watched + it.noted_watch(),
+            };
+        }
+    }
+
+    /// The write that passes this replica's watch on to later processes, once in each period.
+    pub(crate) fn watch_to_note(&self) -> Option<RecordSwap> {
+        let old = self.current().filter(|it| self.shares_watch && it.is_unrenewed())?;
+        let next = (old.noted_watch() + self.period).min(old.shared_watch_max());
+        let watched_ms = old.watched.as_millis().try_into().ok()?;
+        let is_due = old.noted_watch() < next && next <= old.watched;
+        is_due.then(|| old.with_notes(RecordNotes { watched_ms, ..old.record.notes }))
+    }
+
+    /// The notes for a new nonce of this replica, in a record with `permit`.
+    fn own_notes(&self, permit: Duration) -> RecordNotes {
+        let period_ms = (self.period < permit / PERIODS).then_some(self.period.as_millis() as u32);
+        RecordNotes { period_ms, ..RecordNotes::default() }
+    }
+
+    pub(super) fn has_any_permit(&self, now: Instant) -> bool {
+        self.held.is_some_and(|(_, until)| now < until)
     }
 
     /// Whether only the backup can show to which group the anchor's data belongs.
     pub(super) fn needs_backup(&self, now: Instant) -> bool {
-        let has_permit = self.held.is_some_and(|(_, until)| now < until);
-        !has_permit
+        !self.has_any_permit(now)
             && self.current().is_some_and(|it| it.record.saved.is_none() && it.backup.is_none())
     }
 
@@ -253,6 +332,29 @@ impl AnchorRules {
         self.held = earlier.max(Some((group, until)));
     }
 
+    /// Rule 13: `left` is the rest of the permit in an answer of this replica's leader.
+    pub(crate) fn note_leaders_permit(&mut self, now: Instant, left: Duration) {
+        if !left.is_zero() && !bug(Bug::ClaimsBesideLeader) {
+            self.leaders_permit_ends = now.checked_add(left.saturating_add(left / CLOCK_PART));
+        }
+        if let Some(old) = &mut self.sighting
+            && self.leaders_permit_ends > Some(old.permit_ends() + self.period)
+        {
+            old.surpassed.get_or_insert(now);
+        }
+    }
+
+    /// Whether the replica's leader has renewed its permit in another store than this replica's.
+    pub(crate) fn stores_differ(&self, now: Instant) -> bool {
+        let Some(Sighting { read: Some((_, read_at)), surpassed: Some(heard_at), .. }) =
+            &self.sighting
+        else {
+            return false;
+        };
+        // A read that has begun before the leader's write can still return the old record.
+        *read_at > *heard_at + self.period * 2 && Some(now) < self.leaders_permit_ends
+    }
+
     pub(crate) fn permit_left(&self, now: Instant, group: u128) -> Duration {
         let held = self.held.filter(|(id, _)| *id == group);
         held.map_or(Duration::ZERO, |(_, until)| until.saturating_duration_since(now))
@@ -269,6 +371,7 @@ impl AnchorRules {
             group: None,
             permit_ms: last.permit_ms.max(self.permit.as_millis() as u32),
             saved: None,
+            notes: self.own_notes(last.permit().max(self.permit)),
             ..last
         };
         RecordSwap { version: None, record }
@@ -289,8 +392,12 @@ impl AnchorRules {
             if bug(Bug::LongerPermitIsForgotten) { self.permit } else { self.permit.max(rest) };
         let nonce = if bug(Bug::SwapKeepsNonce) { old.record.nonce } else { nonce };
         let permit_ms = permit.as_millis() as u32;
-        let record = AnchorRecord { nonce, phase, permit_ms, ..old.record.clone() };
-        RecordSwap { version: old.read.clone().map(|it| it.0), record }
+        let notes = match bug(Bug::NotesOutliveNonce) {
+            false => self.own_notes(permit),
+            true => old.record.notes,
+        };
+        let record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
+        RecordSwap { version: old.version(), record }
     }
 
     /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. With
@@ -338,21 +445,29 @@ impl AnchorRules {
 
     /// Whether the record has not changed for so long that the replica has to look for newer copies.
     pub(crate) fn is_overdue(&self) -> bool {
-        self.sighting.as_ref().is_some_and(|it| it.watched >= it.record.permit() / 2)
+        self.sighting.as_ref().is_some_and(|it| {
+            it.watched >= it.record.period() * (PERIODS / 2) || it.record.notes.is_wait_ended
+        })
     }
 
     /// How long rule 4 still makes the replica wait. A replica with a newer copy goes first, but
     /// that replica may be unable to reach the store.
     pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
         let Sighting { record, watched, outranked, .. } = self.current()?;
-        let permit = record.permit();
+        let is_ended = record.notes.is_wait_ended;
+        let period = record.period();
+        // Under rule 14, the replicas still need a moment to find the newest copy.
+        let permit = if is_ended { self.period / 6 } else { record.permit() };
         let wait = match outranked {
             _ if bug(Bug::ClaimsEarly) => permit / 2,
             _ if bug(Bug::BlankIsClaimedAtOnce) && record.group.is_none() => Duration::ZERO,
-            Some(at) if now - *at < permit / PERIODS * 2 => permit * 2,
+            Some(at) if now - *at < period * 2 => {
+                permit + (period * PERIODS).max(permit / CLOCK_PART + period)
+            }
             _ => permit + permit / CLOCK_PART,
         };
-        Some(wait.saturating_sub(*watched))
+        let of_leader = self.leaders_permit_ends.filter(|_| !is_ended).map(|ends| ends - now);
+        Some(wait.saturating_sub(*watched).max(of_leader.unwrap_or_default()))
     }
 
     /// Rules 4 to 6. `needed_in` is the replica's group if that has lost its majority, and if

@@ -13,10 +13,11 @@ pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 
 /// A store with an atomic compare-and-swap. Test an implementation with `quorate_anchors::check`.
 ///
-/// The futures run on a tokio runtime of the replica. They must not block, and are dropped after a
-/// sixth of the permit. Their errors are logged, so they must contain no password. An error of the
-/// kind `PermissionDenied`, `InvalidInput` or `InvalidData` ends a replica that is still starting.
-/// All other errors count as an outage.
+/// The futures run on a tokio runtime of the replica. They must not block. They are dropped after a
+/// sixth of the permit, and can be after 5 s if the previous call took less than a second. Their
+/// errors are logged, so they must contain no password. An error of the kind `PermissionDenied`,
+/// `InvalidInput` or `InvalidData` ends a replica that has not been ready yet. All other errors
+/// count as an outage.
 pub trait Anchor: Send + Sync + 'static {
     /// Reads an object, never from a cache. `None` means that the object certainly does not exist.
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>>;
@@ -26,7 +27,7 @@ pub trait Anchor: Send + Sync + 'static {
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool>;
 
     /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
-    /// three times in a permit. By default this reads the whole object.
+    /// at least three times in a permit. By default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
         Box::pin(async move { Ok(self.read(slot).await?.map(|it| it.version)) })
     }
@@ -45,7 +46,7 @@ pub trait Anchor: Send + Sync + 'static {
 /// The two objects of an anchor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnchorSlot {
-    /// A short JSON text, which the leader writes six times in a permit.
+    /// A short JSON text, which the leader writes at least six times in a permit.
     Record,
     /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It
     /// contains all values and the hashes of passwords, unencrypted.

@@ -3,6 +3,7 @@
 //!
 //! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
 
+use super::level::Level;
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::Reason;
 use bytes::Bytes;
@@ -130,6 +131,18 @@ pub(crate) struct ReplicaDetails {
     pub(crate) anchor: Option<AnchorReport>,
     /// Whether authentication is on in the replica's group, or was on in the one before it.
     pub(crate) is_protected: bool,
+    pub(crate) faults: ReplicaFaults,
+}
+
+/// What level 5 adds to [`ReplicaDetails`]. It follows them, unless it has the default value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaFaults {
+    /// Whether the replica's disk has failed, stalls, or is nearly full.
+    pub(crate) lacks_disk: bool,
+    /// Whether the replica's latest use of the anchor's record has failed.
+    pub(crate) lacks_store: bool,
+    /// Whether the process has recently replaced one that did not shut down.
+    pub(crate) has_crashed: bool,
 }
 
 /// What a replica with an anchor says about it.
@@ -199,14 +212,25 @@ impl Presence {
         self.member.as_ref().is_some_and(|member| member.is_blank)
     }
 
-    /// Removes what a node of level 3 cannot decode.
-    pub(super) fn remove_details(&mut self) {
-        self.replica.iter_mut().for_each(|it| it.details = ReplicaDetails::default());
+    pub(crate) fn faults(&self) -> ReplicaFaults {
+        self.replica.as_ref().map(|it| it.details.faults).unwrap_or_default()
+    }
+
+    /// Removes what a node of `level`, which is below 5, cannot decode.
+    pub(super) fn remove_details(&mut self, level: Level) {
+        let Some(replica) = &mut self.replica else { return };
+        match level < Level::REPLICA_DETAILS {
+            true => replica.details = ReplicaDetails::default(),
+            false => replica.details.faults = ReplicaFaults::default(),
+        }
     }
 
     fn write_details(&self, out: &mut Vec<u8>) {
         let details = self.replica.iter().map(|it| &it.details);
         details.filter(|it| **it != ReplicaDetails::default()).for_each(|it| it.write(out));
+        if self.faults() != ReplicaFaults::default() {
+            self.faults().write(out);
+        }
     }
 
     fn read_details(&mut self, input: &mut Input) -> Result<(), Malformed> {
@@ -214,8 +238,12 @@ impl Presence {
             return Ok(());
         };
         replica.details = Layout::read(input)?;
+        let faults = (input.remaining() > 0).then(|| Layout::read(input)).transpose()?;
+        replica.details.faults = faults.unwrap_or_default();
         // Each message has one encoding.
-        if replica.details == ReplicaDetails::default() { Err(Malformed) } else { Ok(()) }
+        let is_needless = replica.details == ReplicaDetails::default()
+            || faults == Some(ReplicaFaults::default());
+        if is_needless { Err(Malformed) } else { Ok(()) }
     }
 }
 
@@ -280,14 +308,14 @@ layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
     options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
 } without details);
-layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor, is_protected });
+layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor, is_protected, } without faults);
+layout!(struct ReplicaFaults { lacks_disk, lacks_store, has_crashed });
 layout!(struct AnchorReport { permit_left, nonces });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::level::Level;
     use crate::api::{Request, Response};
 
     #[test]
@@ -304,6 +332,7 @@ mod tests {
             deleted: Some(Vec::new()),
             anchor: None,
             is_protected: true,
+            faults: ReplicaFaults::default(),
         });
         let long = u64::to_be_bytes;
         let details = [
@@ -328,6 +357,20 @@ mod tests {
         assert_eq!(Located::from_bytes(answer.to_bytes()).as_ref(), Ok(&answer));
         let sent = Response::Located(answer.into()).at_level(Level::new(3));
         assert_eq!(sent.to_bytes(), Response::Located(old_answer.into()).to_bytes());
+    }
+
+    #[test]
+    fn faults_follow_the_bytes_of_level_4_and_are_not_sent_at_that_level() {
+        let [old, new] = [false, true].map(|lacks_disk| {
+            let faults = ReplicaFaults { lacks_disk, ..Default::default() };
+            let details = ReplicaDetails { is_protected: true, faults, ..Default::default() };
+            let replica = Some(ReplicaPresence { details, ..Default::default() });
+            Locate::of(Presence { replica, ..Default::default() })
+        });
+        assert_eq!(new.to_bytes(), [&old.to_bytes()[..], &[1, 0, 0]].concat());
+        assert_eq!(Locate::from_bytes(new.to_bytes()).as_ref(), Ok(&new));
+        let sent = Request::Locate(new.into()).at_level(Level::new(4));
+        assert_eq!(sent, Some(Request::Locate(old.into())));
     }
 
     #[test]

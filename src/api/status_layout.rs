@@ -14,11 +14,12 @@ layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
     11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved, 14 => AuthIsOff, 15 => LooseIdentity,
-    16 => AnchorNearlyFull,
+    16 => AnchorNearlyFull, 17 => NoCopy, 18 => ReplicaLost, 19 => StoresDiffer,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
     5 => ReceivingSnapshot, 6 => Behind { entries }, 7 => MajorityLost { copies }, 8 => NoPermit,
+    9 => CutOff,
 });
 layout!(struct Health { is_alive, is_ready, has_leader, behind, problems });
 layout!(enum LeaderLoss {
@@ -71,8 +72,17 @@ pub(super) fn is_event_of_level_4(recent: &RecentEvent) -> bool {
     }
 }
 
-pub(super) fn is_alarm_of_level_4(alarm: &Alarm) -> bool {
-    *alarm != Alarm::AnchorNearlyFull
+fn is_alarm_of_level_4(alarm: &Alarm) -> bool {
+    !matches!(
+        alarm,
+        Alarm::AnchorNearlyFull | Alarm::NoCopy | Alarm::ReplicaLost | Alarm::StoresDiffer
+    )
+}
+
+/// Removes what level 5 has added to the status. `CutOff` is never the only problem.
+pub(super) fn status_at_level_4(status: &mut Status) {
+    status.alarms.retain(is_alarm_of_level_4);
+    status.health.iter_mut().for_each(|it| it.problems.retain(|it| *it != Problem::CutOff));
 }
 
 /// Replaces what level 4 has added to the status, for a caller of version 0.1.2.
@@ -289,6 +299,9 @@ mod tests {
         let new = with(
             vec![
                 Alarm::AnchorNearlyFull,
+                Alarm::NoCopy,
+                Alarm::ReplicaLost,
+                Alarm::StoresDiffer,
                 Alarm::AnchorFails,
                 Alarm::NotSaved,
                 Alarm::AuthIsOff,

@@ -23,11 +23,11 @@ impl App {
         &self,
         of_participant: Option<String>,
     ) -> Option<String> {
-        // Without a group, a rollout may have to go on before a configuration can be read.
-        let has_joined = self.look(Participant::has_joined) == Some(true);
+        // With only a list of peers, a rollout may have to go on before a group can exist.
+        let can_read = self.look(Participant::can_read_configs) == Some(true);
         let table = self.0.configs.table.borrow();
         let blocking = table.blocking.values().next().map(|it| format!("not ready: {it}"));
-        let awaited = table.awaited.first().filter(|_| has_joined).map(|key| {
+        let awaited = table.awaited.first().filter(|_| can_read).map(|key| {
             format!("not ready: the group has not confirmed the configuration {key:?} yet")
         });
         let unreadiness = blocking.or(of_participant).or(awaited);

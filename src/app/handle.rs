@@ -9,7 +9,7 @@ use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::GroupEvents;
 use crate::poison::IgnorePoison;
-use crate::recipes::config::{OpenConfigs, ReadSavedKeys};
+use crate::recipes::config::{OpenConfigs, SavedKeysReader};
 use crate::recipes::{
     ConfigBuilder, LeaderView, Leadership, LockGuard, Shard, ShardOwners, may_pass, revoke_lost,
 };
@@ -111,7 +111,7 @@ impl App {
         settings: AppSettings,
         runtime: Handle,
         client: Client,
-        read_saved: Option<ReadSavedKeys>,
+        read_saved: Option<SavedKeysReader>,
     ) -> Self {
         let awaited = Awaited::default();
         awaited.set("the process is starting".to_owned());

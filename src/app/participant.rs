@@ -6,7 +6,7 @@ use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::{GroupEvents, Node, NodeOptions, Replica, StartMode};
-use crate::recipes::config::ReadSavedKeys;
+use crate::recipes::config::SavedKeysReader;
 use crate::types::{Health, Status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -81,8 +81,9 @@ impl Participant {
         }
     }
 
-    pub(super) fn has_joined(&self) -> bool {
-        !matches!(self, Self::Replica(replica) if !replica.has_joined())
+    /// Whether a group or an anchor can tell this process its configurations.
+    pub(super) fn can_read_configs(&self) -> bool {
+        !matches!(self, Self::Replica(replica) if !replica.has_joined() && !replica.relies_on_anchor())
     }
 
     /// The address under which the group lists this process, whenever it is a member.
@@ -94,9 +95,12 @@ impl Participant {
         members.into_iter().find(|it| it.0 == id).map(|it| it.1)
     }
 
-    pub(super) fn saved_keys(&self) -> Option<ReadSavedKeys> {
+    pub(super) fn saved_keys(&self) -> Option<SavedKeysReader> {
         let Self::Replica(replica) = self else { return None };
-        Some(Box::new(replica.saved_keys()?))
+        Some(SavedKeysReader {
+            read: Box::new(replica.saved_keys()?),
+            changes: replica.newer_backups()?,
+        })
     }
 
     /// Why a rolling update has to wait for this process, if it does.
@@ -119,8 +123,9 @@ impl Participant {
     pub(super) async fn failed(&self) -> Error {
         match self {
             Self::Replica(replica) => match replica.started().await {
-                Ok(()) => replica.failed().await,
-                Err(error) => error,
+                // A process that has been ready serves requests, so it outlasts its patience.
+                Err(error) if !replica.has_been_ready() => error,
+                _ => replica.failed().await,
             },
             Self::Node(node, _) => match node.ready().await {
                 Ok(()) => node.failed().await,

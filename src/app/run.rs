@@ -55,7 +55,8 @@ impl AppBuilder {
     ///
     /// - The error of `main`, unless it only says that the service stops.
     /// - Why the process cannot start, or why its member has failed. That includes a replica that
-    ///   has found no group within its [patience](crate::NodeBuilder::patience).
+    ///   has found no group within its [patience](crate::NodeBuilder::patience), unless it has
+    ///   passed a [readiness probe](App::readiness).
     /// - Why supervised work can never run, such as a wrong number of shards.
     /// - The error of [`Replica::shutdown`](crate::Replica::shutdown).
     ///

@@ -42,6 +42,7 @@ use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use crate::wire::RenewalConnections;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{Future, pending, poll_fn};
 use std::mem::ManuallyDrop;
@@ -101,13 +102,14 @@ struct SharedSessions {
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
     alive: watch::Sender<usize>,
+    live_leases: Mutex<BTreeSet<LeaseId>>,
     /// Set when the node is being shut down, so that all sessions are lost.
     are_over: watch::Sender<bool>,
 }
 
 /// Keeps one session counted as alive until this guard is dropped.
 #[derive(Debug)]
-pub(super) struct CountedSession(Arc<SharedSessions>);
+pub(super) struct CountedSession(Arc<SharedSessions>, LeaseId);
 
 impl SharedSessions {
     fn count(&self, change: isize) {
@@ -120,6 +122,7 @@ impl SharedSessions {
 
 impl Drop for CountedSession {
     fn drop(&mut self) {
+        self.0.live_leases.lock().ignore_poison().remove(&self.1);
         self.0.count(-1);
     }
 }
@@ -326,9 +329,16 @@ impl RuntimeHandle {
         has_sessions || *self.0.cleanups.borrow() > 0
     }
 
-    pub(super) fn count_session(&self) -> CountedSession {
+    pub(super) fn count_session(&self, lease: LeaseId) -> CountedSession {
         self.0.sessions.count(1);
-        CountedSession(Arc::clone(&self.0.sessions))
+        self.0.sessions.live_leases.lock().ignore_poison().insert(lease);
+        CountedSession(Arc::clone(&self.0.sessions), lease)
+    }
+
+    /// The leases of up to `count` sessions that are alive.
+    #[cfg(feature = "node")]
+    pub(crate) fn live_leases(&self, count: usize) -> Vec<LeaseId> {
+        self.0.sessions.live_leases.lock().ignore_poison().iter().take(count).copied().collect()
     }
 
     /// The connections that carry lease renewals. `None` unless this is a remote client with `detect_exits` on.

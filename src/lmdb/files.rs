@@ -26,6 +26,10 @@ pub(crate) struct DiskSpace {
 
 /// The total and free space of the file system that `folder` is on; `None` if the file system does not report them.
 pub(crate) fn disk_space(folder: &Path) -> Option<DiskSpace> {
+    #[cfg(feature = "sim")]
+    if crate::sim::hook().is_some_and(|it| it.is_disk_full(folder)) {
+        return Some(DiskSpace { all: 1 << 30, left: 0 });
+    }
     let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     Some(DiskSpace { all: bytes(found.f_blocks), left: bytes(found.f_bavail) })

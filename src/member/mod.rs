@@ -57,4 +57,4 @@ mod raise_level;
 pub(crate) mod requests;
 pub(crate) mod roster;
 pub(crate) mod running;
-mod space;
+pub(crate) mod space;

@@ -252,6 +252,7 @@ impl Monitor {
         ];
         let mut alarms: BTreeSet<Alarm> =
             flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
+        alarms.extend(roster.iter().flat_map(|it| it.alarms(leads)));
         for percent in QUOTA_MARKS {
             let alarm = Alarm::QuotaNearlyUsed { percent };
             let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };

@@ -198,7 +198,9 @@ impl View {
 }
 
 /// The current keys in a backup.
-pub(crate) fn keys_of_backup(backup: &[u8]) -> Result<BTreeMap<Bytes, KeyValue>, Fault> {
+pub(crate) fn keys_of_backup(
+    backup: &[u8],
+) -> Result<(crate::types::Revision, BTreeMap<Bytes, KeyValue>), Fault> {
     let mut keys = BTreeMap::new();
     let mut verifier = BackupVerifier::new();
     verifier.push(backup, |SnapshotRow { table, key, row }| {
@@ -220,5 +222,5 @@ pub(crate) fn keys_of_backup(backup: &[u8]) -> Result<BTreeMap<Bytes, KeyValue>,
         }
         Ok(())
     })?;
-    verifier.info().map(|_| keys)
+    verifier.info().map(|info| (info.revision, keys))
 }

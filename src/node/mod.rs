@@ -423,7 +423,14 @@ impl RunningNode {
     #[boxed]
     async fn shutdown(self) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
-        hand_over::before_shutdown(&member.context, &member.context.admission).await;
+        // Without a leader, no write or hand-over can succeed. A replica waits for neither, because
+        // it has to found a successor group before its sessions end.
+        let is_leaderless =
+            member.context.roster.as_ref().is_some_and(|it| it.own().leaderless_since.is_some());
+        match is_leaderless {
+            true => member.context.admission.end(Duration::ZERO).await,
+            false => hand_over::before_shutdown(&member.context, &member.context.admission).await,
+        }
         drop(session_tasks);
         handler.close();
         member.context.end_waits();
@@ -436,16 +443,17 @@ impl RunningNode {
             // Any member may be gone for good. The leader stops replicating to a member that it
             // removes, and an operator can also replace a member after its shutdown.
             server.refer_clients_to(&context.other_addresses());
-            // A caller that is cut off never closes its connection. It must not delay a replica
-            // that has no leader, and stops its member to found a group.
-            let is_leaderless =
-                context.roster.as_ref().is_some_and(|it| it.own().leaderless_since.is_some());
-            server.shutdown(if is_leaderless { context.timing.heartbeat } else { GRACE }).await;
+            server
+                .shutdown(if is_leaderless { context.timing.heartbeat / 10 } else { GRACE })
+                .await;
         }
         let (log, state) = member.stop(GRACE).await;
+        state.have_calls_ended.send_replace(is_leaderless);
         #[cfg(feature = "testing")]
-        for _ in 0..GRACE.as_secs() {
-            crate::world::let_others_end().await;
+        let pause = Duration::from_millis(if is_leaderless { 50 } else { 1000 });
+        #[cfg(feature = "testing")]
+        for _ in 0..GRACE.as_millis() / pause.as_millis() {
+            crate::world::let_others_end(pause).await;
             // This function and the state have one each. A task of openraft keeps its handle until
             // its call to a silent member has timed out.
             if log.handles() <= 2 {

@@ -157,8 +157,13 @@ async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<
 async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<usize> {
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;
+    // The ids of a replica's sessions do not show their member.
+    let noted = context.roster.as_ref().and_then(|it| it.own().earlier_sessions.clone());
+    let noted = noted.filter(|it| it.0 == context.identity.incarnation).map(|it| it.1);
     let is_earlier = |lease: &_| {
-        client.sender().runtime().is_of_earlier_process(*lease) || bug(Bug::StartEndsOtherSessions)
+        noted.as_ref().is_some_and(|it| it.contains(lease))
+            || client.sender().runtime().is_of_earlier_process(*lease)
+            || bug(Bug::StartEndsOtherSessions)
     };
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
     let mut count = 0;

@@ -30,7 +30,7 @@ mod uses;
 pub use builder::ConfigBuilder;
 pub use derived::Derived;
 pub use handle::{Config, ConfigVersion};
-pub(crate) use open_configs::{OpenConfigs, ReadSavedKeys};
+pub(crate) use open_configs::{OpenConfigs, SavedKeysReader};
 pub(crate) use uses::reports_prefix;
 pub use uses::{ConfigRefusal, ConfigUse};
 

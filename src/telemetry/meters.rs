@@ -28,6 +28,7 @@ mod nothing {
     impl Meters {
         pub(crate) const ARE_ON: bool = false;
 
+        pub(crate) fn set_replica_alarm(_: &str, _: &'static str, _: bool) {}
         pub(crate) fn register(&self, _: &str, _: u64) {}
         pub(crate) fn count(&self, _: Count, _: u64) {}
         pub(crate) fn count_up_to(&self, _: Count, _: u64) {}

@@ -31,6 +31,10 @@ pub trait Hook: Send + Sync + 'static {
     fn shrinks_early(&self) -> bool {
         false
     }
+    /// Whether the disk of a folder reports that it has no free space.
+    fn is_disk_full(&self, _folder: &std::path::Path) -> bool {
+        false
+    }
     /// How long a simulated member waits between two defragmentations of its file. `None` selects the short default.
     fn defragmentation_pause(&self) -> Option<Duration> {
         None

@@ -84,6 +84,8 @@ pub enum Problem {
     },
     /// The group has a leader, but its [anchor](crate::_docs::anchor) does not permit it to serve.
     NoPermit,
+    /// A group renews the record of this replica's anchor, and the replica does not reach it.
+    CutOff,
 }
 
 /// A lasting condition that needs the attention of an operator. An alarm ends by itself when its cause ends.
@@ -151,6 +153,14 @@ pub enum Alarm {
     /// The data takes three quarters of what the anchor keeps. The leader's log and
     /// [`AnchorStatus::usage`](super::AnchorStatus::usage) name the largest prefixes.
     AnchorNearlyFull,
+    /// A replica works without a copy of the data, because of its disk. Its log has the cause. That
+    /// replica and the leader raise this alarm.
+    NoCopy,
+    /// A replica of a group with an anchor has vanished without a shutdown, or is cut off. The
+    /// alarm ends when a replica joins, ten minutes after a loss, or a minute after a partition.
+    ReplicaLost,
+    /// The leader renews its permit in another store than the one that this replica reads.
+    StoresDiffer,
 }
 
 impl Alarm {
@@ -178,6 +188,9 @@ impl Alarm {
             Self::AuthIsOff => "auth_is_off",
             Self::LooseIdentity => "loose_identity",
             Self::AnchorNearlyFull => "anchor_nearly_full",
+            Self::NoCopy => "no_copy",
+            Self::ReplicaLost => "replica_lost",
+            Self::StoresDiffer => "stores_differ",
         }
     }
 }
@@ -202,6 +215,10 @@ impl fmt::Display for Problem {
             Self::NoLeader => f.write_str("no leader is known"),
             Self::NoPermit => f.write_str(
                 "the group has no permit from its anchor: check that the leader reaches the store",
+            ),
+            Self::CutOff => f.write_str(
+                "the replica is cut off from its group, which renews the anchor: check that replicas \
+                 have the same secret, and that no firewall or NetworkPolicy blocks their port",
             ),
             Self::DiskStalled { lasted } => {
                 write!(f, "a write has waited for the disk for {lasted:.1?}")
@@ -251,6 +268,17 @@ impl fmt::Display for Alarm {
             Self::AnchorNearlyFull => {
                 f.write_str("the anchor is nearly full: `quorate status` names the largest prefixes")
             }
+            Self::NoCopy => {
+                f.write_str("a replica has no copy of the data, because of its disk: its log says why")
+            }
+            Self::ReplicaLost => f.write_str(
+                "a replica has vanished or is cut off: replace it, or check the network between the \
+                 replicas",
+            ),
+            Self::StoresDiffer => f.write_str(
+                "this replica and its leader see different stores, as after a failover: stop the old \
+                 primary before another replica starts",
+            ),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters, learners or refound_after")
             }

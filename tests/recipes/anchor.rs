@@ -296,19 +296,6 @@ async fn a_slot_that_falls_into_an_outage_of_the_store_runs_once_after_it() {
 }
 
 #[tokio::test]
-async fn a_start_outlasts_its_patience_and_a_restart_without_the_store_halts_its_rollout() {
-    let anchor = MemoryAnchor::default();
-    let impatient = Group::builder(1).node(|it| it.patience(SECOND * 5)).anchor(anchor.clone());
-    let group = impatient.start_service(serve).await.unwrap();
-    anchor.set_fault(Some(AnchorFault::Away));
-    group.restart(0).await.unwrap();
-    group.run_for(SECOND * 10).await;
-    let app = group.app(0).await;
-    let error = group.on(0, async |_| app.readiness()).await.unwrap_err();
-    assert!(error.to_string().contains("store is not reached"), "{error}");
-}
-
-#[tokio::test]
 #[should_panic(expected = "could not leave all data in its anchor")]
 async fn the_last_shutdown_fails_if_the_store_is_away() {
     let anchor = MemoryAnchor::default();

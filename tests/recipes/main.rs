@@ -9,6 +9,7 @@ mod cron;
 mod discovery;
 mod elections;
 mod failover;
+mod few_replicas;
 mod group;
 mod jobs;
 mod kit;

@@ -221,7 +221,6 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::SecondGroupIsNotSought => "replicas",
         Bug::SwapKeepsNonce
         | Bug::RenewsOtherGroup
-        | Bug::PermitCountsFromAnswer
         | Bug::LongerPermitIsForgotten
         | Bug::ServesWithoutPermit
         | Bug::SessionOutlivesPermit
@@ -244,6 +243,13 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::RestoreIgnoresClock
         | Bug::JobStartIsNotSaved => "anchor",
         Bug::BackupIsNotChecked | Bug::TooLargeIsOk | Bug::TakeoverDoesNotWait => "saves",
+        Bug::PermitCountsFromAnswer
+        | Bug::WatchesAreAdded
+        | Bug::NotesOutliveNonce
+        | Bug::ClaimsBesideLeader
+        | Bug::LeaderWithoutStoreStays
+        | Bug::StalledMemberStays
+        | Bug::CrashingVotersStay => "lasting",
         _ => "",
     }
 }

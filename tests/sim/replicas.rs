@@ -13,6 +13,7 @@ pub mod anchored;
 mod anchored_work;
 mod fleet;
 mod healing;
+mod lasting;
 mod operator;
 mod process;
 mod saves;

@@ -51,6 +51,9 @@ pub fn run(seed: u64) -> Report {
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "saves") {
         return crate::replicas::anchored::run_saves(seed, root.path(), &book);
     }
+    if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "lasting") {
+        return crate::replicas::anchored::run_lasting(seed, root.path(), &book);
+    }
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "anchor") {
         return crate::replicas::anchored::run(seed, root.path(), &book);
     }

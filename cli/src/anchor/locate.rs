@@ -185,3 +185,17 @@ pub(super) async fn search(
         false => Ok(Err(cause)),
     }
 }
+
+/// The address of a member of the record's group that serves, with or without this store.
+pub(super) async fn serving_member(
+    record: Option<&RecordInfo>,
+    connection: &Connection,
+) -> Option<String> {
+    let record = record?;
+    let builder = connection.builder().ok()?;
+    let serves = async |address: &String| {
+        let status = survey::ask(builder.clone(), address).await.ok()?.status;
+        (Some(status.group) == record.group && status.health?.is_ready).then(|| address.clone())
+    };
+    futures::future::join_all(record.members.iter().map(serves)).await.into_iter().flatten().next()
+}

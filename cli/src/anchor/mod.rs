@@ -1,4 +1,5 @@
-//! `anchor`: shows an anchor, and accepts a loss. The modules let other commands work through it.
+//! `anchor`: shows an anchor, accepts a loss, and ends a wait. The modules let other commands work
+//! through the anchor.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -26,6 +27,14 @@ pub(crate) enum Action {
     Show,
     /// Let replicas start from what is left, after the store has lost or damaged saved data
     AcceptLoss(Replacing),
+    /// Let replicas found a group without waiting for a permit, if you know that no group runs
+    ///
+    /// Beside a group that is only cut off from the store, this makes two leaders.
+    ///
+    /// The command watches the record for ten seconds, and refuses if that is renewed.
+    ///
+    /// No remote client may hold a lock, and the replicas need version 0.1.4.
+    EndWait,
 }
 
 pub(crate) async fn run(
@@ -37,7 +46,42 @@ pub(crate) async fn run(
     match action {
         Action::Show => show(&group, out).await,
         Action::AcceptLoss(flags) => replace::accept_loss(&group, &flags, connection, out).await,
+        Action::EndWait => end_wait(&group, connection, out).await,
     }
+}
+
+async fn end_wait(
+    group: &StoredGroup,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let contents = group.contents().await?;
+    let is_new = contents.record.is_none() && contents.bytes.is_none();
+    replace::require_operator(&contents, connection).await?;
+    if let Some(address) = locate::serving_member(contents.record.as_ref(), connection).await {
+        let text = format!("nothing was changed, because the group serves at {address}");
+        return Err(Failure::new(Exit::Refused, text)
+            .hint("replicas on a copy of its store have to wait for their permit"));
+    }
+    out.note(
+        "warning: if a group still runs, and is only cut off from the store, this makes two leaders \
+         until its permit ends. So does a remote client that still holds a lock",
+    );
+    let spinner = crate::progress::spinner("checking that the record is not renewed");
+    let has_ended = group.end_wait().await.map_err(replace::refused)?;
+    drop(spinner);
+    contents.fault.iter().for_each(|fault| out.note(format!("warning: {fault}")));
+    let name = group.name();
+    let text = match has_ended {
+        true if is_new => {
+            format!("made a new anchor for {name:?}, whose first replica will not wait")
+        }
+        true => format!("the wait has ended, so a replica of {name:?} can found a group now"),
+        false => {
+            "nothing was changed: the group has ended in order, so no replica waits".to_owned()
+        }
+    };
+    out.either(text, &json!({ "has_ended_wait": has_ended, "is_new": is_new }))
 }
 
 async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
@@ -55,6 +99,7 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
         None => ("none", "the record is missing or damaged"),
         Some(it) if it.is_closed && contents.fault.is_some() => ("closed", "no replica can start"),
         Some(it) if it.is_closed => ("closed", "the next replica starts at once"),
+        Some(it) if it.is_wait_ended => ("open", "an operator has ended the wait for its permit"),
         Some(it) if it.group.is_none() => ("blank", "a replica founds a group after one permit"),
         Some(_) => ("open", "the group runs, or has ended without a shutdown"),
     };

@@ -145,7 +145,7 @@ async fn check_size(group: &StoredGroup, node: &Node) -> Result<(), Failure> {
     usage.fits().then_some(()).ok_or_else(|| Failure::new(Exit::NoSpace, text))
 }
 
-async fn require_operator(
+pub(super) async fn require_operator(
     contents: &AnchorContents,
     connection: &Connection,
 ) -> Result<(), Failure> {
@@ -191,7 +191,7 @@ async fn take_over(
             Failure::usage(text).hint("set QUORATE_PERMIT as for the replicas: 30s by default")
         );
     }
-    if record.is_none_or(|it| !it.is_closed) {
+    if record.is_none_or(|it| !it.is_closed && !it.is_wait_ended) {
         out.note(
             "the group has not ended in order, so the command waits for the end of its permit. If \
              it succeeds, writes that only the folders of replicas have are lost. If you end it, \
@@ -216,7 +216,7 @@ async fn take_over(
     Ok((takeover, Some(path)))
 }
 
-fn refused(error: quorate::Error) -> Failure {
+pub(super) fn refused(error: quorate::Error) -> Failure {
     match *error.reason() == Reason::ConditionFailed && !error.may_have_applied() {
         true => Failure::from(error).with_exit(Exit::Refused),
         false => error.into(),

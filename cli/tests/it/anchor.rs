@@ -150,3 +150,29 @@ async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_s
     }
     service.store.stop().await;
 }
+
+#[tokio::test]
+async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
+    let mut service = Service::new().await;
+    let start = || {
+        let replica = Running::start(service.serve().env("QUORATE_PERMIT", "1h"));
+        replica.stderr_line("serves requests");
+        replica
+    };
+    service.run("anchor end-wait").exits(0, "two leaders");
+    let replica = start();
+    service.run("config set mode 1").ok();
+    service.run("anchor end-wait").exits(6, "the group serves");
+    // With another secret, the command reaches only the store.
+    run(service.command("anchor end-wait").env("QUORATE_SECRET", "0123456789abcdef".repeat(4)))
+        .exits(6, "being renewed");
+
+    drop(replica);
+    std::fs::remove_dir_all(service.folder.path().join("data")).unwrap();
+    service.run("anchor end-wait").ok();
+    let replica = start();
+    assert_eq!(service.mode(), "1");
+    stop(replica);
+    assert_eq!(service.run("anchor end-wait --json").ok().json()["has_ended_wait"], false);
+    service.store.stop().await;
+}

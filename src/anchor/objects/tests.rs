@@ -49,3 +49,14 @@ fn a_record_of_another_service_or_a_newer_version_names_the_next_step() {
     assert!(error(&sealed()).contains(r#""billing", not to "mail": give each service"#));
     assert!(error(r#"{"format":2,"other":[]}"#).contains("run the newer version"));
 }
+
+#[test]
+fn notes_leave_the_sealed_record_unchanged_and_damaged_notes_are_ignored() {
+    let plain = AnchorRecord::decode_any(sealed().as_bytes()).unwrap();
+    let notes = RecordNotes { watched_ms: 11_000, ..RecordNotes::default() };
+    let noted = AnchorRecord { notes, ..plain.clone() };
+    let text = String::from_utf8(noted.encode()).unwrap();
+    assert!(text.starts_with(sealed().strip_suffix('}').unwrap()));
+    assert_eq!(AnchorRecord::decode_any(text.as_bytes()), Ok(noted));
+    assert_eq!(AnchorRecord::decode_any(text.replace("11000", "31000").as_bytes()), Ok(plain));
+}

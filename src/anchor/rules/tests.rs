@@ -14,7 +14,10 @@ struct Watcher {
 
 impl Watcher {
     fn new() -> Self {
-        Self { rules: AnchorRules::new("billing".into(), SECOND * 30), now: Instant::now() }
+        Self {
+            rules: AnchorRules::new("billing".into(), SECOND * 30, SECOND * 5),
+            now: Instant::now(),
+        }
     }
 
     /// Reads the same record once a second.

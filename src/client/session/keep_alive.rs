@@ -132,7 +132,7 @@ impl KeepAliveTask {
     ) -> Result<Option<oneshot::Receiver<()>>> {
         let (binding, bound) = self.runtime.renewals().map(|_| oneshot::channel()).unzip();
         self.last.iter().for_each(|last| last.note_opened());
-        let counted = self.runtime.count_session();
+        let counted = self.runtime.count_session(session.lease());
         self.messages
             .send(Message::Keep { session, sent, binding, counted })
             .map_err(|_| self.runtime.closed())?;

@@ -47,9 +47,10 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
         };
         point(Point::AutopilotSteps);
         let (node, limit) = (context.identity.node, timing.patience() * 2);
-        let taken = timeout(limit, take(&context, &metrics, step)).await;
+        let taken = timeout(limit, take(&context, &metrics, step.clone())).await;
         match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {
             Ok(()) => {
+                note_step(&roster, &situation, &step);
                 let decision = format!("the leader {why}");
                 tracing::info!(node, "{decision}");
                 context.state.meters.count(Count::Decisions, 1);
@@ -63,6 +64,24 @@ pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Rost
                 sleep(timing.heartbeat / BUSY_PLANS).await;
             }
         }
+    }
+}
+
+/// With an anchor: remembers a hand-over, and the removal of a lost replica without a replacement.
+fn note_step(roster: &Roster, situation: &Situation, step: &Step) {
+    let Some(anchor) = &roster.anchor else { return };
+    match step {
+        Step::HandOver(_) => anchor.note_hand_over(),
+        Step::Remove(id) => {
+            let lost = situation.seats.iter().find(|it| it.id == *id && !it.is_leaving());
+            let mut own = roster.own();
+            if lost
+                .is_some_and(|it| own.gained_replica.is_none_or(|at| at.elapsed() > it.silent_for))
+            {
+                own.lost_replica = Some(Instant::now());
+            }
+        }
+        Step::SetVoters(_) => {}
     }
 }
 
@@ -120,14 +139,18 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     reports.set_silences(&silences);
     // A replica counts as invited until it has reported as a member, so that it has a place all the time.
     for (id, peer) in members.nodes() {
-        if reports.members.contains_key(id) {
-            reports.invited.remove(&peer.incarnation);
+        if reports.members.contains_key(id) && reports.invited.remove(&peer.incarnation).is_some() {
+            let mut state = roster.own();
+            state.gained_replica = Some(Instant::now());
+            state.lost_replica = None;
+            state.read_cut_off = None;
         }
     }
     Situation {
         leader: own,
         heartbeat: context.timing.heartbeat,
-        permit: context.anchor().map(|it| it.permit),
+        permit: context.anchor().map(|it| it.short_permit()),
+        lacks_store: context.anchor().is_some_and(|it| it.should_hand_over()),
         seats,
         is_changing: settled(metrics).is_err(),
         clients: reports.clients.len(),
@@ -141,6 +164,10 @@ pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
     let mut presence = context.presence();
     if let Some(member) = presence.member.as_mut().filter(|_| context.known_leader().is_none()) {
         member.leader = None;
+    }
+    if let Some(report) = &mut presence.replica {
+        report.details.faults.lacks_disk =
+            context.disk_stall().is_some() || context.space.is_disk_short();
     }
     presence
 }
@@ -209,6 +236,9 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
         roster.reports().clients.remove(&caller.process);
         roster.note_member(id, report);
         return situation().instruct_member(id);
+    }
+    if caller.faults().lacks_disk {
+        roster.own().heard_no_copy = Some(Instant::now());
     }
     // A replica that cannot join must not take the place of one that can.
     if caller.address.is_empty() || report.options.heartbeat != context.timing.heartbeat {

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | a learner is leaving, or has been silent for a minute | removes it |
 //! | the leader is leaving | hands the leadership to a voter that stays |
+//! | the leader cannot renew its permit | hands the leadership to a voter that reaches the store |
 //! | a voter is leaving, or has been silent for ten heartbeats | exchanges it for a learner, in one joint change |
 //! | too few voters stay | promotes a learner |
 //! | a voter is leaving, and no successor is in sight | makes it a learner |
-//! | with an anchor: a voter has been silent for a permit | makes it a learner |
+//! | with an anchor: a voter has been silent for 30 s, or for a shorter permit | makes it a learner |
+//! | with an anchor: the next crash of voters that have just crashed would stop the others | makes one a learner |
 //! | there are too many voters | makes one a learner |
 //! | a learner's zone has two voters fewer than another zone | exchanges it for a voter of that zone |
 //! | the same holds for hosts, and the zones stay as even | exchanges it for a voter of that host |
@@ -20,7 +22,7 @@
 //! - A member that was started with `form` or `join` is never promoted. If it is silent, the rules apply to it too:
 //!   a new leader cannot tell it from a dead replica.
 
-use crate::api::locate::{Instruction, ReplicaPresence};
+use crate::api::locate::{Instruction, ReplicaFaults, ReplicaPresence};
 use crate::fault::{Bug, bug};
 use crate::member::roster::REPORT_HEARTBEATS;
 use crate::member::roster::place::{HOST, Place, ZONE};
@@ -58,6 +60,8 @@ pub(super) struct Situation {
     pub(super) heartbeat: Duration,
     /// Set if the group has an anchor.
     pub(super) permit: Option<Duration>,
+    /// Whether the leader keeps failing to renew that permit.
+    pub(super) lacks_store: bool,
     pub(super) seats: Vec<Seat>,
     /// Whether a change of the members has begun and is not committed to its end. The old voters still count then.
     pub(super) is_changing: bool,
@@ -84,6 +88,14 @@ impl Seat {
 
     fn place(&self) -> Place {
         Place::of(self.report.as_ref())
+    }
+
+    fn faults(&self) -> ReplicaFaults {
+        self.report.as_ref().map(|it| it.details.faults).unwrap_or_default()
+    }
+
+    fn has_crashed(&self) -> bool {
+        self.faults().has_crashed && !bug(Bug::CrashingVotersStay)
     }
 
     pub(super) fn is_leaving(&self) -> bool {
@@ -147,11 +159,24 @@ impl Situation {
         seat.place().neighbours(&self.places_of_voters())
     }
 
+    /// Whether `voters` would have to wait for a permit if those crash again that have just
+    /// crashed. One voter of two never waits.
+    fn is_fragile<'a>(voters: impl Iterator<Item = &'a Seat> + Clone) -> bool {
+        let all = voters.clone().count();
+        let crashed = voters.filter(|it| it.has_crashed()).count();
+        all > 2 && crashed < all && crashed * 2 >= all
+    }
+
+    /// Whether a learner may get a vote beside the working voters.
+    fn may_vote(&self, learner: &Seat) -> bool {
+        !learner.has_crashed() || !Self::is_fragile(self.working_voters().chain([learner]))
+    }
+
     /// The learner that should get the next vote: one with the fewest voters in its zone, and then
     /// on its host. Of those it is the last to have joined, which a rolling update replaces last.
     fn successor(&self) -> Option<&Seat> {
-        let fit = self.learners().filter(|seat| self.is_fit(seat));
-        fit.min_by_key(|seat| (self.voters_near(seat), Reverse(seat.id)))
+        let fit = self.learners().filter(|seat| self.is_fit(seat) && self.may_vote(seat));
+        fit.min_by_key(|seat| (seat.has_crashed(), self.voters_near(seat), Reverse(seat.id)))
     }
 
     /// The voter that the group needs least: a silent one, or else the oldest with the most voters
@@ -172,9 +197,11 @@ impl Situation {
     pub(super) fn next_step(&self) -> Option<(Step, String)> {
         self.remove_learner()
             .or_else(|| self.hand_over())
+            .or_else(|| self.hand_over_for_store())
             .or_else(|| self.fill_vote())
             .or_else(|| self.shrink())
             .or_else(|| self.demote_dead_voter())
+            .or_else(|| self.demote_crashed_voter())
             .or_else(|| self.balance())
     }
 
@@ -195,6 +222,21 @@ impl Situation {
         self.seats.iter().find(|seat| seat.id == self.leader && seat.is_leaving())?;
         let id = self.voters().filter(|seat| self.is_fit(seat)).map(|seat| seat.id).max()?;
         Some((Step::HandOver(id), format!("is leaving, and hands the leadership to member {id}")))
+    }
+
+    fn hand_over_for_store(&self) -> Option<(Step, String)> {
+        if !self.lacks_store || bug(Bug::LeaderWithoutStoreStays) {
+            return None;
+        }
+        let can_lead = |it: &&Seat| {
+            let has_anchor = it.report.as_ref().is_some_and(|it| it.details.anchor.is_some());
+            has_anchor && self.is_fit(it) && !it.faults().lacks_store && !it.faults().lacks_disk
+        };
+        // Go round the voters, because one that only reads the store reports no fault.
+        let ids = self.voters().filter(can_lead).map(|it| it.id).filter(|id| *id != self.leader);
+        let id = ids.min_by_key(|id| id.wrapping_sub(self.leader))?;
+        let why = format!("cannot renew its permit, and hands the leadership to member {id}");
+        Some((Step::HandOver(id), why))
     }
 
     fn fill_vote(&self) -> Option<(Step, String)> {
@@ -220,7 +262,9 @@ impl Situation {
         let is_successor_near = self.clients > 0
             || self.seats.iter().any(|seat| seat.id == self.leader && seat.known_for < all_report)
             || !self.invited.is_empty()
-            || self.seats.iter().any(|seat| !seat.is_voter && self.stays(seat, SILENT_HEARTBEATS));
+            || self.seats.iter().any(|seat| {
+                !seat.is_voter && self.stays(seat, SILENT_HEARTBEATS) && self.may_vote(seat)
+            });
         let goes = |seat: &&Seat| {
             seat.id != self.leader
                 && seat.is_leaving()
@@ -251,6 +295,15 @@ impl Situation {
         Some((self.set_voters(None, |seat| seat.id == *id), why))
     }
 
+    fn demote_crashed_voter(&self) -> Option<(Step, String)> {
+        let crashed = self.voters().filter(|it| it.id != self.leader && it.has_crashed());
+        let id = crashed.max_by_key(|it| (!self.is_fit(it), it.id))?.id;
+        let others_work = self.voters().all(|it| it.id == id || self.is_fit(it));
+        let why = format!("takes the vote of member {id}: too many voters have just crashed");
+        (others_work && Self::is_fragile(self.voters()))
+            .then(|| (self.set_voters(None, |seat| seat.id == id), why))
+    }
+
     fn balance(&self) -> Option<(Step, String)> {
         // Leave the voters alone while one of them is leaving, or is not a replica yet.
         let is_settled = |seat: &Seat| match seat.report {
@@ -278,7 +331,7 @@ impl Situation {
             let keeps_zones = new.zone() == old.zone() || near(new)[ZONE] < near(old)[ZONE];
             keeps_zones && near(new)[scope] + 2 <= near(old)[scope]
         };
-        let fit = self.learners().filter(|seat| self.is_fit(seat));
+        let fit = self.learners().filter(|seat| self.is_fit(seat) && !seat.has_crashed());
         let followers = self.voters().filter(|seat| seat.id != self.leader);
         let pairs = followers.flat_map(|old| fit.clone().map(move |new| (old, new)));
         let (old, new) = pairs
@@ -336,7 +389,7 @@ impl Situation {
         }
         let is_needed = |learner: &Seat| {
             let answers = |it: &&Seat| !it.is_leaving() && it.silent_for <= learner.known_for;
-            self.voters().filter(answers).count() < self.wanted().0
+            self.voters().filter(answers).count() < self.wanted().0 && self.may_vote(learner)
         };
         let waits = self.is_changing || self.learners().any(|it| it.id == id && is_needed(it));
         (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)
@@ -374,6 +427,9 @@ impl Situation {
             };
         }
         match self.learners().find(|seat| self.stays(seat, SILENT_HEARTBEATS)) {
+            Some(seat) if !self.may_vote(seat) => {
+                format!("{count}: member {} gets no vote yet, because it has crashed", seat.id)
+            }
             Some(Seat { id, .. }) => {
                 format!("{count}: member {id} gets a vote when it has caught up")
             }

@@ -149,6 +149,19 @@ impl ReplicaFiles {
         }
     }
 
+    /// Takes all files of a member out of the folder, also those of an interrupted refounding.
+    pub(crate) fn empty(&self, disposal: Disposal) -> Result<Option<PathBuf>, Fault> {
+        let _lock = FolderLock::take(&self.data)?;
+        retire::complete(&self.data, self.log_dir.as_deref())?;
+        if self.data.join(BACKUP).exists() {
+            remove(&self.data.join(BACKUP))?;
+        }
+        match retire::is_empty(&self.data)? {
+            true => Ok(None),
+            false => retire(&self.data, self.log_dir.as_deref(), disposal),
+        }
+    }
+
     /// The member's data as a backup for an anchor. Leaves the sessions out only if they do not fit
     /// beside the needed data.
     pub(crate) fn excerpt(

@@ -110,6 +110,9 @@ impl MemberContext {
         if has_leader && self.anchor().is_some_and(|it| it.lacks_permit(self.identity.group)) {
             problems.push(Problem::NoPermit);
         }
+        if !problems.is_empty() && self.roster.as_ref().is_some_and(|it| it.own().is_cut_off) {
+            problems.push(Problem::CutOff);
+        }
         problems.extend(self.disk_stall().map(|lasted| Problem::DiskStalled { lasted }));
         if blocked > timing.patience() {
             problems.push(Problem::Blocked { lasted: blocked });

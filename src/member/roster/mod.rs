@@ -6,11 +6,13 @@ pub(crate) mod place;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::family_of;
 use crate::api::locate::{
-    AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaOptions, ReplicaPresence,
+    AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaFaults, ReplicaOptions,
+    ReplicaPresence,
 };
 use crate::erased::Gather;
 use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
+use crate::types::{Alarm, LeaseId};
 use place::Place;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +31,8 @@ const CLIENT_HEARTBEATS: u32 = 3 * REPORT_HEARTBEATS;
 const INVITED_HEARTBEATS: u32 = 25;
 /// A sign of another group, and an operator's request to refound, count for this many heartbeats.
 pub(crate) const REMEMBERED_HEARTBEATS: u32 = 3 * SEARCH_HEARTBEATS;
+/// A crash, and the loss of a replica, count for this many heartbeats: ten minutes by default.
+const FAULT_HEARTBEATS: u32 = 3000;
 
 /// The options and the state of this replica, and the latest reports of the others.
 #[derive(Debug)]
@@ -75,6 +79,21 @@ pub(crate) struct OwnState {
     pub(crate) deleted: Option<Vec<String>>,
     /// The address of a leader of this name without an anchor that has called this replica.
     pub(crate) unanchored_caller: Option<String>,
+    /// Set while the replica has no member because of its disk.
+    pub(crate) has_no_copy: bool,
+    pub(crate) is_cut_off: bool,
+    /// When this process has found that the previous one on its folder did not shut down.
+    pub(crate) found_crash: Option<Instant>,
+    /// The incarnation of that process's member, and its sessions.
+    pub(crate) earlier_sessions: Option<(u64, Vec<LeaseId>)>,
+    /// When this replica's group has lost a replica, unless one has joined since.
+    pub(crate) lost_replica: Option<Instant>,
+    /// Likewise, when the record has last had the note of a replica that is cut off.
+    pub(crate) read_cut_off: Option<Instant>,
+    /// When a replica has last joined this leader.
+    pub(crate) gained_replica: Option<Instant>,
+    /// When a replica without a copy has last reported to this leader.
+    pub(crate) heard_no_copy: Option<Instant>,
 }
 
 /// The latest reports of other replicas of this group.
@@ -193,7 +212,8 @@ impl Roster {
         Presence {
             process: self.process,
             name: self.name.clone(),
-            address: own.address.clone().unwrap_or_default(),
+            // A leader of any version invites no replica without an address.
+            address: own.address.clone().filter(|_| !own.has_no_copy).unwrap_or_default(),
             incarnation: own.incarnation,
             group: own.group,
             member: None,
@@ -222,12 +242,40 @@ impl Roster {
                 silent: Vec::new(),
                 deleted: own.deleted.clone(),
                 is_protected: self.is_protected(),
+                faults: ReplicaFaults {
+                    lacks_disk: own.has_no_copy,
+                    lacks_store: self.anchor.as_ref().is_some_and(|it| it.record_error().is_some()),
+                    has_crashed: self.is_within(own.found_crash, FAULT_HEARTBEATS),
+                },
                 anchor: self.anchor.as_ref().map(|anchor| AnchorReport {
                     permit_left: anchor.permit_left(own.group.map_or(0, |it| it.id)),
                     nonces: anchor.rules().nonces().to_vec(),
                 }),
             },
         }
+    }
+
+    fn is_within(&self, at: Option<Instant>, heartbeats: u32) -> bool {
+        at.is_some_and(|at| at.elapsed() < self.heartbeats(heartbeats))
+    }
+
+    /// The alarms about other replicas and their stores.
+    pub(crate) fn alarms(&self, leads: bool) -> impl Iterator<Item = Alarm> + use<> {
+        let differ =
+            self.anchor.as_ref().is_some_and(|it| it.rules().stores_differ(Instant::now()));
+        let own = self.own();
+        let has_no_copy = self.is_within(own.heard_no_copy, CLIENT_HEARTBEATS);
+        // A replica that is cut off repeats its note once in a short permit.
+        let noted = self.anchor.as_ref().zip(own.read_cut_off);
+        let is_cut_off = noted.is_some_and(|(anchor, at)| at.elapsed() < anchor.short_permit() * 2);
+        let has_vanished = !has_no_copy && self.is_within(own.lost_replica, FAULT_HEARTBEATS);
+        let is_lost = leads && (is_cut_off || has_vanished);
+        let all = [
+            (Alarm::StoresDiffer, differ),
+            (Alarm::NoCopy, has_no_copy),
+            (Alarm::ReplicaLost, is_lost),
+        ];
+        all.into_iter().filter_map(|(alarm, holds)| holds.then_some(alarm))
     }
 
     /// Keeps those parts of the leader's report that this replica needs when that leader is gone.

@@ -15,4 +15,4 @@ pub(super) mod flushes;
 pub(super) mod full_leader;
 pub(super) mod history;
 pub(super) mod log_limits;
-pub(super) mod quota;
+pub(crate) mod quota;

@@ -119,6 +119,11 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
     (disk.left.saturating_add(free) < needed, disk.left < needed / 2)
 }
 
+/// Whether `disk` has enough free space to end a shortage.
+pub(crate) fn has_room(disk: lmdb::DiskSpace) -> bool {
+    disk_shortage(disk, 0, true) == (false, false)
+}
+
 /// Periodically measures this member's space. While this member leads, also raises or clears the space alarm.
 #[boxed]
 pub(crate) async fn watch_space(space: Arc<Space>) {

@@ -124,6 +124,9 @@ impl Keeper<'_> {
         let anchor = self.anchor;
         let group = leader.origin();
         let is_named = anchor.rules().record().is_some_and(|it| it.names(group.id));
+        if is_named && anchor.rules().record().is_some_and(|it| it.notes.has_cut_off_replica) {
+            self.roster.own().read_cut_off = Some(began);
+        }
         let is_resuming = is_named && anchor.permit_left(group.id).is_zero();
         let (swap, ends_sessions) = {
             let rules = anchor.rules();

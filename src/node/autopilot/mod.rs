@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`options`] | the options, and the lookup of the peers |
 //! | [`keeper`], [`saver`] | read and renew the anchor's record, and write its backup |
+//! | [`folder_note`] | what a process leaves for the next one on its folder |
 //! | [`list_history`] | notices a name server that limits its answers |
 //! | [`course`] | decides when to found, join and leave, without I/O |
 //! | [`pilot`] | the task that carries those decisions out |
@@ -23,6 +24,7 @@
 //! member and a majority of it has answered since.
 
 mod course;
+mod folder_note;
 mod keeper;
 mod list_history;
 mod options;
@@ -198,6 +200,7 @@ impl Replica {
             has_started: watch::Sender::new(false),
             stops: watch::Sender::new(false),
             kept_vote: OnceLock::new(),
+            disk_fault: watch::Sender::new(None),
             rollout: RolloutCheck::default(),
             events: EventLog::new(),
             awaited: Awaited::default(),
@@ -363,7 +366,10 @@ impl Replica {
                     .own()
                     .majority_lost
                     .map(|copies| Problem::MajorityLost { copies });
-                [Problem::NoLeader].into_iter().chain(lost).collect()
+                let cut_off = shared.roster.own().is_cut_off.then_some(Problem::CutOff);
+                let failed =
+                    shared.disk_fault.borrow().clone().map(|cause| Problem::Failed { cause });
+                [Problem::NoLeader].into_iter().chain(lost).chain(cut_off).chain(failed).collect()
             }
         };
         let (is_alive, is_ready) = (!matches!(route, CallRoute::Ended(_)), problems.is_empty());
@@ -376,6 +382,7 @@ impl Replica {
     /// - The update waits while a group may be working that this replica has not joined.
     /// - It goes on when the other addresses have shown for five seconds that no member runs there.
     ///   So it can replace processes that crash or lack quorate. **Their data is then lost.**
+    /// - With an anchor, it goes on when the record has missed a renewal, and no leader answers.
     /// - After the replica has joined a group, the result is `None` until the replica fails. So a
     ///   lost majority does not take the service out of its load balancer.
     ///
@@ -397,12 +404,25 @@ impl Replica {
         if let CallRoute::Ended(cause) = &*shared.route.borrow() {
             return restart(cause);
         }
-        (shared.rollout.state() == RolloutState::Holds).then(|| shared.awaited.get())
+        shared.rollout.probe().then(|| shared.awaited.get())
     }
 
     /// Whether a working group has served this replica at some time.
     pub(crate) fn has_joined(&self) -> bool {
         self.0.shared.rollout.state() == RolloutState::Joined
+    }
+
+    pub(crate) fn has_been_ready(&self) -> bool {
+        self.0.shared.rollout.has_been_ready()
+    }
+
+    /// Whether the anchor's backup has the saved data of any group that this replica can join.
+    pub(crate) fn relies_on_anchor(&self) -> bool {
+        self.0.shared.roster.anchor.as_ref().is_some_and(|it| !it.is_adopting)
+    }
+
+    pub(crate) fn newer_backups(&self) -> Option<watch::Receiver<()>> {
+        Some(self.0.shared.roster.anchor.as_ref()?.newer_backups.subscribe())
     }
 
     /// A function that reads the keys in the backup, if the replica has an anchor.
@@ -433,8 +453,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Completes when the replica has failed, and returns the cause, such as a fault of its disk. End the process then.
-    /// The removal of its member is no failure.
+    /// Completes when the replica has failed, and returns the cause. End the process then.
+    /// The removal of its member is no failure. Neither is a fault of its disk after the replica
+    /// has been ready: it then works [without a copy](crate::Alarm::NoCopy).
     ///
     /// # Cancel safety
     ///
@@ -476,7 +497,8 @@ impl Replica {
     /// - [`Reason::DeadlinePassed`] if the replica has stopped without giving its vote back, so
     ///   that other members still count on it. The last replica of a group gets this error only
     ///   if it has an anchor, and could not leave all data there.
-    /// - If the replica has failed before, the cause of that failure.
+    /// - If the replica has failed before, the cause of that failure. Likewise the fault of its
+    ///   disk, if it has neither a copy nor a leader.
     /// - The errors of [`Node::shutdown`](super::Node::shutdown).
     ///
     /// # Cancel safety

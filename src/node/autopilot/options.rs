@@ -2,6 +2,7 @@
 
 use crate::anchor::Anchor;
 use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::{PERIODS, PERMIT_DEFAULT};
 use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
 use crate::erased::{boxed, join_all};
@@ -47,6 +48,8 @@ pub struct Autopilot {
     refound_after: Option<Duration>,
     anchor: Option<Arc<dyn Anchor>>,
     permit: Option<Duration>,
+    /// The checksum of the anchor's address, or 0 if the application has passed an object.
+    pub(super) store_checksum: u32,
 }
 
 #[derive(Clone)]
@@ -119,10 +122,15 @@ impl Autopilot {
     }
 
     /// How long a group with an anchor serves without its store: 30 s by default, and from 30
-    /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer.
+    /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer, and
+    /// so does the first start. The leader renews a long permit as often as the default one.
     pub fn permit(mut self, time: Duration) -> Self {
         self.permit = Some(time);
         self
+    }
+
+    pub(crate) fn store_address(self, address: &str) -> Self {
+        Self { store_checksum: crc32c::crc32c(address.as_bytes()), ..self }
     }
 
     pub(super) fn has_list(&self) -> bool {
@@ -132,7 +140,9 @@ impl Autopilot {
     /// Checks the options of the anchor, and makes this replica's link to it.
     pub(super) fn link_anchor(&mut self, builder: &NodeBuilder) -> Result<Option<Arc<AnchorLink>>> {
         let shortest = builder.timing.heartbeat * PERMIT_HEARTBEATS_MIN;
-        let permit = self.permit.map_or(shortest.max(Duration::from_secs(30)), whole_millis);
+        let default = shortest.max(PERMIT_DEFAULT);
+        let permit = self.permit.map_or(default, whole_millis);
+        let period = permit.min(default) / PERIODS;
         let detail = match self.anchor.clone() {
             None if self.permit.is_none() => return Ok(None),
             None => "only a replica with an anchor has a permit: add one, or unset it".to_owned(),
@@ -145,7 +155,13 @@ impl Autopilot {
                 format!("permit is {permit:?}: choose from {shortest:?} to an hour, normally 30s")
             }
             Some(store) => {
-                let link = Arc::new(AnchorLink::new(store, &builder.name, permit, self.has_list()));
+                let link = Arc::new(AnchorLink::new(
+                    store,
+                    &builder.name,
+                    permit,
+                    period,
+                    self.has_list(),
+                ));
                 if let Peers::Recorded(recorded) = &mut self.peers {
                     *recorded = Some(Arc::clone(&link));
                 }
@@ -168,6 +184,7 @@ impl Autopilot {
             refound_after: None,
             anchor: None,
             permit: None,
+            store_checksum: 0,
         }
     }
 

@@ -7,6 +7,10 @@
 //! | [`founding`] | founds a group |
 //! | [`claiming`] | claims or closes the record of an anchor |
 //! | [`own_member`] | starts and stops the member, and leaves a group |
+//! | [`without_copy`] | goes on without a member after a fault of the disk |
+//! | [`restarting`] | reads and writes the note for the next process |
+//! | [`own_folder`] | has the state of those two |
+//! | [`other_voter`] | notices a silent voter |
 //! | [`leaving`] | shuts the replica down |
 //! | [`awaited`] | explains a slow start |
 //! | [`probing`] | finds out whether a rollout has to wait |
@@ -17,8 +21,12 @@ mod claiming;
 mod contacts;
 mod founding;
 mod leaving;
+mod other_voter;
+mod own_folder;
 mod own_member;
 mod probing;
+mod restarting;
+mod without_copy;
 
 use super::course::steps::{
     Conclusion, Departure, Following, LeaderContact, Observed, PilotStep, ServedBy,
@@ -27,7 +35,7 @@ use super::course::{Course, CourseOptions};
 use super::options::Autopilot;
 use super::rollout::{RolloutCheck, RolloutState};
 use super::round::Round;
-use super::route::CallRoute;
+use super::route::{self, CallRoute};
 use super::vacancy::Vacancy;
 use crate::api::founding::EarlierRevisions;
 use crate::api::locate::{GroupOrigin, Presence};
@@ -46,8 +54,8 @@ use crate::member::roster::Roster;
 use crate::node::builder::{Entrance, NodeBuilder};
 use crate::node::{Authenticator, Node};
 use crate::raft::folders::retire::Disposal;
-use crate::types::{Consistency, GroupEvent, Problem, TxnOp};
-use crate::wire::Service;
+use crate::telemetry::meters::Meters;
+use crate::types::{Alarm, Consistency, GroupEvent, Problem, TxnOp};
 use contacts::Contacts;
 use futures::{FutureExt, select_biased};
 use std::future::{pending, ready};
@@ -78,6 +86,8 @@ pub(super) struct PilotShared {
     pub(super) stops: watch::Sender<bool>,
     /// The error for a shutdown that has not given the vote back.
     pub(super) kept_vote: OnceLock<Error>,
+    /// Why the replica has no copy, if its disk is the cause.
+    pub(super) disk_fault: watch::Sender<Option<String>>,
     pub(super) rollout: RolloutCheck,
     pub(super) events: EventLog,
     pub(super) awaited: Awaited,
@@ -100,13 +110,16 @@ pub(super) struct Pilot {
     clients: RuntimeHandle,
     course: Course,
     contacts: Contacts,
-    /// Except during a change of its role, a replica has either a member or a vacancy.
+    /// Except during a change of its role or after a fault of its disk,
+    /// a replica has either a member or a vacancy.
     node: Option<Node>,
     vacancy: Option<Vacancy>,
     /// The task that passes the member's events on.
     forwarding: Tasks,
     /// Set if the folder has a restored backup, and no member.
     restored: Option<EarlierRevisions>,
+    disk: own_folder::OwnDisk,
+    notes: own_folder::OwnNotes,
     logged: PilotConditions,
 }
 
@@ -116,6 +129,9 @@ struct PilotConditions {
     waiting: LoggedCondition,
     two_groups: LoggedCondition,
     failing: LoggedCondition,
+    cut_off: LoggedCondition,
+    stores_differ: LoggedCondition,
+    no_copy: LoggedCondition,
 }
 
 impl Pilot {
@@ -136,6 +152,9 @@ impl Pilot {
             logged: PilotConditions {
                 majority_lost: LoggedCondition::new(Duration::ZERO),
                 waiting: LoggedCondition::new(Duration::ZERO),
+                cut_off: LoggedCondition::new(Duration::ZERO),
+                stores_differ: LoggedCondition::new(Duration::ZERO),
+                no_copy: LoggedCondition::new(Duration::ZERO),
                 two_groups: LoggedCondition::new(Duration::ZERO),
                 failing: LoggedCondition::new(builder.timing.patience()),
             },
@@ -148,6 +167,8 @@ impl Pilot {
             vacancy: None,
             forwarding: Tasks::default(),
             restored: None,
+            disk: Default::default(),
+            notes: Default::default(),
         }
     }
 
@@ -157,18 +178,25 @@ impl Pilot {
         let outcome = self.serve().await;
         let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
         self.shared.route.send_replace(CallRoute::Ended(error));
+        self.set_cut_off(false);
+        self.set_disk_fault(None);
         let closed = self.release().await;
         outcome.and(closed)
     }
 
     async fn serve(&mut self) -> Result<()> {
-        self.open().await?;
+        let opened = self.open_after_restart().await;
+        self.outlast_disk_fault(opened).await?;
         self.shared.has_opened.send_replace(true);
         let (mut stops, mut interruptions) = (self.shared.stops.subscribe(), 0);
         while !*stops.borrow_and_update() {
+            self.check_member().await?;
+            self.try_disk_again().await;
             // A new leader needs this member's report at once.
             let context = self.context().filter(|_| interruptions < INTERRUPTIONS_MAX);
-            let mut leadership = context.map(|context| context.leader.changes());
+            let mut leadership = context.as_ref().map(|context| context.leader.changes());
+            let mut silence =
+                other_voter::until_silent(context.map(|it| Arc::downgrade(&it))).fuse();
             let mut interruption = async || {
                 let leadership = async {
                     match &mut leadership {
@@ -176,7 +204,11 @@ impl Pilot {
                         None => pending().await,
                     }
                 };
-                select_biased! { _ = stops.changed().fuse() => {}, () = leadership.fuse() => {} }
+                select_biased! {
+                    _ = stops.changed().fuse() => {}
+                    () = leadership.fuse() => {}
+                    () = &mut silence => {}
+                }
             };
             let asked = Instant::now();
             let round = select_biased! {
@@ -187,14 +219,10 @@ impl Pilot {
                 }
             };
             interruptions = 0;
-            if let Some(error) =
-                self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it))
-            {
-                return Err(error);
-            }
-            for step in self.decide(&round, asked) {
-                self.take(step, &round).await?;
-            }
+            self.check_member().await?;
+            let taken = self.take_steps(&round, asked).await;
+            self.outlast_disk_fault(taken).await?;
+            self.update_note();
             // Without a list, a replica gets a group whatever the old processes do.
             if self.autopilot.has_list() {
                 self.check_rollout(&round).await;
@@ -205,10 +233,36 @@ impl Pilot {
                 () = sleep(self.pause()).fuse() => {}
             }
         }
-        if let Err(error) = self.leave().await {
-            self.shared.kept_vote.get_or_init(|| error);
+        match self.leave().await {
+            Ok(()) => self.clear_note().await,
+            Err(error) => _ = self.shared.kept_vote.get_or_init(|| error),
         }
         Ok(())
+    }
+
+    async fn check_member(&mut self) -> Result<()> {
+        let failure = self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it));
+        self.outlast_disk_fault(failure.map_or(Ok(()), Err)).await
+    }
+
+    async fn take_steps(&mut self, round: &Round, asked: Instant) -> Result<()> {
+        let steps = self.decide(round, asked);
+        self.set_cut_off(self.course.is_cut_off());
+        for step in steps {
+            self.take(step, round).await?;
+        }
+        Ok(())
+    }
+
+    fn set_cut_off(&mut self, is_cut_off: bool) {
+        if std::mem::replace(&mut self.roster.own().is_cut_off, is_cut_off) != is_cut_off {
+            Meters::set_replica_alarm(&self.roster.name, "cut_off", is_cut_off);
+        }
+        if !is_cut_off {
+            self.logged.cut_off.ends();
+        } else if self.logged.cut_off.holds().is_some() {
+            tracing::error!(group = self.roster.name, "{}", Problem::CutOff);
+        }
     }
 
     fn context(&self) -> Option<Arc<MemberContext>> {
@@ -249,7 +303,6 @@ impl Pilot {
             CallRoute::Remote(_) => Some(ServedBy::RemoteMembers),
             CallRoute::None | CallRoute::Ended(_) => None,
         };
-        let trouble = self.roster.anchor.as_ref().and_then(|it| it.troubles().record.clone());
         let unanchored_caller = self.roster.own().unanchored_caller.clone();
         Observed {
             asked,
@@ -260,8 +313,14 @@ impl Pilot {
             served_by,
             has_started: *self.shared.has_started.borrow(),
             has_joined: self.shared.rollout.state() == RolloutState::Joined,
+            is_released: self.shared.rollout.state() == RolloutState::Released,
+            has_been_ready: self.shared.rollout.has_been_ready(),
+            knows_store: self.notes.knows_store,
+            silent_for: self.context().and_then(|it| other_voter::silence(&it)).unwrap_or_default(),
+            stalled_for: self.context().and_then(|it| it.disk_stall()).unwrap_or_default(),
+            full_for: self.disk.full_since.map_or(Duration::ZERO, |it| it.elapsed()),
             is_stopping: *self.shared.stops.borrow(),
-            record_error: trouble.map(|(error, _)| error),
+            record_error: self.roster.anchor.as_ref().and_then(|it| it.record_error()),
             unanchored_caller,
         }
     }
@@ -273,10 +332,16 @@ impl Pilot {
             round.nodes().for_each(|node| self.roster.learn_protection(node));
         }
         self.look_for_two_groups(round);
+        self.measure_full_disk();
         let seen = self.observe(round, asked);
         let Some(anchor) = &self.roster.anchor else { return self.course.next(&seen, None) };
         anchor.troubles().unanchored_leader =
             round.unanchored_leader().map(|it| it.address.clone());
+        if !anchor.rules().stores_differ(seen.now) {
+            self.logged.stores_differ.ends();
+        } else if self.logged.stores_differ.holds().is_some() {
+            tracing::error!(group = self.roster.name, "{}", Alarm::StoresDiffer);
+        }
         self.course.next(&seen, Some(&mut anchor.rules()))
     }
 
@@ -293,6 +358,13 @@ impl Pilot {
             PilotStep::ReadRecord => {
                 self.roster.anchor.iter().for_each(|it| it.prompted.notify_one())
             }
+            PilotStep::WriteNotes(swap) => self.write_notes(&swap).await?,
+            PilotStep::Release { checks_backup } => self.release_rollout(checks_backup).await,
+            PilotStep::Hold => self.shared.rollout.set(RolloutState::Holds),
+            PilotStep::FollowBackup => {
+                self.roster.anchor.iter().for_each(|it| it.newer_backups.send_replace(()))
+            }
+            PilotStep::GiveUpCopy(why) => self.give_up_bad_disk(why).await,
             PilotStep::Follow(leader, following) => self.follow(&leader, following).await?,
             PilotStep::LeaveGroup(why) => self.leave_group(why).await?,
             PilotStep::ServeWithoutLeader => self.serve_by_member(),
@@ -338,13 +410,19 @@ impl Pilot {
     fn serve_if_caught_up(&self) {
         let is_staying = self.roster.own().leaving_since.is_none();
         // A member without a permit still serves serializable reads, as of a configuration.
-        let has_joined =
-            |it: &MemberContext| it.health().problems.iter().all(|it| *it == Problem::NoPermit);
+        let has_joined = |it: &MemberContext| {
+            it.health().problems.iter().all(|it| matches!(it, Problem::NoPermit | Problem::CutOff))
+        };
         if self.context().is_some_and(|it| is_staying && has_joined(&it)) {
-            match self.roster.anchor.as_ref().filter(|it| it.rules().record().is_none()) {
+            match self
+                .roster
+                .anchor
+                .as_ref()
+                .filter(|it| it.rules().record().is_none() && !self.notes.knows_store)
+            {
                 // The member has resumed from its folder, and the store's address may be wrong.
                 Some(anchor) => self.shared.awaited.set(self.awaited_of_anchor(anchor)),
-                None => self.shared.rollout.note_joined(),
+                None => self.shared.rollout.set(RolloutState::Joined),
             }
             self.serve_by_member();
         }
@@ -357,7 +435,7 @@ impl Pilot {
         if !self.roster.report().sees_two_groups {
             self.logged.two_groups.ends();
         } else if self.logged.two_groups.holds().is_some() {
-            tracing::error!(group = self.roster.name, "{}", crate::types::Alarm::TwoGroups);
+            tracing::error!(group = self.roster.name, "{}", Alarm::TwoGroups);
         }
     }
 
@@ -430,7 +508,7 @@ impl Pilot {
         };
         members.clone().oneshot(Call { request: Request::Query(read), timeout }).await?;
         self.shared.route.send_replace(CallRoute::Remote(members));
-        self.shared.rollout.note_joined();
+        self.shared.rollout.set(RolloutState::Joined);
         self.shared.has_started.send_replace(true);
         Ok(())
     }
@@ -438,7 +516,7 @@ impl Pilot {
     /// Sends the client's calls to this replica's own member from now on.
     fn serve_by_member(&self) {
         if let Some(context) = self.context().filter(|_| !self.is_served_by_member()) {
-            self.shared.route.send_replace(CallRoute::Member(Service::new(Gateway::new(context))));
+            self.shared.route.send_replace(route::to_member(Gateway::new(context)));
             self.shared.has_started.send_replace(true);
         }
     }

@@ -6,6 +6,9 @@
 //!   └─────────▶ Joined ◀────────────────────────┘   for the rest of the process
 //! ```
 //!
+//! With an anchor and no list, the record decides instead: a replica is released while no group
+//! renews it.
+//!
 //! A silent address changes nothing. It may have a working group, so it cannot release the rollout.
 //! It may also be the cached address of the pod that the rollout has just ended, so it must not
 //! make a ready process unready.
@@ -23,7 +26,7 @@ pub(super) enum RolloutState {
     /// A group may be working that the replica has not joined.
     #[default]
     Holds,
-    /// The replica has no working group, and can get one only if the rollout goes on.
+    /// The replica has no working group, and holding the rollout would not help.
     Released,
     /// A working group has served the replica.
     Joined,
@@ -40,6 +43,7 @@ struct Inner {
     contradicted_since: Option<Instant>,
     /// The most replicas that have answered in one round.
     replicas_max: usize,
+    has_passed_probe: bool,
 }
 
 impl RolloutCheck {
@@ -47,8 +51,21 @@ impl RolloutCheck {
         self.0.lock().ignore_poison().state
     }
 
-    pub(super) fn note_joined(&self) {
-        self.0.lock().ignore_poison().state = RolloutState::Joined;
+    pub(super) fn set(&self, state: RolloutState) {
+        self.0.lock().ignore_poison().state = state;
+    }
+
+    /// Answers a readiness probe: whether the rollout has to wait.
+    pub(super) fn probe(&self) -> bool {
+        let mut inner = self.0.lock().ignore_poison();
+        inner.has_passed_probe |= inner.state != RolloutState::Holds;
+        inner.state == RolloutState::Holds
+    }
+
+    /// Whether the process may be serving requests, so that the replica must not end it.
+    pub(super) fn has_been_ready(&self) -> bool {
+        let inner = self.0.lock().ignore_poison();
+        inner.has_passed_probe || inner.state == RolloutState::Joined
     }
 
     /// Records how many replicas have answered in the latest round. Returns whether the rollout has

@@ -7,6 +7,7 @@ use crate::api::{Call, Request, Response};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::member::requests::gateway::Gateway;
 use crate::node::TIMEOUT;
 use crate::wire::Service;
 use futures::{FutureExt, select_biased};
@@ -29,6 +30,19 @@ pub(super) enum CallRoute {
 /// The service for the replica's client.
 pub(super) fn service(routes: watch::Receiver<CallRoute>) -> Service {
     Service::new(tower::service_fn(move |call| send(routes.clone(), call)))
+}
+
+/// The route to the own member of a replica, which outlasts a fault of that member's disk.
+pub(super) fn to_member(gateway: Gateway) -> CallRoute {
+    CallRoute::Member(Service::new(gateway.map_result(|it| retryable_if(it, is_disk_fault))))
+}
+
+/// Whether the disk or the files of a member are the cause of `error`.
+pub(super) fn is_disk_fault(error: &Error) -> bool {
+    matches!(
+        error.reason(),
+        Reason::DiskFailed { .. } | Reason::Corrupt { .. } | Reason::StateDiffers { .. }
+    )
 }
 
 /// A client that exists before the node or the remote client that is to serve it. Its calls wait
@@ -68,7 +82,8 @@ async fn send(mut routes: watch::Receiver<CallRoute>, call: Call) -> Result<Resp
     let route = routes.wait_for(|route| !matches!(route, CallRoute::None));
     let route = route.map(|route| route.map(|route| route.clone()).ok());
     let route = timeout_at(deadline, route).await.map_err(|_| Reason::NoLeader)?;
-    let (is_write, is_watch) = (call.request.is_write(), matches!(call.request, Request::Watch(_)));
+    let is_write = call.request.is_write();
+    let follows_route = matches!(call.request, Request::Watch(_) | Request::KeepAlive { .. });
     let call = Call { timeout: deadline.saturating_duration_since(Instant::now()), ..call };
     let answer = async {
         match route {
@@ -83,10 +98,10 @@ async fn send(mut routes: watch::Receiver<CallRoute>, call: Call) -> Result<Resp
             Some(CallRoute::None) | None => Err(Reason::Closed.into()),
         }
     };
-    if !is_watch {
+    if !follows_route {
         return answer.await;
     }
-    // A watch call can wait for long at a member that gets no more changes.
+    // A watch or a renewal can wait for long at a member that has no leader.
     select_biased! {
         answer = answer.fuse() => answer,
         _ = routes.changed().fuse() => Err(Reason::ConnectionLost.into()),
@@ -96,13 +111,17 @@ async fn send(mut routes: watch::Receiver<CallRoute>, call: Call) -> Result<Resp
 /// Makes errors retryable that concern only the present route: its member has stopped or was removed, or its group was
 /// replaced. The replica then finds another route, or ends.
 fn retryable(answer: Result<Response>) -> Result<Response> {
-    let convert = |error: Error| match error.kind() {
-        ErrorKind::Closed | ErrorKind::WrongGroup => {
+    retryable_if(answer, |it| matches!(it.kind(), ErrorKind::Closed | ErrorKind::WrongGroup))
+}
+
+fn retryable_if(answer: Result<Response>, may_pass: fn(&Error) -> bool) -> Result<Response> {
+    let convert = |error: Error| match may_pass(&error) {
+        true => {
             let unreachable =
                 Error::from(Reason::Unreachable { detail: error.reason().to_string() });
             unreachable.unknown_outcome_if(error.may_have_applied())
         }
-        _ => error,
+        false => error,
     };
     match answer.map_err(convert)? {
         Response::Propose(all) => {

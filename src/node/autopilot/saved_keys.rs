@@ -1,11 +1,11 @@
-//! Reads the keys in the anchor's backup, for a service that starts while no group serves.
+//! Reads the keys in the anchor's backup, for a service that no group serves.
 
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::choose_source;
 use crate::client::Client;
 use crate::member::backup::for_anchor::keys_of_backup;
 use crate::poison::IgnorePoison;
-use crate::types::KeyValue;
+use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-pub(super) type SavedKeysRead = BoxFuture<'static, Option<Arc<BTreeMap<Bytes, KeyValue>>>>;
+pub(super) type SavedKeysRead =
+    BoxFuture<'static, Option<Arc<(Revision, BTreeMap<Bytes, KeyValue>)>>>;
 
 /// Concurrent calls of the returned function share one read of the store.
 pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> SavedKeysRead {
@@ -31,7 +32,7 @@ pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> Sa
 async fn on_own_runtime(
     anchor: Arc<AnchorLink>,
     client: Client,
-) -> Option<Arc<BTreeMap<Bytes, KeyValue>>> {
+) -> Option<Arc<(Revision, BTreeMap<Bytes, KeyValue>)>> {
     let (sender, answer) = oneshot::channel();
     let _task = client.spawn(async move { _ = sender.send(complete_backup(&anchor).await) });
     let Some(backup) = answer.await.ok()?? else { return Some(Arc::default()) };
@@ -39,7 +40,9 @@ async fn on_own_runtime(
 }
 
 /// Returns `Some(None)` for a new service, and `None` if the backup may lack saved writes.
-async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>> {
+pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>> {
+    // A store that has never answered must not delay a read of the member's copy.
+    anchor.rules().record()?;
     let (record, _) = anchor.fetch_record().await.ok()??;
     let (version, backup) = anchor.fetch_backup().await.ok()?;
     choose_source(&record, None, Ok(backup.as_ref().map(|it| it.position))).ok()?;

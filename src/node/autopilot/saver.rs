@@ -4,7 +4,7 @@
 //! |---|---|
 //! | at the start of a leadership, and if a client waits | at once |
 //! | after any other change, unless only sessions have changed | as soon as the budget allows |
-//! | if the store has lost the backup | after the next check, of which a permit has three |
+//! | if the store has lost the backup | after the next check, of which a permit has at least three |
 //!
 //! A check asks only for the version of the backup. The task reads the backup if that has changed.
 
@@ -193,7 +193,7 @@ impl Saver<'_> {
         if let Err(error) = self.store(&backup).await {
             // A store that refuses a large backup must not get it again each second.
             let cost = Duration::from_secs_f64(bytes as f64 / BUDGET_BYTES_PER_SECOND);
-            self.next_examination = began + cost.min(self.anchor.permit / 2);
+            self.next_examination = began + cost.min(self.anchor.short_permit() / 2);
             return Err(self.anchor.explain(error).to_string());
         }
         point(Point::BackupStored);
@@ -213,7 +213,7 @@ impl Saver<'_> {
     /// However large the backup is, the next one follows within half a permit.
     fn use_budget(&mut self, now: Instant, bytes: usize) {
         let seconds = bytes.max(BUDGET_BYTES_MIN) as f64 / BUDGET_BYTES_PER_SECOND;
-        let longest = self.anchor.permit / 2;
+        let longest = self.anchor.short_permit() / 2;
         let cost = Duration::from_secs_f64(seconds).min(longest);
         self.budget_used_until = self.budget_used_until.max(now) + cost;
         let pause = (self.budget_used_until - now).saturating_sub(cost * BUDGET_AHEAD);

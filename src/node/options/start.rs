@@ -157,6 +157,7 @@ impl NodeOptions {
             anchor => listed.with(anchor, Autopilot::with_anchor),
         };
         let autopilot = autopilot
+            .with(self.anchor.as_ref().map(|it| &*it.0), Autopilot::store_address)
             .with(self.permit, Autopilot::permit)
             .with(count(self.voters), Autopilot::voters)
             .with(count(self.learners), Autopilot::learners)

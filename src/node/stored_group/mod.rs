@@ -1,5 +1,5 @@
 //! An operator's access to a group through its anchor, without a replica. This file only reads the
-//! anchor, and [`takeover`] replaces its data.
+//! anchor, and [`takeover`] writes it.
 
 mod takeover;
 
@@ -7,8 +7,10 @@ pub use takeover::{AnchorDraft, Takeover};
 
 use super::Node;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, RecordPhase};
-use crate::anchor::rules::{PERIODS, choose_source};
+use crate::anchor::objects::{
+    AnchorBackup, AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase,
+};
+use crate::anchor::rules::choose_source;
 use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
 use crate::client::Client;
@@ -49,6 +51,8 @@ pub struct RecordInfo {
     pub group: Option<u128>,
     /// Whether the group has ended in order, with all its writes in the backup.
     pub is_closed: bool,
+    /// Whether [`StoredGroup::end_wait`] lets the next replica found a group at once.
+    pub is_wait_ended: bool,
     /// The addresses of the members when the leader last wrote the record.
     pub members: Vec<String>,
     /// How long the group may serve after that write.
@@ -78,7 +82,7 @@ impl StoredGroup {
         Self {
             store: Arc::new(anchor),
             name: group_name.into(),
-            permit: Duration::from_secs(30),
+            permit: PERMIT_DEFAULT,
             timeout: Duration::from_secs(10),
         }
     }
@@ -111,8 +115,9 @@ impl StoredGroup {
     }
 
     fn link(&self, permit: Duration) -> AnchorLink {
-        let mut link = AnchorLink::new(Arc::clone(&self.store), &self.name, permit, false);
-        link.call_limit = self.timeout;
+        let period = permit.min(PERMIT_DEFAULT) / PERIODS;
+        let mut link = AnchorLink::new(Arc::clone(&self.store), &self.name, permit, period, false);
+        link.call_limit = Some(self.timeout);
         link
     }
 
@@ -210,7 +215,7 @@ impl StoredGroup {
         };
         let Some(first) = read().await? else { return Ok(false) };
         let began = Instant::now();
-        while began.elapsed() < first.permit() / PERIODS * 2 {
+        while began.elapsed() < first.period() * 2 {
             client.ask_for_renewal().await;
             sleep(began.elapsed().clamp(POLL / 10, POLL * 5)).await;
             match read().await? {
@@ -248,6 +253,7 @@ fn info_of(record: AnchorRecord) -> RecordInfo {
     RecordInfo {
         group: record.group.map(|it| it.id),
         is_closed: record.phase == RecordPhase::Closed,
+        is_wait_ended: record.notes.is_wait_ended,
         permit: record.permit(),
         lost: record.lost,
         members: record.members,

@@ -1,4 +1,5 @@
-//! A tool replaces the data of an anchor: rule 12 of the [rules](crate::anchor::rules).
+//! A tool replaces the data of an anchor: rule 12 of the [rules](crate::anchor::rules). Under
+//! rule 14 it only ends the wait for a permit.
 //!
 //! ```text
 //! block the record ─▶ wait for the last permit ─▶ change a copy ─▶ claim ─▶ write it ─▶ close
@@ -10,7 +11,7 @@
 use super::{AnchorContents, POLL, StoredGroup};
 use crate::anchor::AnchorSlot;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorError, CopyPosition, RecordPhase, RecordedGroup};
+use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
 use crate::anchor::rules::{ClaimGround, Claimant, RecordSwap, Sighting};
 use crate::api::founding::EarlierRevisions;
 use crate::erased::boxed;
@@ -53,11 +54,12 @@ struct RecordBlock {
 
 impl StoredGroup {
     /// Ends the group, so that its data can be replaced. The call waits for one permit, unless the
-    /// group has ended in order. **Writes that are only in the folders of replicas are lost** when
+    /// group has ended in order, or the [wait was ended](Self::end_wait).
+    /// **Writes that are only in the folders of replicas are lost** when
     /// the [draft](Takeover::draft) is committed.
     ///
-    /// Without `stops_replicas`, the call begins only if the record is not renewed for half a
-    /// permit. With it, running replicas lose their sessions, and go on with the new data.
+    /// Without `stops_replicas`, the call begins only if the record has missed three
+    /// renewals. With it, running replicas lose their sessions, and go on with the new data.
     ///
     /// # Errors
     ///
@@ -85,12 +87,16 @@ impl StoredGroup {
                         group: self.clone(),
                         link,
                         nonce: swap.record.nonce,
-                        permit_ends: old.permit_ends(),
+                        permit_ends: if old.record.notes.is_wait_ended {
+                            began
+                        } else {
+                            old.permit_ends()
+                        },
                         ground: if is_closed { ClaimGround::Closed } else { ClaimGround::Expired },
                     };
                 }
             }
-            if old.since - began > link.permit {
+            if old.since - began > old.record.period() * PERIODS {
                 return Err(conflict("replicas keep renewing the anchor's record"));
             }
             sleep(POLL).await;
@@ -100,6 +106,56 @@ impl StoredGroup {
             block.outlast_permit().await?;
         }
         Ok(Takeover { block, contents: self.contents().await? })
+    }
+
+    /// Lets replicas found a group without waiting for a permit. Call this only if you know that no
+    /// group runs: **beside a group that is cut off from the store, it makes two leaders.** So
+    /// it does beside a remote client that still trusts a long session. Replicas of version 0.1.3
+    /// wait nevertheless.
+    ///
+    /// The call first watches the record for two renewals, about ten seconds, unless the anchor is
+    /// new. Returns `false` if the group has ended in order, so that no replica has to wait.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`record`](Self::record), and [`Reason::BadOption`] if the record is damaged.
+    /// [`Reason::ConditionFailed`] if the record is renewed.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the wait may have ended.
+    #[boxed]
+    pub async fn end_wait(&self) -> Result<bool> {
+        let contents = self.contents().await?;
+        let is_new = contents.record.is_none() && contents.bytes.is_none();
+        let link = self.link(contents.record.map_or(self.permit, |it| it.permit));
+        let mut first_nonce = None;
+        loop {
+            link.read_record().await.map_err(|it| self.error(it))?;
+            let Some(old) = link.rules().current().cloned() else {
+                sleep(POLL).await;
+                continue;
+            };
+            let record = &old.record;
+            if record.phase == RecordPhase::Closed || record.notes.is_wait_ended {
+                return Ok(record.notes.is_wait_ended);
+            }
+            if *first_nonce.get_or_insert(record.nonce) != record.nonce {
+                return Err(conflict(
+                    "the anchor's record is being renewed, by a group or a command",
+                ));
+            }
+            if (is_new && record.group.is_none()) || old.since.elapsed() > record.period() * 2 {
+                let mut swap =
+                    link.rules().swap_over(Instant::now(), &old, random_u64(), record.phase);
+                swap.record.notes.period_ms = record.notes.period_ms;
+                swap.record.notes.is_wait_ended = true;
+                if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
+                    return Ok(true);
+                }
+            }
+            sleep(POLL).await;
+        }
     }
 }
 
@@ -139,9 +195,17 @@ impl RecordBlock {
     }
 
     async fn write(&mut self, swap: &RecordSwap) -> Result<()> {
-        let is_written = self.link.swap_record(swap).await.map_err(|it| self.group.error(it))?;
+        let mut swap = swap.clone();
+        while !self.link.swap_record(&swap).await.map_err(|it| self.group.error(it))? {
+            // A waiting replica may have added notes, which changes the version and not the nonce.
+            let version = self.read().await?.version();
+            if version == swap.version {
+                return Err(taken());
+            }
+            swap.version = version;
+        }
         self.nonce = swap.record.nonce;
-        is_written.then_some(()).ok_or_else(taken)
+        Ok(())
     }
 
     /// Waits for the end of the old group's permit. New nonces keep replicas from claiming first.

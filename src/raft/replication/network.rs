@@ -315,7 +315,11 @@ impl PeerConnection {
         let sent = Instant::now();
         point(Point::PeerCall);
         let sent_bytes = body.len() as u64;
-        let answer = self.client.call(method, body, timeout).await;
+        let mut has_ended = self.state().have_calls_ended.subscribe();
+        let answer = futures::select_biased! {
+            answer = self.client.call(method, body, timeout).fuse() => answer,
+            () = has_ended.wait_for(|it| *it).map(drop) => Err(Reason::Closed.into()),
+        };
         if let Ok(answer) = &answer {
             self.state().meters.count(Count::PeerSent, sent_bytes);
             self.state().meters.count(Count::PeerReceived, answer.len() as u64);

@@ -177,6 +177,8 @@ pub(crate) struct State {
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: TransferCounter,
     pub(crate) meters: Meters,
+    /// Set to cancel the Raft calls of a stopped member. Their tasks keep the log open.
+    pub(crate) have_calls_ended: watch::Sender<bool>,
     /// The times at which recent log entries were committed, for the log of slow requests.
     committed: Mutex<Timeline>,
     /// When the flush thread began its current flush.
@@ -249,6 +251,7 @@ impl State {
             hash_checkpoints: Mutex::default(),
             sending: TransferCounter::default(),
             meters: Meters::default(),
+            have_calls_ended: watch::Sender::new(false),
             committed: Mutex::default(),
             flushing_since: Mutex::default(),
             fault: watch::Sender::new(None),

@@ -272,6 +272,7 @@ where
         select_biased! {
             () = updater.run_to_end(reload.follow(opened, &updater)).fuse() => {}
             never = reload.history.copy_in_background(has_anchor).fuse() => match never {},
+            never = reload.follow_backup(&updater).fuse() => match never {},
             never = updater.sample_staleness(&own_client).fuse() => match never {},
         }
     });

@@ -220,7 +220,7 @@ impl ValueHistory {
     pub(super) fn newest_in(&self, saved: &SavedKeys, entry: &KeyValue) -> Option<KeyValue> {
         let [first, last] =
             [entry.create_revision, u64::MAX.into()].map(|it| Bytes::from(self.key_of(it)));
-        saved.range(first..=last).rev().filter(|_| self.kept > 0).find_map(|(_, copy)| {
+        saved.1.range(first..=last).rev().filter(|_| self.kept > 0).find_map(|(_, copy)| {
             let mod_revision = self.revision_of(copy)?;
             Some(KeyValue { mod_revision, value: copy.value.clone(), ..entry.clone() })
         })

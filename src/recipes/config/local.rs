@@ -4,7 +4,7 @@
 
 use super::earlier_value::is_outdated;
 use super::history::ValueHistory;
-use super::open_configs::{ConfigRow, ValueStanding, ValueStatus};
+use super::open_configs::{ConfigRow, SavedKeysReader, ValueStanding, ValueStatus};
 use super::uses::ConfigRefusal;
 use crate::client::{Client, Task};
 use crate::error::{Error, Result};
@@ -207,6 +207,22 @@ impl<T> ValueUpdater<T> {
     pub(super) fn report_unstored_default(&self, error: Error) {
         tracing::warn!(%error, "a default value cannot be stored, so only this process uses it");
         self.change_silently(|state| state.last_error = Some(error));
+    }
+
+    pub(super) fn set_fits_backup(&self, fits_backup: bool) {
+        self.change_silently(|state| state.status.fits_backup = fits_backup);
+    }
+
+    pub(super) fn backup_reader(&self) -> Option<&SavedKeysReader> {
+        self.row.as_ref()?.configs.read_saved.as_ref()
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        self.sender.borrow().status.revision
+    }
+
+    pub(super) fn has_refused(&self, revision: Revision) -> bool {
+        self.sender.borrow().status.refused.as_ref().is_some_and(|it| it.revision == revision)
     }
 
     pub(super) fn is_refusing(&self) -> bool {

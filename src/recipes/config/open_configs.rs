@@ -11,11 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
-/// The keys in the backup of an anchor.
-pub(crate) type SavedKeys = Arc<BTreeMap<Bytes, KeyValue>>;
-/// Returns `None` if the anchor cannot tell which keys the group has.
-pub(crate) type ReadSavedKeys =
-    Box<dyn Fn() -> BoxFuture<'static, Option<SavedKeys>> + Send + Sync>;
+/// The revision and the keys of an anchor's backup.
+pub(crate) type SavedKeys = Arc<(Revision, BTreeMap<Bytes, KeyValue>)>;
+
+/// How a service reads the backup of its anchor.
+pub(crate) struct SavedKeysReader {
+    /// Returns `None` if the anchor cannot tell which keys the group has.
+    pub(crate) read: Box<dyn Fn() -> BoxFuture<'static, Option<SavedKeys>> + Send + Sync>,
+    /// Notified when no group serves the process, and the backup has changed.
+    pub(crate) changes: watch::Receiver<()>,
+}
 
 /// How far a process can rely on its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub(super) struct ValueStatus {
     pub(super) revision: Revision,
     pub(super) refused: Option<ConfigRefusal>,
     pub(super) unknown_fields: Option<String>,
+    /// Whether the anchor's backup had no better value at the latest read.
+    pub(super) fits_backup: bool,
 }
 
 struct OpenValue {
@@ -73,7 +80,7 @@ pub(crate) struct ConfigTable {
     pub(crate) blocking: BTreeMap<String, String>,
     /// The start of work waits for these.
     pub(crate) unconfirmed: BTreeSet<String>,
-    /// The first readiness in a group waits for these.
+    /// The first readiness waits for these.
     pub(crate) awaited: BTreeSet<String>,
     /// The report may have changed.
     pub(crate) unreported: BTreeSet<String>,
@@ -106,7 +113,12 @@ impl ConfigTable {
                 ValueStanding::Outdated | ValueStanding::Confirmed => (lags, lags && is_default),
             };
             self.unconfirmed.extend(delays_work.then(|| key.to_owned()));
-            self.awaited.extend((delays_start && value.is_of_start).then(|| key.to_owned()));
+            let fits_backup = source.unwrap_or(value).status.fits_backup
+                && *standing == ValueStanding::Provisional
+                && (source.is_none() || (refused.is_none() && !lags));
+            self.awaited.extend(
+                (delays_start && !fits_backup && value.is_of_start).then(|| key.to_owned()),
+            );
             if let Some(refusal) = value.blocking_refusal() {
                 self.blocking.insert(key.to_owned(), explain(key, is_default, refusal));
             }
@@ -150,7 +162,7 @@ fn explain(key: &str, is_default: bool, refusal: &ConfigRefusal) -> String {
 pub(crate) struct OpenConfigs {
     pub(crate) table: watch::Sender<ConfigTable>,
     pub(crate) was_ready: AtomicBool,
-    pub(crate) read_saved: Option<ReadSavedKeys>,
+    pub(crate) read_saved: Option<SavedKeysReader>,
 }
 
 impl OpenConfigs {

@@ -13,6 +13,7 @@ use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
 use futures::future::{BoxFuture, join};
 use futures::{FutureExt, select_biased};
 use serde::Serialize;
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,41 +144,78 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             let Ok(Some(entry)) = read.timeout(COPY_TIME).await else { return false };
             self.take_entry(&entry, None, updater).await
         };
-        let of_anchor = async {
-            let saved = updater.row.as_ref()?.configs.read_saved.as_ref()?().await?;
-            if let Some(entry) = saved.get(self.rules.key.as_bytes()) {
-                self.take_entry(entry, Some(&saved), updater).await;
-            }
-            Some(())
-        };
-        join(of_member, of_anchor).map(|(is_good, saved)| is_good || saved.is_some()).boxed()
+        join(of_member, self.take_backup(updater))
+            .map(|(is_good, is_read)| is_good || is_read)
+            .boxed()
     }
 
-    /// Returns whether `entry` is good. If not, takes the last accepted value in the backup.
+    /// Takes the value in the anchor's backup, unless the process knows a later state of the key.
+    /// Returns whether the anchor has answered.
+    async fn take_backup(&self, updater: &ValueUpdater<T>) -> bool {
+        let Some(reader) = updater.backup_reader() else { return false };
+        let Some(saved) = (reader.read)().await else { return false };
+        let (revision, keys) = &*saved;
+        let has_value = match keys.get(self.rules.key.as_bytes()) {
+            Some(entry) => self.take_entry(entry, Some(&saved), updater).await,
+            None => {
+                updater.take_effect(self.default.clone(), ValueOrigin::of_default(*revision));
+                true
+            }
+        };
+        updater.set_fits_backup(has_value);
+        true
+    }
+
+    /// Keeps the value as current as the anchor's backup, whenever no group serves the process.
+    pub(super) fn follow_backup<'a>(
+        &'a self,
+        updater: &'a ValueUpdater<T>,
+    ) -> BoxFuture<'a, Infallible> {
+        Box::pin(async move {
+            let Some(reader) = updater.backup_reader() else { return pending().await };
+            let mut changes = reader.changes.clone();
+            if !updater.is_provisional() {
+                changes.mark_unchanged();
+            }
+            while changes.changed().await.is_ok() {
+                while !self.take_backup(updater).await && self.client.ended().is_none() {
+                    self.client.sleep(REFUSAL_PAUSE).await;
+                }
+            }
+            pending().await
+        })
+    }
+
+    /// Takes `entry` if it is good, or else the last accepted value in the backup. Returns whether
+    /// one of them is good.
     async fn take_entry(
         &self,
         entry: &KeyValue,
         saved: Option<&SavedKeys>,
         updater: &ValueUpdater<T>,
     ) -> bool {
-        let revision = entry.mod_revision;
+        let known_at = saved.map_or(entry.mod_revision, |it| it.0);
         let error = match self.decode_in_background(entry).await {
             Ok(Ok(decoded)) => {
-                self.put_into_effect(entry, decoded, revision, updater);
+                self.put_into_effect(entry, decoded, known_at, updater);
                 return true;
             }
             Ok(Err(error)) => error,
             Err(_) => return false,
         };
+        let mut has_value = false;
         if let Some(earlier) = saved.and_then(|it| self.history.newest_in(it, entry))
             && let Ok(Ok(decoded)) = self.decode_in_background(&earlier).await
         {
-            self.put_into_effect(&earlier, decoded, revision, updater);
+            has_value = true;
+            if earlier.mod_revision > updater.revision() {
+                self.put_into_effect(&earlier, decoded, known_at, updater);
+            }
         }
-        if !updater.is_refusing() {
-            updater.report_refusal(error, revision, revision);
+        if !updater.has_refused(entry.mod_revision) {
+            updater.report_refusal(error, entry.mod_revision, known_at);
         }
-        false
+        has_value
     }
 
     /// Keeps the value current, and returns the error that has ended that. Without `opened`, first

@@ -86,6 +86,13 @@ impl Meters {
         });
     }
 
+    /// Sets an alarm of a replica, which may have no member. Its label `member` is 0.
+    pub(crate) fn set_replica_alarm(group: &str, name: &'static str, is_raised: bool) {
+        let labels =
+            MemberLabels([Label::new("group", group.to_owned()), Label::new("member", "0")]);
+        labels.gauge(ALARM, &[Label::new("name", name)]).set(u8::from(is_raised));
+    }
+
     fn with(&self, record: impl FnOnce(&Handles)) {
         if let Some(handles) = self.0.get() {
             record(handles);

@@ -3,6 +3,7 @@
 use super::process::{Ack, HEARTBEAT, Process};
 use super::store::{Store, StoreClient};
 use crate::history::Moment;
+use crate::net::HostId;
 use quorate::recipes::Schedule;
 use quorate::{Autopilot, Client, Error, ErrorKind};
 use std::collections::BTreeSet;
@@ -34,6 +35,9 @@ pub struct AnchoredWork {
 pub struct Done {
     /// The highest fencing token, and when its holder has last worked.
     pub held: (u64, Moment),
+    pub holder: Option<HostId>,
+    /// The longest time between two steps of holders.
+    pub longest_gap: Duration,
     pub slots: BTreeSet<SystemTime>,
     pub saved: Vec<Ack>,
     /// Whether the anchor has lost both objects, and so promises nothing about the data.
@@ -99,7 +103,10 @@ impl AnchoredWork {
             for _ in 0..self.holds {
                 let now = (token, process.book.now());
                 if !process.book.has_stopped(process.host) {
-                    let (last, _) = std::mem::replace(&mut self.done.lock().unwrap().held, now);
+                    let mut done = self.done.lock().unwrap();
+                    let (last, at) = std::mem::replace(&mut done.held, now);
+                    done.holder = Some(process.host);
+                    done.longest_gap = done.longest_gap.max(now.1.saturating_sub(at));
                     if last > token {
                         process.book.violation(format!("two holders: {token} works after {last}"));
                     }

@@ -279,6 +279,8 @@ impl Fleet {
         self.book.say(|| "everything heals".to_owned());
         self.net.mend();
         self.traps.state().armed.clear();
+        self.traps.state().stalled.clear();
+        self.traps.state().full.clear();
         let mut shared = self.shared();
         shared.hidden.clear();
         shared.slow = 0;
@@ -366,6 +368,12 @@ impl Fleet {
     /// Resumes a replica whose time has come, and handles the end of its process.
     fn supervise(&mut self, host: HostId) {
         let now = self.now;
+        // Only worker threads can stall. So the test write of a stalled disk finds it full.
+        if self.pods[&host].with(Replica::member_id) == Some(None)
+            && self.traps.state().stalled.contains(&host)
+        {
+            self.traps.state().full.insert(host);
+        }
         let pod = self.pod(host);
         if pod.resumes.take_if(|at| *at <= now).is_some() {
             pod.host.paused = false;
@@ -458,11 +466,21 @@ impl Fleet {
         self.pods.get(&host).is_some_and(|pod| pod.with(|_| ()).is_none())
     }
 
-    /// The verdict of `quorate health`, without the alarm that only warns of a full anchor.
+    /// The verdict of `quorate health`, without the alarms that say nothing about the backup.
     pub fn is_healthy(&self) -> bool {
-        let is_calm = |it: Status| it.alarms.iter().all(|it| *it == Alarm::AnchorNearlyFull);
+        let is_calm = |it: Status| {
+            it.alarms.iter().all(|it| matches!(it, Alarm::AnchorNearlyFull | Alarm::ReplicaLost))
+        };
         let is_healthy = |it: &Replica| it.health().is_ready && it.status().is_none_or(is_calm);
         self.pods.values().all(|pod| pod.with(is_healthy) == Some(true))
+    }
+
+    pub fn look<T>(&self, host: HostId, look: impl FnOnce(&Replica) -> T) -> Option<T> {
+        self.pods.get(&host)?.with(look)
+    }
+
+    pub fn has_written(&self, host: HostId, since: Moment) -> bool {
+        self.pods[&host].status(since).is_some()
     }
 
     pub fn has_alarm(&self) -> bool {

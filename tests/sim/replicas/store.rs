@@ -28,6 +28,12 @@ pub enum StoreFault {
     ReadOnly,
     /// Only swaps of the backup fail. Random faults do not include this one.
     RefusesBackups,
+    /// The replica uses [`Store::standby`]. Random faults do not include this one either.
+    UsesStandby,
+    /// Nor this one: the answer to the next swap of the record is slow, and the store then refuses.
+    LastAnswerIsSlow,
+    /// That answer is on its way.
+    AnswersSlowly,
 }
 
 impl StoreFault {
@@ -43,6 +49,7 @@ pub struct Swap {
 
 pub struct Store {
     pub objects: MemoryAnchor,
+    pub standby: MemoryAnchor,
     pub bytes_max: usize,
     pub faults: BTreeMap<HostId, StoreFault>,
     pub late: Vec<(Moment, Swap)>,
@@ -59,6 +66,7 @@ impl Store {
         let (objects, faults, late, losses, phases) = Default::default();
         Self {
             objects,
+            standby: MemoryAnchor::default(),
             bytes_max: quorate::limits::ANCHOR_BYTES_MAX,
             faults,
             late,
@@ -93,6 +101,7 @@ impl StoreClient {
             let store = &mut *self.store.lock().unwrap();
             match store.faults.get(&self.host) {
                 Some(StoreFault::Silent) => 60_000,
+                Some(StoreFault::AnswersSlowly) => 500,
                 Some(StoreFault::Slow) => *store.dice.pick(&[0, 0, 100, 450, 950]),
                 _ => *store.dice.pick(&[0, 0, 5, 30]),
             }
@@ -111,7 +120,7 @@ impl StoreClient {
             let broken = Err(io::ErrorKind::ConnectionReset.into());
             match store.faults.get(&self.host).copied() {
                 _ if store.book.has_stopped(self.host) => broken,
-                Some(StoreFault::Refuses) => broken,
+                Some(StoreFault::Refuses | StoreFault::AnswersSlowly) => broken,
                 Some(StoreFault::LosesAnswers) if store.dice.percent(50) => work(store).and(broken),
                 _ => work(store),
             }
@@ -123,7 +132,10 @@ impl StoreClient {
 
 impl Anchor for StoreClient {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
-        Box::pin(self.call(move |store| store.objects.read(slot).now_or_never().unwrap()))
+        Box::pin(self.call(move |store| match store.faults.get(&self.host) {
+            Some(StoreFault::UsesStandby) => store.standby.read(slot).now_or_never().unwrap(),
+            _ => store.objects.read(slot).now_or_never().unwrap(),
+        }))
     }
 
     fn backup_bytes_max(&self) -> usize {
@@ -141,6 +153,13 @@ impl Anchor for StoreClient {
             Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
             Some(StoreFault::RefusesBackups) if slot == AnchorSlot::Backup => {
                 Err(io::ErrorKind::StorageFull.into())
+            }
+            Some(StoreFault::UsesStandby) => {
+                store.standby.swap(slot, swap.old, swap.new).now_or_never().unwrap()
+            }
+            Some(StoreFault::LastAnswerIsSlow) if slot == AnchorSlot::Record => {
+                store.faults.insert(self.host, StoreFault::AnswersSlowly);
+                store.apply(swap)
             }
             _ => store.apply(swap),
         }))

@@ -7,7 +7,7 @@ use crate::book::Book;
 use crate::net::{HostId, Net};
 use crate::points::{ENDED, STALLED, enabled_bugs};
 use quorate::sim::{Bug, Hook, Point};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -40,6 +40,9 @@ pub struct TrapState {
     pub armed: Vec<(Point, Effect)>,
     pub fired: BTreeMap<HostId, Effect>,
     pub folders: BTreeMap<HostId, PathBuf>,
+    /// The hosts on which a sync of the log hangs, and those whose disk reports no free space.
+    pub stalled: BTreeSet<HostId>,
+    pub full: BTreeSet<HostId>,
     pub counts: BTreeMap<String, u64>,
 }
 
@@ -59,6 +62,13 @@ impl Traps {
 
 impl Hook for Traps {
     fn point(&self, point: Point) {
+        // The loop is limited, because the end of a member skips these pauses.
+        for _ in 0..if point == Point::LogBeforeSync { 100 } else { 0 } {
+            if !self.state().stalled.contains(&self.net.running()) {
+                break;
+            }
+            quorate::sim::stall(Duration::from_secs(1));
+        }
         let mut state = self.state();
         let Some(index) = state.armed.iter().position(|it| it.0 == point) else { return };
         let host = self.net.running();
@@ -81,6 +91,11 @@ impl Hook for Traps {
             self.net.power_off(host);
             self.book.fall(host);
         }
+    }
+
+    fn is_disk_full(&self, folder: &Path) -> bool {
+        let state = self.state();
+        state.full.iter().any(|host| folder.starts_with(&state.folders[host]))
     }
 
     /// Constant defragmentation would take much of the time of a run.

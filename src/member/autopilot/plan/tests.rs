@@ -1,9 +1,9 @@
 //! Tests of the rules. A member is written as its role (`v` or `l`), its zone, and flags: `-` leaving, `!` leaving for
 //! long, `?` silent, `x` silent for an hour, `<` behind, `+` just known to the leader. The ids count from 1,
-//! and member 1 leads. A digit names the host.
+//! and member 1 leads. A digit names the host. `c` has just crashed, and `s` lacks the store.
 
 use super::*;
-use crate::api::locate::{ReplicaDetails, ReplicaOptions};
+use crate::api::locate::{AnchorReport, ReplicaDetails, ReplicaOptions};
 
 fn group(members: &str) -> Situation {
     let seconds = Duration::from_secs;
@@ -14,7 +14,13 @@ fn group(members: &str) -> Situation {
         let flag = |flag, time| text.contains(flag).then(|| seconds(time));
         let leaving_for = flag('-', 0).or(flag('!', 15));
         let host = text.matches(char::is_numeric).collect();
-        let details = ReplicaDetails { host, ..Default::default() };
+        let faults = ReplicaFaults {
+            has_crashed: text.contains('c'),
+            lacks_store: text.contains('s'),
+            lacks_disk: false,
+        };
+        let anchor = Some(AnchorReport { permit_left: seconds(9), nonces: Vec::new() });
+        let details = ReplicaDetails { host, faults, anchor, ..Default::default() };
         Seat {
             id,
             is_voter: text.starts_with('v'),
@@ -25,7 +31,13 @@ fn group(members: &str) -> Situation {
         }
     };
     let seats = (1..).zip(members.split(' ')).map(seat).collect();
-    Situation { leader: 1, heartbeat: Duration::from_millis(200), seats, ..Default::default() }
+    Situation {
+        leader: 1,
+        heartbeat: Duration::from_millis(200),
+        seats,
+        lacks_store: members.starts_with("vAs"),
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -57,6 +69,14 @@ fn each_situation_leads_to_its_change() {
         ("vA1 vA2 vA3- lA3 lA1", voters(&[1, 2, 4])),
         ("vA1 vA1 vB2 lA3 lB2", voters(&[1, 3, 4])),
         ("vA1 vB1 vC2 lC3", None),
+        ("vAs vAs vA", Some(Step::HandOver(3))),
+        ("vAs vAs vAs", None),
+        ("vA vAc vAc", voters(&[1, 2])),
+        ("vA vAc lAc", None),
+        ("vA lAc", voters(&[1, 2])),
+        ("vA vA vAc", None),
+        ("vAc vAc vAc", None),
+        ("vA vAc vA- lAc", voters(&[1, 2])),
     ] {
         assert_eq!(group(members).next_step().map(|(step, _)| step), expected, "{members}");
     }

@@ -15,6 +15,9 @@ use tokio::time::Instant;
 
 /// One voter of two replaces its group when it has lacked a leader for this many heartbeats.
 const ALONE_HEARTBEATS: u32 = 5;
+/// It also does if the other voter has been silent for this many heartbeats, and then misses a
+/// round. Both take 1.6 s by default, and a session of 5 s has at least 3 s left.
+pub(crate) const SILENT_HEARTBEATS: u32 = 4;
 
 impl Course {
     pub(crate) fn claim_failure(&self) -> Option<&(AnchorError, Instant)> {
@@ -27,6 +30,7 @@ impl Course {
 
     pub(crate) fn note_won_claim(&mut self) {
         self.claim_failure = None;
+        self.unserved = None;
         self.leader = None;
         self.members.clear();
     }
@@ -37,8 +41,13 @@ impl Course {
         rules: &mut AnchorRules,
     ) -> Vec<PilotStep> {
         let refusal = self.refusal(seen, rules);
-        if let Some(error) = refusal.and_then(|it| start_error(seen.has_started, &it)) {
+        if let Some(error) =
+            refusal.and_then(|it| start_error(seen.has_started || seen.has_been_ready, &it))
+        {
             return vec![PilotStep::Fail(error)];
+        }
+        if let Some(why) = self.why_give_up_copy(seen, rules) {
+            return vec![PilotStep::GiveUpCopy(why)];
         }
         // Replicas without the anchor may need the member. So an adopting replica keeps it until
         // the anchor's group takes over.
@@ -56,6 +65,7 @@ impl Course {
             if let Some((group, report)) = leader.group.zip(leader.anchor()) {
                 let left = report.permit_left.min(rules.permit());
                 rules.note_permit(group.id, seen.asked + left);
+                rules.note_leaders_permit(seen.now, report.permit_left);
             }
         }
         match self.claim_ground(seen, rules) {
@@ -64,7 +74,9 @@ impl Course {
             None => {}
         }
         let followed = self.follow_group(&Observed { round: &admitted, ..seen.clone() });
+        let has_leader = followed.is_some();
         let mut steps = followed.unwrap_or_else(|| self.await_anchor(seen, rules));
+        steps.splice(..0, self.while_unserved(seen, rules, has_leader));
         if seen.own.member.is_some() && !seen.has_joined && !self.may_serve(seen, rules) {
             for step in &mut steps {
                 if matches!(step, PilotStep::ServeIfCaughtUp | PilotStep::ServeWithoutLeader) {
@@ -168,7 +180,11 @@ impl Course {
     fn claim_ground(&self, seen: &Observed<'_>, rules: &mut AnchorRules) -> Option<Ground> {
         let Observed { now, round, ref own, .. } = *seen;
         let has_waited = seen.leaderless_for() >= self.options.heartbeats(ALONE_HEARTBEATS);
-        let needed_in = own.group.filter(|_| has_waited && is_left_alone(seen));
+        let was_silent =
+            seen.silent_for >= self.options.heartbeats(SILENT_HEARTBEATS) + (now - seen.asked);
+        let is_alone =
+            (has_waited && is_left_alone(seen)) || (was_silent && lacks_other_voter(seen));
+        let needed_in = own.group.filter(|_| is_alone);
         let is_list_whole = round.complete(own.process).is_some() && self.options.is_enough(round);
         let has_unanchored = round.nodes().any(|it| it.member.is_some() && it.anchor().is_none());
         let may_serve_unseen = has_unanchored || (self.options.has_list && !is_list_whole);
@@ -233,10 +249,13 @@ fn leader_to_join<'a>(seen: &Observed<'a>, rules: &AnchorRules) -> Option<&'a Pr
 /// Whether every majority needs the replica's member, and no majority has answered. A leader asks
 /// no other replica, so its round proves nothing after it has handed the leadership over.
 pub(super) fn is_left_alone(seen: &Observed<'_>) -> bool {
+    seen.own.leader().is_none() && lacks_other_voter(seen)
+}
+
+fn lacks_other_voter(seen: &Observed<'_>) -> bool {
     let Some((member, group)) = seen.own.member.as_ref().zip(seen.own.group) else { return false };
     seen.round.has_asked_all
-        && seen.own.leader().is_none()
-        && !seen.round.nodes().any(|it| is_leader_for(&seen.own, it))
+        && !seen.others().any(|it| is_leader_for(&seen.own, it))
         && is_needed(member.id, &member.voters)
         && seen.with_own().lost_majority(group).is_some()
 }

@@ -10,20 +10,23 @@
 //!
 //! Each phase owns its timers, so a change of the phase resets them. [`seeking`] and [`lost_group`]
 //! have the two phases without a leader. With an anchor, [`anchored`] replaces both. [`leaving`]
-//! has the decisions of a shutdown.
+//! has the decisions of a shutdown, [`unserved`] those while no group serves a replica with an
+//! anchor, and [`bad_disk`] that about a disk which cannot be written.
 
 mod anchored;
+mod bad_disk;
 pub(super) mod leaving;
 mod lost_group;
 mod options;
 mod seeking;
 pub(super) mod steps;
+mod unserved;
 
-pub(super) use anchored::{has_permit, start_error};
+pub(super) use anchored::{SILENT_HEARTBEATS, has_permit, start_error};
 pub(super) use options::{CourseOptions, SETTLED_HEARTBEATS};
 
 use super::round::Round;
-use crate::anchor::objects::AnchorError;
+use crate::anchor::objects::{AnchorError, CopyPosition};
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::{GroupOrigin, Instruction, Located, Presence};
 use crate::error::{Error, Reason, Result};
@@ -43,6 +46,18 @@ enum CoursePhase {
     Lost(LostGroup),
 }
 
+/// The timers of one stretch without a serving group.
+#[derive(Debug)]
+struct UnservedTime {
+    /// Since when each read of the record has shown a group that serves.
+    serving_since: Option<Instant>,
+    is_cut_off: bool,
+    followed: Option<CopyPosition>,
+    next_following: Instant,
+    next_notes: Instant,
+    next_release: Instant,
+}
+
 #[derive(Debug)]
 pub(super) struct Course {
     options: CourseOptions,
@@ -59,6 +74,7 @@ pub(super) struct Course {
     claim_failure: Option<(AnchorError, Instant)>,
     /// The latest nonce that a leader has written for this joiner.
     offered_nonce: Option<u64>,
+    unserved: Option<UnservedTime>,
 }
 
 impl Course {
@@ -72,6 +88,7 @@ impl Course {
             forgotten: None,
             claim_failure: None,
             offered_nonce: None,
+            unserved: None,
         }
     }
 
@@ -136,7 +153,7 @@ impl Course {
         if let Some(successor) = own.group.and_then(|group| round.successor_of(group)) {
             return Some(vec![PilotStep::LeaveGroup(Departure::Refounded(successor))]);
         }
-        if let Some(record) = founding_for(own, round) {
+        if let Some(record) = founding_for(own, round).filter(|_| !seen.has_no_copy()) {
             return Some(vec![PilotStep::Found(Ground::Named(record))]);
         }
         let leader = round.answers.values().find(|(_, it)| is_leader_for(own, &it.callee));
@@ -181,7 +198,8 @@ impl Course {
         steps.push(PilotStep::Report(Conclusion::Leader(report.map(|it| it.details.clone()))));
         self.is_told_to_wait =
             matches!(leader.instruction, Some(Instruction::Join | Instruction::Wait));
-        let following = match (leader.instruction, seen.own.member.is_some()) {
+        let instruction = leader.instruction.filter(|_| !seen.has_no_copy());
+        let following = match (instruction, seen.own.member.is_some()) {
             (Some(Instruction::Stop), true) => Following::DeleteMember,
             (Some(Instruction::Leave), true) => Following::AskForRemoval,
             (_, true) => Following::Stay,
@@ -206,6 +224,9 @@ impl Course {
     fn lack_leader(&mut self, seen: &Observed<'_>) -> Vec<PilotStep> {
         let mut steps =
             vec![PilotStep::Report(Conclusion::NoLeader), PilotStep::Wait(Awaiting::Peers)];
+        if seen.has_no_copy() {
+            return steps;
+        }
         self.enter_phase_without_leader(seen.own.group);
         match &mut self.phase {
             CoursePhase::Seeking(seeking) => steps.extend(seeking.next(&self.options, seen)),

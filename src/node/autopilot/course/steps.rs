@@ -1,7 +1,7 @@
 //! What the pilot tells the [`Course`](super::Course), and the steps that it gets back.
 
 use crate::anchor::objects::{AnchorError, AnchorRecord};
-use crate::anchor::rules::{ClaimGround, Sighting};
+use crate::anchor::rules::{ClaimGround, RecordSwap, Sighting};
 use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails};
 use crate::error::Error;
@@ -26,6 +26,17 @@ pub(crate) struct Observed<'a> {
     pub(crate) has_started: bool,
     /// Whether a working group has served this process.
     pub(crate) has_joined: bool,
+    /// Whether the replica lets a rollout go on without a group.
+    pub(crate) is_released: bool,
+    /// Whether the process has passed a readiness probe, or has been served.
+    pub(crate) has_been_ready: bool,
+    /// Whether an earlier process of the replica's member has reached the same store.
+    pub(crate) knows_store: bool,
+    /// For how long the member has heard no leader, or as the leader no majority.
+    pub(crate) silent_for: Duration,
+    /// For how long the member's disk has stalled, and for how long it has led with a full disk.
+    pub(crate) stalled_for: Duration,
+    pub(crate) full_for: Duration,
     pub(crate) is_stopping: bool,
     /// Why the latest read or renewal of the anchor's record has failed.
     pub(crate) record_error: Option<AnchorError>,
@@ -40,6 +51,16 @@ pub(crate) enum ServedBy {
 }
 
 impl Observed<'_> {
+    /// Whether the replica has no member because of its disk.
+    pub(super) fn has_no_copy(&self) -> bool {
+        self.own.member.is_none() && self.own.faults().lacks_disk
+    }
+
+    /// The other processes that have answered.
+    pub(super) fn others(&self) -> impl Iterator<Item = &Presence> + Clone {
+        self.round.nodes().filter(|it| it.process != self.own.process)
+    }
+
     pub(super) fn leaderless_for(&self) -> Duration {
         self.own.replica.as_ref().map_or(Duration::ZERO, |it| it.leaderless_for)
     }
@@ -66,6 +87,17 @@ pub(crate) enum PilotStep {
     ServeIfCaughtUp,
     /// Reads the anchor's record at once.
     ReadRecord,
+    WriteNotes(Box<RecordSwap>),
+    /// Lets a rollout go on without a group. With `checks_backup`, only if the backup is complete.
+    Release {
+        checks_backup: bool,
+    },
+    /// Makes a rollout wait again.
+    Hold,
+    /// Makes the service read its configurations from the backup.
+    FollowBackup,
+    /// Stops the member for this reason, and goes on without a copy.
+    GiveUpCopy(&'static str),
     Wait(Awaiting),
     /// Gives the start its whole `patience` again.
     RenewPatience,

@@ -4,6 +4,7 @@
 //! connections would disturb the election. So a replica asks the leader first, a client replica then the members, and
 //! only then all listed replicas.
 
+use super::other_voter::silence;
 use super::{Pilot, URGENT_ROUNDS};
 use crate::anchor::link::AnchorLink;
 use crate::api::address;
@@ -11,7 +12,7 @@ use crate::api::locate::{Locate, Located, Presence};
 use crate::erased::{boxed, sort_by_key};
 use crate::fault::{Bug, bug};
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
-use crate::node::autopilot::course::{has_permit, is_leader_for, is_of_group};
+use crate::node::autopilot::course::{SILENT_HEARTBEATS, has_permit, is_leader_for, is_of_group};
 use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::wire;
@@ -28,7 +29,8 @@ impl Pilot {
     pub(super) fn pause(&self) -> Duration {
         let heartbeat = self.builder.timing.heartbeat;
         let is_leaderless = self.roster.own().leaderless_since.is_some();
-        if is_leaderless && (self.course.leader().is_some() || self.group().is_some()) {
+        let knows_group = self.course.leader().is_some() || self.group().is_some();
+        if (is_leaderless && knows_group) || self.misses_other_voter() || self.has_bad_disk() {
             heartbeat
         } else if is_leaderless {
             self.search_pause()
@@ -58,7 +60,12 @@ impl Pilot {
     /// now and then, to notice a second group.
     #[boxed]
     pub(super) async fn ask(&mut self) -> Round {
-        if self.seeks_address() || self.doubts_group() {
+        let misses_voter = self.misses_other_voter();
+        if misses_voter && self.roster.own().leaderless_since.is_none() {
+            // A claim needs a record that was read, and a leader has only written it.
+            self.roster.anchor.iter().for_each(|it| it.prompted.notify_one());
+        }
+        if self.seeks_address() || self.doubts_group() || misses_voter || self.has_bad_disk() {
             return self.ask_all().await;
         }
         let own = self.presence();
@@ -143,6 +150,7 @@ impl Pilot {
         sort_by_key(&mut self.contacts.listed, |address| !self.course.members().contains(address));
         let hint = self.course.leader().cloned();
         let seeks_address = self.seeks_address();
+        let needs_all = seeks_address || self.has_bad_disk();
         let doubts_group = self.doubts_group();
         // Members join without being listed, so a cached list can lack all of them.
         let mut unlisted = self.course.members().to_vec();
@@ -161,7 +169,7 @@ impl Pilot {
         let mut is_enough = |Located { callee, .. }: &Located| {
             context.iter().for_each(|context| context.note_address(callee));
             match doubts_group {
-                _ if seeks_address => false,
+                _ if needs_all => false,
                 true => Self::serves_record(self.roster.anchor.as_deref(), callee),
                 false => !own.leads() && shows_leader(&own, hint.as_ref(), callee),
             }
@@ -181,6 +189,11 @@ impl Pilot {
             self.find_address(&own, &round).await;
         }
         round
+    }
+
+    fn misses_other_voter(&self) -> bool {
+        self.context().and_then(|it| silence(&it))
+            >= Some(self.roster.heartbeats(SILENT_HEARTBEATS))
     }
 
     /// Whether the replica's leader, if any, may be unable to serve. It then asks all members.

@@ -43,7 +43,9 @@ impl Pilot {
             }
             Awaiting::Sessions { left, copies } => return self.log_sessions(left, copies),
         };
-        self.shared.awaited.set(text);
+        let fault = self.shared.disk_fault.borrow().clone();
+        let fault = fault.map(|it| format!(". The replica cannot use its disk: {it}"));
+        self.shared.awaited.set(text + &fault.unwrap_or_default());
     }
 
     fn log_sessions(&mut self, left: Duration, copies: u32) {
@@ -58,8 +60,11 @@ impl Pilot {
     }
 
     pub(super) fn awaited_of_anchor(&self, anchor: &AnchorLink) -> String {
-        let failure =
-            self.course.claim_failure().cloned().filter(|it| it.1.elapsed() < anchor.permit);
+        let failure = self
+            .course
+            .claim_failure()
+            .cloned()
+            .filter(|it| it.1.elapsed() < anchor.short_permit());
         if let Some((error, _)) = anchor.troubles().record.clone().or(failure) {
             return format!("its anchor: {error}");
         }
@@ -70,10 +75,17 @@ impl Pilot {
         let unless = if anchor.is_adopting { " in which all listed replicas answer" } else { "" };
         let wait = format!("{} s{unless}", left.as_secs());
         match record.phase {
-            RecordPhase::Blank => format!("{wait}, because a new anchor looks like a deleted one"),
+            _ if self.course.is_cut_off() => {
+                format!("a leader at {}: {}", record.members.join(", "), Problem::CutOff)
+            }
+            RecordPhase::Blank => format!(
+                "{wait}, because a new anchor looks like a deleted one. If you know that no group \
+                 runs, `quorate anchor end-wait` ends this wait"
+            ),
             _ => format!(
                 "a leader at {}, or for {wait} without a renewal of the anchor. If that time does \
-                 not run out, check the network, and that no other environment uses this anchor",
+                 not run out, check the network, and that no other environment uses this anchor. \
+                 If you know that no group runs, `quorate anchor end-wait` ends this wait",
                 record.members.join(", ")
             ),
         }

@@ -16,7 +16,8 @@ use super::founding::{FirstState, Founding};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
-    ClaimGround, ClaimSource, Claimant, Descent, Sighting, choose_source, is_needed, tail,
+    ClaimGround, ClaimSource, Claimant, Descent, RecordSwap, Sighting, choose_source, is_needed,
+    tail,
 };
 use crate::erased::boxed;
 use crate::error::{Reason, Result};
@@ -45,6 +46,8 @@ impl Pilot {
     #[boxed]
     pub(super) async fn claim(&mut self, ground: ClaimGround, old: &Sighting) -> Result<()> {
         let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
+        self.check_room_to_found().await?;
+        let had_others = self.context().is_some_and(|it| !it.other_addresses().is_empty());
         let outcome = self.win_record(&anchor, ground, old).await;
         anchor.prompted.notify_one();
         if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
@@ -52,19 +55,36 @@ impl Pilot {
             self.course.note_won_claim();
             self.shared.route.send_replace(CallRoute::None);
             self.announce(&record);
-            return self.found(Founding { group: new.into(), state, reserved: None }).await;
+            if had_others && ground != ClaimGround::Closed {
+                self.roster.own().lost_replica = Some(Instant::now());
+            }
+            self.found(Founding { group: new.into(), state, reserved: None }).await?;
+            // A round with the silent members would delay the renewals of this process's sessions.
+            self.contacts.searched = Some(Instant::now());
+            return Ok(());
         }
         if self.node.is_none() && self.vacancy.is_none() {
             self.open().await?;
         }
         if let Err(error) = outcome.map_err(|it| anchor.explain(it)) {
-            start_error(*self.shared.has_started.borrow(), &error).map_or(Ok(()), Err)?;
+            self.check_start(&error)?;
             if self.logged.majority_lost.holds().is_some() {
                 tracing::error!(group = self.roster.name, %error, "the replica cannot found a group");
             }
             self.course.note_failed_claim(Instant::now(), error);
         }
         Ok(())
+    }
+
+    fn check_start(&self, error: &AnchorError) -> Result<()> {
+        let may_serve = *self.shared.has_started.borrow() || self.shared.rollout.has_been_ready();
+        start_error(may_serve, error).map_or(Ok(()), Err)
+    }
+
+    /// Fails only if the store refuses the write of a replica that is starting.
+    pub(super) async fn write_notes(&self, swap: &RecordSwap) -> Result<()> {
+        let Some(anchor) = &self.roster.anchor else { return Ok(()) };
+        anchor.write_notes(swap).await.or_else(|it| self.check_start(&anchor.explain(it)))
     }
 
     /// Returns `None` if another replica has written the record first.
@@ -75,6 +95,19 @@ impl Pilot {
         old: &Sighting,
     ) -> Result<Option<(AnchorRecord, FirstState)>, AnchorError> {
         let own = self.presence();
+        let mut old = old.clone();
+        if ground == ClaimGround::NeededVoter {
+            // The other voter may have renewed the record just before its end.
+            anchor.read_record().await?;
+            let is_same = |it: &Sighting| {
+                it.record.group == old.record.group && it.record.phase != RecordPhase::Closed
+            };
+            let Some(new) = anchor.rules().current().cloned().filter(is_same) else {
+                return Ok(None);
+            };
+            old = new;
+            self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
+        }
         let backup = match ground {
             ClaimGround::NeededVoter => Ok(None),
             _ => anchor.read_backup().await,
@@ -137,7 +170,7 @@ impl Pilot {
             clock: wall_clock(),
             random: random_u128(),
         };
-        let swap = anchor.rules().claim(Instant::now(), old, claimant);
+        let swap = anchor.rules().claim(Instant::now(), &old, claimant);
         // A store that refuses writes has also kept the leader from renewing its permit.
         let swapped =
             anchor.swap_record(&swap).await.inspect_err(|_| anchor.rules().restart_watch());

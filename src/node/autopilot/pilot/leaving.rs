@@ -15,7 +15,7 @@ impl Pilot {
     /// other members still count on its vote.
     #[boxed]
     pub(super) async fn leave(&mut self) -> Result<()> {
-        let Some(context) = self.context() else { return Ok(()) };
+        let Some(context) = self.context() else { return self.leave_without_copy() };
         if self.autopilot.is_folder_durable || bug(Bug::LeavesWithoutRemoval) {
             return Ok(());
         }

@@ -4,14 +4,14 @@ use super::Pilot;
 use crate::api::founding::Tail;
 use crate::api::locate::LastEntry;
 use crate::erased::boxed;
-use crate::error::{Error, Result};
+use crate::error::{Error, Fault, Reason, Result};
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
 use crate::node::autopilot::course::steps::Departure;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::autopilot::vacancy::Vacancy;
 use crate::node::builder::{Entrance, ReplicaStart, Start};
-use crate::node::map_size;
 use crate::node::start::{Opened, lock_folder};
+use crate::node::{Node, map_size};
 use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{random_incarnation, wall_clock};
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The time limit for joining and for connecting, in heartbeats. A later round tries again.
-const ATTEMPT_HEARTBEATS: u32 = 25;
+pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 /// How many retired folders a replica with an anchor keeps. Each successor group adds one.
 const RETIRED_MAX: usize = 3;
 
@@ -101,10 +101,24 @@ impl Pilot {
 
     /// Closes the vacancy or stops the member, whichever the replica has.
     pub(super) async fn release(&mut self) -> Result<()> {
+        let Some(node) = self.detach().await else { return Ok(()) };
+        let closed = node.shutdown().await.map_err(|error| match error.reason() {
+            Reason::AssertionFailed { .. } => {
+                Fault::disk("the member cannot close its files", error).into()
+            }
+            _ => error,
+        });
+        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
+        self.forget_member();
+        closed
+    }
+
+    /// Closes the vacancy, or returns the member after the replica has stopped using it.
+    pub(super) async fn detach(&mut self) -> Option<Node> {
         if let Some(vacancy) = self.vacancy.take() {
             vacancy.close().await;
         }
-        let Some(node) = self.node.take() else { return Ok(()) };
+        let node = self.node.take()?;
         if self.is_served_by_member() {
             self.shared.route.send_replace(CallRoute::None);
         }
@@ -112,14 +126,15 @@ impl Pilot {
         self.shared.authenticator.send_replace(None);
         // The group has usually removed the member, so its waiting requests could not succeed.
         node.shared().end_waits();
-        let closed = node.shutdown().await;
-        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
+        Some(node)
+    }
+
+    pub(super) fn forget_member(&mut self) {
         for alarm in self.shared.events.alarms() {
             self.shared.events.push(GroupEvent::AlarmCleared { alarm });
         }
         self.roster.forget_reports();
         self.roster.set_leaving(false);
-        closed
     }
 
     /// Stops the member, if there is one, and empties the folder.
@@ -191,7 +206,10 @@ impl Pilot {
         if next != self.group() {
             self.shared.route.send_replace(CallRoute::None);
         }
-        self.retire(disposal).await?;
+        let has_disk = !self.roster.own().has_no_copy;
+        if has_disk {
+            self.retire(disposal).await?;
+        }
         match &why {
             Departure::Refounded(new) => {
                 self.shared.events.push(GroupEvent::Refounded { group: new.id })
@@ -205,7 +223,7 @@ impl Pilot {
         }
         self.set_group(next)?;
         self.roster.prompted.notify_one();
-        self.vacate().await
+        if has_disk { self.vacate().await } else { Ok(()) }
     }
 
     /// Stops the member, and stages its data for a new group. Its log has to have `saved`.

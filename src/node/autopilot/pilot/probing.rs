@@ -10,6 +10,7 @@ use crate::erased::boxed;
 use crate::node::autopilot::course::SETTLED_HEARTBEATS;
 use crate::node::autopilot::rollout::RolloutState::{Holds, Joined, Released};
 use crate::node::autopilot::round::Round;
+use crate::node::autopilot::saved_keys::complete_backup;
 use crate::wire::{PortState, port_state};
 use futures::stream::{self, StreamExt};
 use std::time::Duration;
@@ -23,6 +24,15 @@ const DELETED_FOR: Duration = Duration::from_secs(60);
 const CONNECTIONS_AT_ONCE: usize = 8;
 
 impl Pilot {
+    /// If the backup lacks saved writes, the rollout could delete the last folder that has them.
+    #[boxed]
+    pub(super) async fn release_rollout(&self, checks_backup: bool) {
+        let Some(anchor) = &self.roster.anchor else { return };
+        if !checks_backup || complete_backup(anchor).await.is_some() {
+            self.shared.rollout.set(Released);
+        }
+    }
+
     #[boxed]
     pub(super) async fn check_rollout(&mut self, round: &Round) {
         let state = self.shared.rollout.state();

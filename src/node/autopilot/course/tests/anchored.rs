@@ -1,6 +1,6 @@
 //! Transcripts of replicas with an anchor. The permit is 30 s.
 
-use super::rig::{GROUP, OTHER, Transcript, leader, member, record, silent, vacant};
+use super::rig::{GROUP, OTHER, SECOND, Transcript, leader, member, record, silent, vacant};
 use crate::anchor::objects::{AnchorRecord, RecordPhase};
 use crate::anchor::rules::Setback;
 use crate::api::locate::Instruction::{Join, Stop, Wait};
@@ -95,4 +95,54 @@ fn a_leaver_that_has_handed_over_closes_only_after_it_has_asked_the_other_voter(
     assert_eq!(it.leaves(Some(leader(2).of_two())), Parting::AwaitRemoval);
     assert_eq!(it.leaves(Some(leader(2).says(Stop))), Parting::Released);
     assert_eq!(it.leaves(Some(silent(2))), Parting::Close);
+}
+
+#[test]
+fn a_leader_claims_as_soon_as_its_silent_standby_misses_a_round() {
+    let mut it = Transcript::anchored(leader(1).of_two(), record(1));
+    it.at(0, [silent(2)], "wait for Anchor");
+    it.silent_for = SECOND;
+    it.at(1, [member(2).of_two()], "wait for Anchor");
+    it.at(1, [silent(2)], "claim: NeededVoter");
+}
+
+#[test]
+fn the_waits_of_two_processes_add_up() {
+    let mut first = Transcript::anchored(vacant(2), record(1));
+    first.at(20, [], "wait for Anchor");
+    let mut second = Transcript::anchored(vacant(3), first.record.unwrap());
+    second.at(11, [], "wait for Anchor");
+    second.at(12, [], "claim: Expired");
+}
+
+#[test]
+fn a_new_replica_lets_a_rollout_go_on_only_while_no_group_lives() {
+    let mut it = Transcript::anchored(vacant(2), record(1));
+    it.at(5, [], "wait for Anchor");
+    it.at(6, [leader(1).says(Wait)], "wait for LeadersWrite");
+    assert!(!it.is_released);
+    it.at(7, [], "wait for Anchor");
+    it.at(10, [], "wait for Anchor");
+    assert!(it.is_released && !it.course.is_cut_off());
+    it.record = Some(record(2));
+    it.at(11, [], "wait for Anchor");
+    assert!(!it.is_released && it.course.is_cut_off());
+}
+
+#[test]
+fn a_follower_outlasts_the_permit_that_its_leader_has_from_another_store() {
+    let mut it = Transcript::anchored(member(2), record(1));
+    it.at(100, [leader(1)], "serve");
+    it.at(131, [], "wait for Anchor");
+    it.at(132, [], "claim: Expired");
+}
+
+#[test]
+fn a_stalled_member_stops_early_only_if_the_others_can_go_on_at_once() {
+    let mut it = Transcript::anchored(leader(1).of_two(), record(1));
+    it.stalled_for = SECOND * 5;
+    it.at(0, [member(2).of_two()], "give up the copy");
+    it.at(0, [member(2).of_two().without_disk()], "wait for Anchor");
+    it.stalled_for = SECOND * 30;
+    it.at(0, [member(2).of_two().without_disk()], "give up the copy");
 }

@@ -20,7 +20,7 @@ pub(super) const GROUP: GroupOrigin = GroupOrigin { id: 7 << 64 | 9, revision: 1
 /// A later group that is not related to [`GROUP`].
 pub(super) const OTHER: GroupOrigin = GroupOrigin { id: 1 << 64 | 2, revision: 300 };
 const ENTRY: LastEntry = LastEntry { term: 1, leader: 1, index: 10 };
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 const PERMIT: Duration = Duration::from_secs(30);
 
 fn options() -> ReplicaOptions {
@@ -106,6 +106,10 @@ impl Described {
         self.with_member(|it| it.last_entry = Some(LastEntry { index, ..ENTRY }))
     }
 
+    pub(super) fn without_disk(self) -> Self {
+        self.with_report(|it| it.details.faults.lacks_disk = true)
+    }
+
     pub(super) fn restored(self) -> Self {
         self.with_report(|it| it.restored = 50)
     }
@@ -122,6 +126,9 @@ pub(super) struct Transcript {
     pub(super) revision: u64,
     /// What the replica reads from its anchor once a second.
     pub(super) record: Option<AnchorRecord>,
+    pub(super) silent_for: Duration,
+    pub(super) stalled_for: Duration,
+    pub(super) is_released: bool,
     rules: Option<AnchorRules>,
     began: Instant,
     second: u32,
@@ -141,6 +148,9 @@ impl Transcript {
             own,
             revision: 0,
             record: None,
+            silent_for: Duration::ZERO,
+            stalled_for: Duration::ZERO,
+            is_released: false,
             rules: None,
             began: Instant::now(),
             second: 0,
@@ -149,7 +159,7 @@ impl Transcript {
     }
 
     pub(super) fn anchored(own: Described, record: AnchorRecord) -> Self {
-        let rules = Some(AnchorRules::new(String::new(), PERMIT));
+        let rules = Some(AnchorRules::new(String::new(), PERMIT, PERMIT / 6));
         let mut transcript = Self { record: Some(record), rules, ..Self::of(own) };
         transcript.course.options.has_list = false;
         transcript
@@ -172,6 +182,14 @@ impl Transcript {
         let lacks_leader =
             taken.iter().any(|it| matches!(it, PilotStep::Report(Conclusion::NoLeader)));
         self.leaderless_since = lacks_leader.then(|| self.leaderless_since.unwrap_or(second));
+        for step in &taken {
+            match step {
+                PilotStep::Release { .. } => self.is_released = true,
+                PilotStep::Hold => self.is_released = false,
+                PilotStep::WriteNotes(swap) => self.record = Some(swap.record.clone()),
+                _ => {}
+            }
+        }
         let mut shown: Vec<String> = taken.iter().filter_map(show).collect();
         // Each round without a leader begins with this step.
         if shown.len() > 1 {
@@ -220,6 +238,12 @@ impl Transcript {
             served_by: None,
             has_started: false,
             has_joined: false,
+            is_released: self.is_released,
+            has_been_ready: false,
+            knows_store: false,
+            silent_for: self.silent_for,
+            stalled_for: self.stalled_for,
+            full_for: Duration::ZERO,
             is_stopping: false,
             record_error: None,
             unanchored_caller: None,
@@ -250,7 +274,14 @@ fn show(step: &PilotStep) -> Option<String> {
             None => "no majority".into(),
         },
         PilotStep::Fail(error) => format!("fail: {}", head(&error.to_string())),
-        PilotStep::ServeWithoutLeader | PilotStep::RenewPatience | PilotStep::Report(_) => {
+        PilotStep::GiveUpCopy(_) => "give up the copy".into(),
+        PilotStep::Release { .. }
+        | PilotStep::Hold
+        | PilotStep::WriteNotes(_)
+        | PilotStep::FollowBackup
+        | PilotStep::ServeWithoutLeader
+        | PilotStep::RenewPatience
+        | PilotStep::Report(_) => {
             return None;
         }
     })

@@ -1,0 +1,96 @@
+//! What a replica with an anchor leaves for the next process on its folder, in case it crashes.
+//!
+//! The file `PROCESS` has a CRC-32C, and then the fields. A shutdown removes it. It is not synced,
+//! because a missing note only makes the next start slower. All functions block.
+//!
+//! Invariant: the sessions in a note that can be read have no holder. A process locks the file
+//! until it ends, and the checksum covers the file's inode, which a copy lacks.
+
+use crate::codec::layout::{Layout, layout};
+use crate::types::LeaseId;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// Further sessions end after their time to live.
+pub(super) const SESSIONS_MAX: usize = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct FolderNote {
+    /// The incarnation of the member. The other fields do not hold for another one.
+    pub(super) incarnation: u64,
+    /// The checksum of the address at which the process has reached the store.
+    pub(super) store: u32,
+    pub(super) sessions: Vec<LeaseId>,
+}
+
+layout!(struct FolderNote { incarnation, store, sessions });
+
+#[derive(Debug)]
+pub(super) struct NoteFile {
+    path: PathBuf,
+    locked: Option<File>,
+}
+
+impl NoteFile {
+    pub(super) fn in_folder(folder: &Path) -> Self {
+        Self { path: folder.join("PROCESS"), locked: None }
+    }
+
+    fn lock(&mut self, creates: bool) -> Option<&File> {
+        if self.locked.is_none() {
+            let file = File::options()
+                .read(true)
+                .write(true)
+                .create(creates)
+                .truncate(false)
+                .open(&self.path);
+            self.locked = file.ok().filter(|it| it.try_lock().is_ok());
+        }
+        self.locked.as_ref()
+    }
+
+    pub(super) fn read(&mut self) -> Option<FolderNote> {
+        let mut file = self.lock(false)?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).ok()?;
+        let (found, fields) = bytes.split_first_chunk()?;
+        let is_intact = checksum(file, fields)? == *found;
+        FolderNote::from_bytes(fields.to_vec().into()).ok().filter(|_| is_intact)
+    }
+
+    /// Removes the file if there is no `note`. Returns `None` after a failure.
+    pub(super) fn write(&mut self, note: Option<&FolderNote>) -> Option<()> {
+        let file = self.lock(note.is_some())?;
+        let Some(fields) = note.map(Layout::to_bytes) else {
+            return std::fs::remove_file(&self.path).ok();
+        };
+        let bytes = [&checksum(file, &fields)?[..], &fields].concat();
+        file.write_all_at(&bytes, 0).and_then(|()| file.set_len(bytes.len() as u64)).ok()
+    }
+}
+
+fn checksum(file: &File, fields: &[u8]) -> Option<[u8; 4]> {
+    let metadata = file.metadata().ok()?;
+    let identity = [metadata.dev(), metadata.ino()].map(u64::to_be_bytes);
+    Some(crc32c::crc32c(&[identity.as_flattened(), fields].concat()).to_be_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_of_a_running_process_and_a_copied_note_are_not_read() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [mut own, mut copy] = folders.each_ref().map(|it| NoteFile::in_folder(it.path()));
+        let note = FolderNote { incarnation: 1, store: 2, sessions: vec![3.into()] };
+        own.write(Some(&note)).unwrap();
+        std::fs::copy(&own.path, &copy.path).unwrap();
+        let mut next = NoteFile::in_folder(folders[0].path());
+        assert_eq!([next.read(), copy.read()], [None, None]);
+        own.locked.unwrap().unlock().unwrap();
+        assert_eq!(next.read(), Some(note));
+    }
+}

@@ -136,7 +136,12 @@ spec:
               value: 0.0.0.0:8080
             - name: QUORATE_ENDPOINTS # for `kubectl exec deployment/counter -- quorate status`
               value: 127.0.0.1:7401
-          # The service answers from its first moment, so it needs no startup probe.
+          startupProbe: # for a service that awaits a lock before it listens, as for a migration
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 1
+            failureThreshold: 400
           livenessProbe:
             httpGet:
               path: /livez
@@ -148,9 +153,9 @@ spec:
             httpGet:
               path: /rolloutz # /readyz fails during a long outage of the API
               port: http
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 2
+            failureThreshold: 4
           resources:
             # There is no limit for the processor: a throttled leader sends its heartbeats late.
             requests:

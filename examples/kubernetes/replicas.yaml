@@ -106,7 +106,12 @@ spec:
               value: 0.0.0.0:8080
             - name: QUORATE_ENDPOINTS # for `kubectl exec deployment/counter -- quorate status`
               value: $(QUORATE_PEERS)
-          # The service answers from its first moment, so it needs no startup probe.
+          startupProbe: # for a service that awaits a lock before it listens, as for a migration
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 1
+            failureThreshold: 400
           livenessProbe:
             httpGet:
               path: /livez

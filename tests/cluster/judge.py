@@ -90,16 +90,16 @@ def timing(steps, applied, now):
     return {"first": f"{first - applied:.0f}s", "gap": f"{longest_gap(steps, first, now):.0f}s"}
 
 
-def recovery(steps, terms, lives, event):
+def recovery(steps, terms, lives, event, has_victims=True):
     """The longest time after `event` in which a process has run, and no leader has worked.
 
-    `lives` has only the processes that the event has spared. If a successor has replaced the group,
-    the time counts from the event, although a group that is cut off counts on for a while.
+    `lives` has only the processes that the event has spared. If a successor has replaced the group
+    of the victims, the time counts from the event, although they may count on for a while.
     """
     moments = [it.at for it in steps] + [it.began for it in terms]
     gaps = list(pairwise([event, *sorted(it for it in moments if it > event)]))
     successors = [it.began for it in terms_of_groups(steps) if it.began > event]
-    if successors:
+    if successors and has_victims:
         # The observer can miss the first steps of a term.
         begins = [it.began for it in terms if max(event, successors[0] - 5) < it.began]
         gaps.append((event, min([successors[0], *begins])))
@@ -109,6 +109,16 @@ def recovery(steps, terms, lives, event):
         return late - max(early, min(starts, default=early))
 
     return max((waited(*gap) for gap in gaps), default=float("inf"))
+
+
+def longest_unready(counts, since, until):
+    """The longest time without a ready pod. `counts` has the time and the count of each change."""
+    times = [at for at, _ in counts] + [until]
+    longest = run = max(0, times[0] - since)
+    for (began, count), ended in zip(counts, times[1:]):
+        run = 0 if count else run + max(0, ended - max(began, since))
+        longest = max(longest, run)
+    return longest
 
 
 def safety(steps, terms, is_counting, keeps_data):

@@ -1,7 +1,8 @@
 """Shows that the judge finds two leaders and lost data. These tests need no cluster."""
 import unittest
 
-from judge import Step, Term, longest_gap, recovery, safety, terms_in
+import anchor_goals
+from judge import Step, Term, longest_gap, longest_unready, recovery, safety, terms_in
 
 LEADS = "pod counts now, with the fencing token 7"
 
@@ -60,6 +61,14 @@ class Judge(unittest.TestCase):
         steps = group(0, range(20)) + group(10**9, range(25, 30))
         self.assertEqual(recovery(steps, [], [Term("survivor", 0, 30)], event=5), 20)
         self.assertEqual(recovery(steps, [], [Term("old", 0, 19), Term("new", 21, 30)], 5), 4)
+
+    def test_the_time_without_a_ready_pod_counts_from_the_event(self):
+        counts = [(2, 0), (9, 1), (20, 0), (22, 0), (25, 2)]
+        self.assertEqual([longest_unready(counts, it, 30) for it in (0, 10, 26)], [9, 5, 0])
+
+    def test_each_name_with_an_anchor_has_a_limit(self):
+        names = ["rollout+replicas1+anchor", "rollout+anchor+permit60", "gone-2+anchor+permit60"]
+        self.assertEqual([anchor_goals.of(it).seconds for it in names], [2, 2, 73])
 
 
 if __name__ == "__main__":

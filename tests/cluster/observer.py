@@ -58,6 +58,8 @@ class Observer:
         self.quorate = quorate
         self.known_pods = {}  # by uid, with the deleted ones
         self.ever_ready = set()
+        self.ready_now = set()
+        self.ready_counts = []  # the time and the count of each change
         self.logs = {}
         self.seen_steps = {}
         self.streams = {}
@@ -101,6 +103,10 @@ class Observer:
         self.known_pods[pod.uid] = pod
         if pod.is_ready:
             self.ever_ready.add(pod.uid)
+        self.ready_now.discard(pod.uid)
+        if pod.is_ready and not pod.is_deleted:
+            self.ready_now.add(pod.uid)
+        self.ready_counts.append((time.time(), len(self.ready_now)))
 
     def note_renewal(self, lease):
         if lease["spec"].get("holderIdentity"):

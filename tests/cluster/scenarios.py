@@ -8,17 +8,18 @@ import re
 import signal
 import time
 from collections.abc import Callable
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
+import few_replicas
 import node_faults
 import secrecy
 import tutorial
 from commands import Failure, cluster, run
 from manifest import Manifest
 from pods import SERVICE
-from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL, SAVED
+from trial import DNS_CACHE_SECONDS, GAP_SECONDS_MAX, LABEL
 
 # The long ones come first, so that the jobs end at about the same time.
 DEFAULT = """new-secret first-secret stranger crash-all dropped-packets crash-at-once scale-8-1-3
@@ -210,43 +211,8 @@ def gain_anchor(trial):
     trial.wait_for_rollout()
 
 
-@contextmanager
-def without_api(trial):
-    rules = """table ip api {
-        chain output {
-            type filter hook output priority 0
-            ip daddr 10.96.0.1 drop
-        }
-    }
-    """
-    pods = trial.pods()
-    for pod in pods:
-        run(*pod.in_network(), "nft", "-f", "-", stdin=rules)
-    yield
-    for pod in pods:
-        run(*pod.in_network(), "nft", "delete table ip api")
-
-
-@scenario()
-def api_away(trial):
-    trial.start()
-    with without_api(trial):
-        time.sleep(15)
-    time.sleep(15)
-    if len(trial.observer.terms()) > 1:
-        raise Failure("the leader has changed")
-
-
-@scenario()
-def api_outage(trial):
-    trial.start()
-    with without_api(trial):
-        time.sleep(35)
-        if trial.is_counting() or not all(it.is_ready and not it.restarts for it in trial.pods()):
-            raise Failure("the group has served without a permit, or a pod is not ready")
-        if SAVED not in trial.quorate("get", "--serializable", "saved"):
-            raise Failure("the configuration cannot be read")
-    trial.event = time.time()
+for steps in few_replicas.ALL:
+    scenario()(steps)
 
 
 # Bad releases, each of which is undone.
@@ -381,11 +347,8 @@ def bad_value(trial):
     with suppress(Failure):  # the pods can crash before they answer
         trial.quorate("config", "set", "mode", '"harmful"')
     trial.wait(lambda: crash_loops(trial) == len(trial.pods()), "no crash loop")
-    # Without the secret, the command reaches only the API, as from a laptop.
-    variables = [f"QUORATE_ANCHOR=kubernetes:{trial.namespace}/counter", "QUORATE_GROUP_NAME=counter"]
-    words = ["config", "set", "mode", '"good"', f"--keep-in={trial.folder}"]
     began = time.monotonic()
-    run("env", *variables, trial.settings.programs / "quorate", *words)
+    trial.through_anchor("config", "set", "mode", '"good"', f"--keep-in={trial.folder}")
     trial.notes["command"] = f"{time.monotonic() - began:.0f}s"
     trial.wait_for_group()
     if "good" not in trial.quorate("config", "get", "mode"):

@@ -36,6 +36,7 @@ class Trial:
         # When the scenario has begun to disturb the pods, and the pods that it has taken away.
         self.event = time.time()
         self.victims = set()
+        self.disturbed = 0  # when all pods of the first start were ready
         self.namespace = f"{name.replace('+', '-')[:50]}-{random.getrandbits(24):06x}"
         self.folder = settings.out / f"{name}.{run}"
         self.columns = {}
@@ -106,23 +107,28 @@ class Trial:
         is_counting = self.is_counting()
         self.columns["leader"] = "yes" if is_counting else "no"
         self.columns |= judge.timing(steps, self.applied, time.time())
+        since = max(self.applied, self.disturbed)
+        unready = judge.longest_unready(list(self.observer.ready_counts), since, time.time())
+        self.columns["unready"] = f"{unready:.1f}s" if self.observer.ready_counts else "-"
         if not self.has_lease:
             keeps_data = self.scenario.keeps_data and "recreate" not in self.variants
             if self.has_anchor:
-                keeps_data = self.evaluate_anchor(steps, terms)
+                keeps_data = self.evaluate_anchor(steps, terms, unready)
             columns, complaints = judge.safety(steps, terms, is_counting, keeps_data)
             self.columns |= columns
             self.complaints += complaints
         self.columns["nodes"] = self.placement()
 
-    def evaluate_anchor(self, steps, terms):
+    def evaluate_anchor(self, steps, terms, unready):
         """Returns whether unsaved writes have to be kept too."""
         goal = anchor_goals.of(self.name)
         lives = [it for it in self.observer.lives() if it.holder not in self.victims]
-        seconds = judge.recovery(steps, terms, lives, self.event)
+        seconds = judge.recovery(steps, terms, lives, self.event, bool(self.victims))
         self.columns["after"] = f"{seconds:.1f}s"
         if seconds > goal.seconds:
             self.complaints.append(f"no leader has worked for more than {goal.seconds} s")
+        if unready > goal.unready:
+            self.complaints.append(f"no pod was ready for more than {goal.unready} s")
         if self.has_saved:
             self.columns["saved"] = "kept" if SAVED in self.quorate("get", "saved") else "lost"
             if self.columns["saved"] == "lost":
@@ -167,7 +173,14 @@ class Trial:
             path.write_text((manifest or self.manifest()).text())
         self.kubectl("apply", "-f", path)
 
+    def through_anchor(self, *arguments):
+        """Without the secret, the command reaches only the API, as from a laptop."""
+        anchor = f"QUORATE_ANCHOR=kubernetes:{self.namespace}/counter"
+        return run("env", anchor, "QUORATE_GROUP_NAME=counter", self.command[0], *arguments)
+
     def start(self):
+        if self.has_anchor:
+            self.through_anchor("anchor", "end-wait")
         self.apply()
         self.wait_for_group()
         self.settle()
@@ -233,6 +246,7 @@ class Trial:
         self.wait(self.is_counting, "no leader")
         self.wait_for_rollout()
         self.wait(self.has_all_in_group, "a pod has not joined")
+        self.disturbed = self.disturbed or time.time()
 
     def wait_for_leaving_pods(self):
         self.wait(lambda: not self.observer.has_leaving_process(), "a deleted pod has not ended")

@@ -72,9 +72,7 @@ def refound(manifest):
 
 @variant
 def anchor(manifest):
-    """The trial takes anchored.yaml. These times compare with a Lease of 15 s."""
-    permit(manifest, 15)
-    manifest.set_variable("TIME_TO_LIVE_SECONDS", 5)
+    """The trial takes anchored.yaml, with its shipped settings."""
 
 
 @variant

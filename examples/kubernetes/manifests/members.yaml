@@ -102,7 +102,12 @@ spec:
                   key: secret
             - name: QUORATE_ENDPOINTS # for `kubectl exec quorate-0 -- quorate status`
               value: $(QUORATE_FORM)
-          # The service answers from its first moment, so it needs no startup probe.
+          startupProbe: # for a service that awaits a lock before it listens, as for a migration
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 1
+            failureThreshold: 400
           livenessProbe:
             httpGet:
               path: /livez

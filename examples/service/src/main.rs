@@ -6,7 +6,7 @@
 //! | `QUORATE_ANCHOR` or `QUORATE_PEERS`, and the others of `NodeOptions` | The process is a replica, and the group gives it its role |
 //! | `QUORATE_DATA_DIR`, without these two | The process is a member of the group |
 //! | `QUORATE_ENDPOINTS`, without `QUORATE_DATA_DIR` | The process is a remote client |
-//! | `TIME_TO_LIVE_SECONDS` | When another process leads after the leader is killed; 10 by default |
+//! | `TIME_TO_LIVE_SECONDS` | When another process leads after the leader is killed; 5 by default |
 //! | `STEP_MAX` | The process refuses settings with a larger step; no limit by default |
 //! | `HTTP_LISTEN` | The address of the probes and of `/metrics`; `127.0.0.1:8080` by default |
 //!
@@ -40,7 +40,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<()> {
-    let seconds = variable("TIME_TO_LIVE_SECONDS").map_or(Ok(10), |it| it.parse());
+    let seconds = variable("TIME_TO_LIVE_SECONDS").map_or(Ok(5), |it| it.parse());
     let seconds = seconds.context("set TIME_TO_LIVE_SECONDS to a whole number")?;
     let step_max = variable("STEP_MAX").map_or(Ok(u64::MAX), |it| it.parse());
     let step_max = step_max.context("set STEP_MAX to a whole number")?;

@@ -22,6 +22,7 @@ use crate::recipes::process_name;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all};
 use futures::{FutureExt, select_biased};
+use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -186,6 +187,41 @@ fn note_result(app: &App, result: Result<()>) {
     }
 }
 
+/// Ends the supervised work when the service stops, and then waits for the call of `shutdown`.
+/// Returns the task of the last save.
+#[boxed]
+async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
+    select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
+    app.stop();
+    if let Some(error) = app.0.failure.get().filter(|_| !app.0.settings.owns_main) {
+        tracing::error!(error = with_causes(error), "all work stops: restart the process");
+    }
+    let saving = app.look(save_in_background).flatten();
+    let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
+    let limit = app.0.settings.stop_within;
+    if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
+        let work = app.0.work.added_within(Duration::MAX);
+        if !work.is_empty() {
+            tracing::warn!(
+                ?limit,
+                ?work,
+                "supervised work is dropped, because it has not stopped in time"
+            );
+        }
+        _ = timeout(ABORT_TIME, tasks.shutdown()).await;
+    }
+    app.0.is_closing.subscribe().wait_for(|it| *it).map(drop).await;
+    saving
+}
+
+/// A supervisor may kill the process before its work has stopped, and a busy group saves late.
+fn save_in_background(participant: &Participant) -> Option<Task> {
+    let Participant::Replica(replica) = participant else { return None };
+    let client = replica.client();
+    let save = async move { _ = client.saving(ready(Result::<()>::Ok(()))).await };
+    Some(replica.client().spawn(save))
+}
+
 impl RunningApp {
     #[boxed]
     async fn open(mut builder: AppBuilder, owns_main: bool) -> Result<Self> {
@@ -264,50 +300,30 @@ impl RunningApp {
 
     #[boxed]
     async fn live(mut self) {
-        self.serve().await;
-        let mut is_closing = self.app.0.is_closing.subscribe();
-        is_closing.wait_for(|it| *it).map(drop).await;
+        let app = self.app.clone();
+        let stops = std::mem::take(&mut self.stops);
+        let _saving = select_biased! {
+            saving = serve(&app, stops).fuse() => saving,
+            never = self.supervise().fuse() => match never {},
+        };
         self.close().await;
     }
 
-    /// Returns when the service stops and its supervised work has ended.
+    /// Runs the participant, and stops the service if it fails. After `start` this goes on until
+    /// the shutdown, because the application still takes locks while it drains.
     #[boxed]
-    async fn serve(&mut self) {
+    async fn supervise(&mut self) -> Infallible {
         let app = self.app.clone();
-        let stops = std::mem::take(&mut self.stops).into_iter().chain([app.stopping().boxed()]);
-        select_biased! {
-            _ = select_all(stops).fuse() => app.stop(),
-            error = self.failed().fuse() => app.fail(error),
+        if !app.0.settings.owns_main {
+            app.fail(self.failed().await);
+        } else if let Ok(error) = app.unless_stopping(self.failed()).await {
+            app.fail(error);
         }
-        if let Some(error) = app.0.failure.get().filter(|_| !self.app.0.settings.owns_main) {
-            tracing::error!(error = with_causes(error), "all work stops: restart the process");
-        }
-        self.save_in_background();
-        let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
-        let limit = app.0.settings.stop_within;
-        if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-            let work = app.0.work.added_within(Duration::MAX);
-            if !work.is_empty() {
-                tracing::warn!(
-                    ?limit,
-                    ?work,
-                    "supervised work is dropped, because it has not stopped in time"
-                );
-            }
-            _ = timeout(ABORT_TIME, tasks.shutdown()).await;
-        }
-    }
-
-    /// A supervisor may kill the process before its work has stopped, and a busy group saves late.
-    fn save_in_background(&mut self) {
-        if let Some(Participant::Replica(replica)) = self.app.0.participant.borrow().as_deref() {
-            let client = replica.client();
-            let save = async move { _ = client.saving(ready(Result::<()>::Ok(()))).await };
-            self.background.push(replica.client().spawn(save));
-        }
+        pending().await
     }
 
     /// Starts the participant if necessary, and waits for its failure.
+    #[boxed]
     async fn failed(&mut self) -> Error {
         if let Some(mode) = self.unstarted.take() {
             let awaited = self.app.0.awaited.clone();

@@ -46,6 +46,26 @@ async fn locks_work_through_a_long_drain_and_end_with_the_shutdown() {
 }
 
 #[tokio::test]
+async fn a_stop_before_the_connection_leaves_the_drain_its_locks_or_the_failure() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = free_address();
+    let node = quorate::Node::builder(folder.path()).listen(&address).solo().await.unwrap();
+    node.ready().await.unwrap();
+    let stopped_at_once = async |endpoint: &str| {
+        let app = App::from_client(Client::builder().endpoints([endpoint])).start().await.unwrap();
+        app.stop();
+        app
+    };
+    let app = stopped_at_once(&address).await;
+    app.lock("customer").await.unwrap().release().await.unwrap();
+    app.shutdown().await.unwrap();
+
+    let app = stopped_at_once("127.0.0.1:0").await;
+    until("the liveness probe fails", || app.liveness().is_err()).await;
+    assert!(app.shutdown().await.unwrap_err().to_string().contains("has port 0"));
+}
+
+#[tokio::test]
 async fn a_failure_after_the_start_reaches_both_probes_and_the_shutdown() {
     let app = testing::app().await.unwrap();
     app.spawn_shards("carts", 0, (), |(), _| pending::<Result<()>>());

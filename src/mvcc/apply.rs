@@ -43,6 +43,7 @@ use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
 use crate::codec::layout::layout;
+use crate::erased::Gather;
 use crate::error::{Fault, PolicyRefusal, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ReadTxn;
@@ -378,8 +379,8 @@ impl<'core> Writer<'core> {
         let is_revoke = proposal.summary.kind == CommandKind::Revoke;
         if !rights.is_root() && (is_revoke || proposal.summary.names_leases) {
             let leases = match proposal.command() {
-                Ok(Command::Revoke(lease)) => BTreeSet::from([lease]),
-                Ok(Command::Txn(_)) => proposal.named_leases().into_iter().collect(),
+                Ok(Command::Revoke(lease)) => [lease].gather(),
+                Ok(Command::Txn(_)) => proposal.named_leases().gather(),
                 _ => BTreeSet::new(),
             };
             for lease in leases {

@@ -24,6 +24,7 @@ use super::records::{LeaseRow, Table};
 use super::tables;
 use crate::api::level::Level;
 use crate::api::{Applied, LeaseTick};
+use crate::erased::Gather;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::types::{LeaseId, limits};
@@ -98,7 +99,7 @@ impl Writer<'_> {
             return Err(Reason::TooManyOperations { actual, limit }.into());
         }
         let (mut ended, mut deleted) = (Vec::new(), 0);
-        for id in leases.iter().copied().collect::<BTreeSet<_>>() {
+        for id in leases.iter().copied().gather::<BTreeSet<_>>() {
             // The skipped leases are still past their deadlines, so the leader proposes their expiry again at once.
             if deleted >= ENDED_KEYS_MAX {
                 break;

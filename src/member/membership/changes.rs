@@ -447,7 +447,7 @@ fn required_joint(members: &Membership, change: &ChangeMembers<u64, Peer>) -> Op
     if old == new || bug(Bug::JointStepIsSkipped) {
         return None;
     }
-    let nodes: BTreeMap<_, _> = members.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+    let nodes: BTreeMap<_, _> = members.nodes().map(|(id, peer)| (*id, peer.clone())).gather();
     // If the new voters are invalid, openraft refuses the change itself.
     Membership::new(vec![old.clone(), new.clone()], nodes).ok()
 }

@@ -122,7 +122,8 @@ pub(crate) fn judge(
         others.map(|(node, report)| (*node, by_index(report))).collect();
     let mut worst = Verdict::Unknown;
     for (index, hash) in by_index(own_report).into_iter().rev() {
-        let mut sides: BTreeMap<u128, BTreeSet<u64>> = [(hash, [own].into())].gather();
+        let mut sides: BTreeMap<u128, BTreeSet<u64>> =
+            [(hash, [own].gather::<BTreeSet<_>>())].gather();
         for (node, checkpoints) in &others {
             if let Some(theirs) = checkpoints.get(&index) {
                 sides.entry(*theirs).or_default().insert(*node);

@@ -7,6 +7,8 @@
 //! |---|---|---|
 //! | a call fails there, a renewal is late, or the member shuts down | a random one | [`machine`] |
 //! | that failure shows that the member is gone | the first that is ready | [`search`] |
+//! | a late renewal is answered before its repetition | its member again | [`machine`] |
+//! | a call is slow, and the member is silent | the first that is ready | [`silence`] |
 //! | a check finds no quorum there | the first that has one | [`check`] |
 //! | a check finds that the watches' endpoint works again | that one | [`check`] |
 //! | a check finds the member crowded | one with fewer clients | [`spreading`] |
@@ -42,6 +44,7 @@ mod failures;
 mod machine;
 mod race;
 mod search;
+mod silence;
 mod spreading;
 
 pub(crate) use self::driver::{Connector, Lookup};

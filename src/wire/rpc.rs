@@ -146,6 +146,11 @@ impl RpcClient {
         self.0.batches.observe(response);
     }
 
+    /// A value that changes whenever bytes arrive from the server.
+    pub(crate) fn received(&self) -> [Option<u64>; 2] {
+        self.0.sender.received()
+    }
+
     /// Whether only watches and renewals are in flight, and no other call has recently had a large answer.
     pub(crate) fn is_quiet(&self) -> bool {
         self.0.sender.is_quiet()

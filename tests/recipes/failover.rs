@@ -75,3 +75,24 @@ async fn a_group_that_restarts_as_a_whole_does_not_wait_for_the_lease_of_its_lea
     put(&group, 0).await;
     assert!(group.elapsed() - began < millis(700), "{:?}", group.elapsed() - began);
 }
+
+#[tokio::test]
+async fn no_read_or_write_of_a_remote_client_waits_long_for_a_paused_member() {
+    for (paused, is_write) in (0..3).flat_map(|it| [(it, true), (it, false)]) {
+        let group = Group::start(3).await.unwrap();
+        let remote = group.add_client().await.unwrap();
+        group.on(remote, async |client| client.put("key", "").await).await.unwrap();
+        group.run_for(Duration::from_secs(3)).await;
+        group.pause(paused).await;
+        let began = group.elapsed();
+        let read = group.on(remote, async |client| {
+            if is_write {
+                client.put("key", "").await?;
+            }
+            client.get("key").await
+        });
+        assert_eq!(read.await.unwrap().unwrap().version, if is_write { 2 } else { 1 });
+        let took = group.elapsed() - began;
+        assert!(took < Duration::from_millis(1500), "member {paused}: {took:?}");
+    }
+}

@@ -3,6 +3,7 @@
 use super::direct_writes::GRACE;
 use super::events::{Ask, AskPurpose, CallKind, EndpointLink, Question, Route, RouterAction};
 use super::machine::{ASK_TIMEOUT, Routing};
+use super::silence::SLOW;
 use crate::api::{Call, Query, Request, Response};
 use crate::client::sender::TIMEOUT_DEFAULT;
 use crate::erased::Tasks;
@@ -147,7 +148,21 @@ impl RouterDriver {
     }
 
     /// Completes when the state machine gives up the call on `route`, with the call's error.
-    pub(super) async fn abandoned(&self, route: &Route) -> Reason {
+    pub(super) async fn abandoned(self: &Arc<Self>, route: &Route) -> Reason {
+        if !matches!(route.kind, CallKind::Movable) {
+            return self.reviewed(route).await;
+        }
+        // Until the call is slow, it stays in any case: a member that shuts down still answers it.
+        sleep(SLOW).await;
+        loop {
+            self.handle(|it| it.take_slow_call(&route.link));
+            if let Ok(reason) = Box::pin(timeout(SLOW, self.reviewed(route))).await {
+                return reason;
+            }
+        }
+    }
+
+    async fn reviewed(&self, route: &Route) -> Reason {
         let is_direct = matches!(route.kind, CallKind::Direct { .. });
         if !(route.search.is_some() || is_direct || matches!(route.kind, CallKind::Watch)) {
             return pending().await;
@@ -184,11 +199,19 @@ async fn answer(stub: &RpcClient, ask: &Ask) -> Result<Response> {
             Request::Query(Query { txn: TxnOp::default(), consistency, revision_min: None })
         }
     };
-    if ask.purpose != AskPurpose::DirectWrites {
+    if !matches!(ask.purpose, AskPurpose::DirectWrites | AskPurpose::Ping) {
         return stub.call(Call { request, timeout: ask.timeout }).await;
     }
     // A call that times out makes the stub test its connections, and a short pause of the member
     // could then cost the connection of the watches. So drop the call after this short timeout.
-    let answer = timeout(ask.timeout, stub.call(Call { request, timeout: TIMEOUT_DEFAULT })).await;
-    answer.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: ask.timeout }.into()))
+    let mut answer = stub.call(Call { request, timeout: TIMEOUT_DEFAULT });
+    loop {
+        let received = stub.received();
+        match timeout(ask.timeout, &mut answer).await {
+            Ok(answer) => return answer,
+            // The member runs, and the answer to the ping waits behind a large one.
+            Err(_) if ask.purpose == AskPurpose::Ping && stub.received() != received => {}
+            Err(_) => return Err(Reason::DeadlinePassed { waited: ask.timeout }.into()),
+        }
+    }
 }

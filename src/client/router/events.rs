@@ -49,16 +49,24 @@ pub(super) struct Route {
     pub(super) link: EndpointLink,
     pub(super) kind: CallKind,
     pub(super) timeout: Duration,
-    /// If the call has begun while a member was searched: the number of the phase at that time.
+    /// The number of the phase in which the call began, if a search may end the call. That is so
+    /// for a movable call, and for one that began while a member was searched.
     pub(super) search: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CallKind {
     Ordinary,
-    Renewal { late_at: Uptime, number: u64 },
+    /// A read or a write that leaves a [silent](super::silence) member.
+    Movable,
+    Renewal {
+        late_at: Uptime,
+        number: u64,
+    },
     Watch,
-    Direct { term: u64 },
+    Direct {
+        term: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +107,7 @@ pub(super) enum AskPurpose {
     /// The answer counts only while the state machine is in the phase with this number.
     Phase(u64),
     DirectWrites,
+    Ping,
     /// Finds out whether the client can reach the addresses that the members advertise.
     Reachability,
 }

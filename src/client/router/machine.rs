@@ -11,6 +11,7 @@ use super::events::{Ask, AskPurpose, CallEnd, CallKind, EndpointLink, EventConte
 use super::events::{Question, Route, RouterAction, Uptime};
 use super::failures::{is_gone, may_need_more_time};
 use super::race::Race;
+use super::silence::can_move;
 use crate::api::{Call, MemberLoad, Request, Response};
 use crate::backoff::{Pacing, SeededRandom};
 use crate::error::{Error, Reason, Result};
@@ -56,6 +57,7 @@ pub(crate) struct Routing {
     renewals: BTreeSet<(Uptime, u64)>,
     renewals_sent: u64,
     pub(super) next_reachability: Uptime,
+    pub(super) next_ping: Uptime,
     direct: DirectWrites,
 }
 
@@ -88,6 +90,7 @@ pub(super) enum CheckStep {
 pub(super) enum SwitchCause {
     Failure,
     Search,
+    LateAnswer,
     NoQuorum,
     BackToWatches,
     Crowded,
@@ -138,6 +141,7 @@ impl Routing {
         match ask.purpose {
             AskPurpose::Reachability => self.endpoints.is_behind_proxy &= answer.is_err(),
             AskPurpose::DirectWrites => self.direct.take_answer(&mut self.cx, answer.ok()),
+            AskPurpose::Ping => self.take_ping(&ask.link, answer),
             AskPurpose::Phase(number) if number != self.phase_number => {}
             _ if matches!(self.phase, RouterPhase::Race(_)) => self.continue_race(ask.link, answer),
             AskPurpose::Phase(_) => self.continue_check(ask.link, answer, may_move),
@@ -159,7 +163,10 @@ impl Routing {
         {
             return route(leader, CallKind::Direct { term });
         }
-        let search = (self.wants_search || self.lacks_member).then_some(self.phase_number);
+        let is_searching = self.wants_search || self.lacks_member;
+        let is_movable = !is_searching && can_move(call);
+        let kind = if is_movable { CallKind::Movable } else { kind };
+        let search = (is_searching || is_movable).then_some(self.phase_number);
         Route { search, ..route(self.current.clone(), kind) }
     }
 
@@ -208,7 +215,7 @@ impl Routing {
             is_fair = true;
         }
         match (end, route.kind) {
-            (CallEnd::Renewed, _) => return self.renewal_patience = Some(route.timeout / 2),
+            (CallEnd::Renewed, _) => return self.take_renewal(route),
             (CallEnd::Dropped, CallKind::Watch | CallKind::Direct { .. }) => return,
             (CallEnd::Dropped | CallEnd::Stale, _) => return self.doubt(),
             (CallEnd::WriteFailed(error), _) => self.fail(address, error),
@@ -224,6 +231,21 @@ impl Routing {
             CallKind::Watch if route.link == self.watches => self.move_watches(),
             CallKind::Direct { .. } => self.direct.note_failure(&route.link),
             _ => {}
+        }
+    }
+
+    fn take_renewal(&mut self, route: &Route) {
+        self.renewal_patience = Some(route.timeout / 2);
+        let CallKind::Renewal { late_at, number } = route.kind else { return };
+        // The late renewal has overtaken its repetition, so the next member is not faster. If that
+        // member is overloaded too, it does not serve a new connection at all.
+        if late_at <= self.cx.now
+            && self.renewals.iter().any(|it| it.1 > number)
+            && route.link != self.current
+            && self.endpoints.get(route.link.address()).is_some_and(|it| it.link == route.link)
+        {
+            self.switch(route.link.clone(), SwitchCause::LateAnswer);
+            self.cancel_check();
         }
     }
 

@@ -210,3 +210,44 @@ fn a_late_renewal_that_is_not_repeated_makes_the_client_reconnect_to_its_load_ba
     rig.send(&renewal(400 * MS));
     rig.expect(400 * MS, "reconnect to p");
 }
+
+#[test]
+fn a_slow_write_leaves_a_silent_member_but_not_one_that_waits_for_a_leader() {
+    let leaves = "status of a?, status of a?, status of b?
+                  requests go to b, watches go to b, abandon a call at a";
+    for (members, behaviour, transcript) in
+        [("ab", Hangs, leaves), ("ab", CutOff, "status of a?"), ("a", Hangs, "")]
+    {
+        let mut rig = Rig::of(members);
+        rig.set("a", behaviour);
+        rig.send(&put(3 * SECOND));
+        for _ in 0..100 {
+            rig.handle(|it| it.take_slow_call(&it.current.clone()));
+        }
+        rig.expect(SECOND / 2, transcript);
+    }
+}
+
+#[test]
+fn a_write_that_is_large_or_has_no_request_id_or_no_time_stays_at_its_member() {
+    use super::silence::can_move;
+    let of_size = |bytes| rig::proposal(crate::types::Op::put("k", vec![0; bytes]));
+    assert!(can_move(&rig::write(of_size(1), 3 * SECOND)));
+    assert!(!can_move(&rig::write(of_size(1), SECOND)));
+    assert!(!can_move(&rig::write(of_size(100_000), 3 * SECOND)));
+    assert!(!can_move(&rig::write(of_size(1).with_origin(None), 3 * SECOND)));
+}
+
+#[test]
+fn a_client_returns_to_its_member_if_a_late_renewal_overtakes_its_repetition() {
+    for (of_other, expected) in [(Hangs, 'a'), (Works, 'b')] {
+        let mut rig = Rig::of("ab");
+        rig.set("b", of_other);
+        let late = rig.handle(|it| it.route(&renewal(2 * SECOND)));
+        rig.run(SECOND);
+        assert_eq!(rig.send(&renewal(SECOND)), 'b');
+        rig.run(10 * MS);
+        rig.handle(|it| it.end_call(&late, CallEnd::Renewed));
+        assert_eq!(rig.places()[0], expected);
+    }
+}

@@ -169,6 +169,12 @@ impl LazyConnection {
         Err(self.server.dialer.unreachable("closed at once"))
     }
 
+    /// [`OpenChannel::received`] of the open connection, if any.
+    pub(super) fn received(&self) -> Option<u64> {
+        let Phase::Up(_, _, received, _) = &self.state.borrow().phase else { return None };
+        Some(received.count())
+    }
+
     /// Stops using the open connection, if any, for new calls. The next call then reconnects.
     pub(super) fn renew(&self) {
         retire(&self.state, |_| true);

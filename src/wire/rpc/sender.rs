@@ -89,6 +89,10 @@ impl CallSender {
         self.sharing.follows().into_iter().for_each(|follows| self.connections[follows].renew());
     }
 
+    pub(super) fn received(&self) -> [Option<u64>; 2] {
+        self.connections.each_ref().map(LazyConnection::received)
+    }
+
     pub(super) fn is_quiet(&self) -> bool {
         self.sharing.is_quiet()
     }

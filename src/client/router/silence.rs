@@ -1,0 +1,58 @@
+//! Takes reads and writes away from a member that has fallen silent, such as a paused process.
+//!
+//! Its connections stay open, so a call would wait for its whole timeout. But a slow call alone
+//! proves nothing, because it may wait for an election. So the router *pings* the member: it asks
+//! for the status, which a running member sends at once.
+//!
+//! ```text
+//! a call is slow ─▶ ping ─ no byte arrives ─▶ search ─ another member ─▶ the call is abandoned
+//! ```
+
+use super::events::{Ask, AskPurpose, EndpointLink, Question, RouterAction};
+use super::machine::Routing;
+use crate::api::{Call, Request, Response};
+use crate::client::sender::ATTEMPT_MIN;
+use crate::error::{Reason, Result};
+use std::time::Duration;
+
+/// A call is slow after this time, and a ping fails after it. Both together take less time than
+/// the election that replaces a silent leader.
+pub(super) const SLOW: Duration = Duration::from_millis(400);
+/// On a slow link, a ping would wait behind a larger write, and that write would never complete.
+const WRITE_BYTES_MAX: usize = 16 * 1024;
+
+/// Whether the client can send the call to another member without harm, and has the time for it.
+pub(super) fn can_move(call: &Call) -> bool {
+    let is_repeatable = match &call.request {
+        Request::Query(_) => true,
+        Request::Propose { proposals, .. } => proposals.iter().all(|it| it.origin().is_some()),
+        _ => false,
+    };
+    is_repeatable && call.timeout > ATTEMPT_MIN / 2 && call.request.size_hint() <= WRITE_BYTES_MAX
+}
+
+impl Routing {
+    /// A call over `link` has waited for a further [`SLOW`].
+    pub(super) fn take_slow_call(&mut self, link: &EndpointLink) {
+        let has_choice = self.endpoints.usable().any(|it| it.address() != link.address());
+        if has_choice && self.next_ping <= self.cx.now {
+            // A crowded member gets more time, because it may only be busy.
+            let timeout = SLOW + self.rush;
+            self.next_ping = self.cx.now + timeout;
+            let link = link.clone();
+            let ask = Ask { purpose: AskPurpose::Ping, link, question: Question::Status, timeout };
+            self.cx.actions.push(RouterAction::Ask(ask));
+        }
+    }
+
+    pub(super) fn take_ping(&mut self, link: &EndpointLink, answer: Result<Response>) {
+        // After any other error, the slow call fails by itself.
+        if let Err(error) = answer
+            && matches!(error.reason(), Reason::DeadlinePassed { .. })
+        {
+            // The search asks this endpoint first, so the client stays if all members are as slow.
+            self.endpoints.note_failure(self.cx.now, link.address(), &error);
+            self.wants_search |= !self.is_searching();
+        }
+    }
+}

@@ -28,6 +28,7 @@ use super::frame::FrameLimits;
 use super::handler::{Handler, ShutdownPhase, ShutdownSignal, SilentEnd, Welcome};
 use super::limits::{RPC_REQUEST_BYTES_MAX, ServerLimits};
 use super::memory::ClientMemory;
+use super::overload::NewClients;
 use super::peer::{receive_hello, serve_peer};
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_BYTES, PeerKind, Preamble, PreambleReply, PreambleStatus,
@@ -58,7 +59,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 /// The pause after a failed `accept`. It prevents a busy loop while the process has no free file descriptors.
+/// An [overloaded](super::overload) server makes the same pause before each `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Handshakes have fewer turns than connected clients, so that a crowd cannot stop their renewals.
+/// The turns are separate, because the handshake of a member must not wait behind all requests.
+const HANDSHAKE_TURNS: usize = 4;
 
 /// An open port. Callers can already connect, but get no answer until the listener is passed to [`serve`].
 #[derive(Debug)]
@@ -109,6 +114,8 @@ pub(crate) fn serve_with(
         clients: clients.clone(),
         client_memory: ClientMemory::new(limits.client_bytes),
         client_turns: Turns::new(limits.client_turns),
+        handshake_turns: Turns::new(HANDSHAKE_TURNS),
+        new_clients: NewClients::new(),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
         snapshot: slots(limits.snapshot_connections),
@@ -187,6 +194,8 @@ impl Server {
 struct ServerContext {
     client_memory: ClientMemory,
     client_turns: Turns,
+    handshake_turns: Turns,
+    new_clients: NewClients,
     handler: Arc<dyn Handler>,
     security: Security,
     handshakes: Arc<Semaphore>,
@@ -243,6 +252,9 @@ async fn accept_next(
 ) -> (Stream, HandshakeSlots) {
     loop {
         let _any = wait_for_slot(&context.handshakes).await;
+        if context.new_clients.needs_slow_accepts() {
+            sleep(ACCEPT_PAUSE).await;
+        }
         match port.accept_with(&context.spares).await {
             Ok(socket) => {
                 if let Some(lasted) = failing.ends() {
@@ -282,8 +294,9 @@ struct Admitted {
 #[boxed]
 async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
     let is_scarce = slots.scarce.is_some();
+    let handshake = context.handshake_turns.clone().run(handshake(socket, is_scarce, context));
     let answered = select_biased! {
-        answered = timeout(context.limits.handshake, handshake(socket, is_scarce, context)).fuse() => answered,
+        answered = timeout(context.limits.handshake, handshake).fuse() => answered,
         () = context.shutdown.clone().stopping().fuse() => return,
     };
     let admitted = match answered {
@@ -296,6 +309,7 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
     let shutdown = context.shutdown.clone();
     let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
     match kind {
+        ConnectionKind::Rpc if caller == 0 && !context.admit_client().await => {}
         ConnectionKind::Rpc => {
             let end = SilentEnd::default();
             let service = context.handler.service(caller, shown, end.clone());
@@ -381,6 +395,14 @@ async fn handshake(
 }
 
 impl ServerContext {
+    async fn admit_client(&self) -> bool {
+        select_biased! {
+            is_admitted = self.new_clients.admit(&self.client_turns).fuse() => is_admitted,
+            // The client needs the goodbye, which names the other members.
+            () = self.shutdown.clone().draining().fuse() => true,
+        }
+    }
+
     /// Whether the process is so short of file descriptors that the server must refuse `accepted` if it is a client.
     fn is_scarce(&self, accepted: &Stream) -> bool {
         let numbers = socket::descriptor(accepted).zip(self.handler.open_files_limit());

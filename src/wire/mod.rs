@@ -33,6 +33,7 @@
 //! | [`limits`] | all size limits, count limits and timeouts, with their reasons |
 //! | [`memory`] | the memory that all clients of a server share |
 //! | [`turns`] | keeps the tasks of many clients from delaying Raft |
+//! | [`overload`] | makes new clients wait while the server is behind |
 //! | [`blocking`] | sends a client's last writes, even after its tokio runtime has shut down |
 //! | [`runtime`] | checks that a client's tokio runtime has timers and I/O |
 //!
@@ -62,6 +63,8 @@ pub(crate) mod limits;
 mod listener;
 mod login;
 mod memory;
+#[cfg(any(test, feature = "node"))]
+mod overload;
 #[cfg(any(test, feature = "node"))]
 mod peer;
 mod preamble;

@@ -55,7 +55,7 @@ impl Turns {
 
     /// Runs `future`, whose wake-ups wait for a turn. Await the result directly: while it is not
     /// polled, it may keep a turn from the other tasks.
-    pub(super) async fn run(self, mut future: impl Future<Output = ()> + Unpin) {
+    pub(super) async fn run<F: Future + Unpin>(self, mut future: F) -> F::Output {
         let phase = Mutex::new(TurnPhase::Idle);
         let own = EndOnDrop(Arc::new(TurnWaker { turns: self, task: AtomicWaker::new(), phase }));
         let waker = Waker::from(Arc::clone(&own.0));
@@ -64,7 +64,7 @@ impl Turns {
             own.0.pass_turn(TurnPhase::Idle);
             Pin::new(&mut future).poll(&mut Context::from_waker(&waker))
         })
-        .await;
+        .await
     }
 }
 

@@ -12,13 +12,18 @@
 //! ```
 //!
 //! A put is timed from the moment at which it was due, so waiting for the previous put counts too.
+//! Each writer also holds a session. A thread syncs a file of its own on the members' disk, which
+//! shows whether a slow put has waited for that disk.
 
 use crate::common::{Common, settings};
 use crate::group::{Column, Group, Settings, Side, load};
 use crate::job::{Act, Job, Load};
 use crate::store::Result;
 use clap::Args;
-use quorate::{Client, Revision, Status};
+use quorate::{Client, Revision, Session, Status};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -34,6 +39,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const UNCHANGED_CHECKS: u32 = 5;
 /// The limit for the p99 of puts during the work, relative to the quiet periods.
 const FACTOR_MAX: f64 = 1.5;
+const PUT_MS_MAX: f64 = 1000.0;
+/// The default of `App`.
+const SESSION_TTL: Duration = Duration::from_secs(5);
+const SYNC_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -93,7 +102,7 @@ pub(crate) async fn calm(options: Options) -> Result {
     let verdict = beside_quiet(&what, &options, &times, compact(&client, revision)).await;
     missed.extend(verdict.0);
     verdict.1?;
-    drop(writers);
+    missed.extend(writers.end());
 
     let away = (leader + 1) % group.size();
     group.kill(away).await?;
@@ -106,7 +115,7 @@ pub(crate) async fn calm(options: Options) -> Result {
     let verdict = beside_quiet(&what, &options, &times, group.start_again(&[away])).await;
     missed.extend(verdict.0);
     println!("  the follower served again after {:.1} s", verdict.1?.as_secs_f64());
-    drop(writers);
+    missed.extend(writers.end());
     group.end().await?;
     match missed.is_empty() {
         true => Ok(()),
@@ -114,13 +123,29 @@ pub(crate) async fn calm(options: Options) -> Result {
     }
 }
 
+#[derive(Default)]
+struct Writers {
+    tasks: JoinSet<()>,
+    sessions: Vec<Session>,
+}
+
+impl Writers {
+    /// Returns the problem, if a session was lost.
+    fn end(self) -> Option<String> {
+        let lost = self.sessions.iter().filter(|it| !it.is_alive()).count();
+        println!("  {lost} of {WRITERS} sessions lost");
+        (lost > 0).then(|| format!("{lost} sessions lost"))
+    }
+}
+
 /// Starts writers that put until they are dropped.
-async fn start_writers(address: &str, options: &Options, times: &Times) -> Result<JoinSet<()>> {
-    let mut writers = JoinSet::new();
+async fn start_writers(address: &str, options: &Options, times: &Times) -> Result<Writers> {
+    let mut writers = Writers::default();
     let pause = Duration::from_secs_f64(WRITERS as f64 / options.rate.max(1) as f64);
     for writer in 0..WRITERS {
         let client = Client::connect([address]).await?;
-        writers.spawn(write(client, writer, pause, Arc::clone(times)));
+        writers.sessions.push(client.session(SESSION_TTL).await?);
+        writers.tasks.spawn(write(client, writer, pause, Arc::clone(times)));
     }
     Ok(writers)
 }
@@ -161,23 +186,45 @@ async fn beside_quiet<T>(
     times: &Times,
     work: impl Future<Output = T>,
 ) -> (Option<String>, T) {
-    let quiet = || measure(times, sleep(Duration::from_secs(options.quiet)));
+    let quiet = || measure(options, times, sleep(Duration::from_secs(options.quiet)));
     let (before, ()) = quiet().await;
-    let (busy, done) = measure(times, work).await;
+    let (busy, done) = measure(options, times, work).await;
     let (after, ()) = quiet().await;
     (report(what, options.rate, &before.and(after), &busy), done)
 }
 
 /// Measures puts during some work. Returns their latencies and the result of the work.
-async fn measure<T>(times: &Times, work: impl Future<Output = T>) -> (Phase, T) {
+async fn measure<T>(options: &Options, times: &Times, work: impl Future<Output = T>) -> (Phase, T) {
     times.lock().expect("no writer panics with the lock").clear();
     let began = Instant::now();
+    let (running, stop) = mpsc::channel();
+    let folder = options.common.data.clone();
+    let syncs = tokio::task::spawn_blocking(move || longest_sync(&folder, &stop));
     let done = work.await;
+    drop(running);
     let mut taken = std::mem::take(&mut *times.lock().expect("no writer panics with the lock"));
     taken.sort_unstable_by(f64::total_cmp);
     let seconds = began.elapsed().as_secs_f64();
-    println!("  {} puts in {seconds:.1} s", taken.len());
+    let longest = taken.last().copied().unwrap_or(f64::NAN);
+    let sync = syncs.await.ok().and_then(Result::ok).unwrap_or(f64::NAN);
+    println!(
+        "  {} puts in {seconds:.1} s; longest put {longest:.0} ms, longest sync {sync:.0} ms",
+        taken.len()
+    );
     (Phase { times: taken, seconds }, done)
+}
+
+/// Syncs a page of a new file in `folder` until `stop` closes. Returns the longest time in ms.
+fn longest_sync(folder: &Path, stop: &mpsc::Receiver<()>) -> Result<f64> {
+    let file = tempfile::tempfile_in(folder)?;
+    let mut longest = Duration::ZERO;
+    while stop.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let began = Instant::now();
+        file.write_all_at(&[1; 4096], 0)?;
+        file.sync_data()?;
+        longest = longest.max(began.elapsed());
+    }
+    Ok(longest.as_secs_f64() * 1e3)
 }
 
 fn part(sorted: &[f64], part: f64) -> f64 {
@@ -192,6 +239,9 @@ fn report(what: &str, rate: u64, quiet: &Phase, busy: &Phase) -> Option<String> 
     println!(
         "{what}: p50 {quiet_p50:.2} ─▶ {busy_p50:.2} ms, p99 {quiet_p99:.2} ─▶ {busy_p99:.2} ms, {factor:.2}x"
     );
+    if quiet.times.iter().chain(&busy.times).any(|took| *took >= PUT_MS_MAX) {
+        return Some(format!("{what}: a put has failed or taken a second"));
+    }
     // Puts that have not ended at the end of a phase are not counted, so check that most of them have.
     let are_there = |phase: &Phase| phase.times.len() as f64 >= 0.9 * rate as f64 * phase.seconds;
     let is_fine =
@@ -212,6 +262,8 @@ mod tests {
         let found = |quiet: &Phase, busy: &Phase| report("it", 1000, quiet, busy);
         assert_eq!(found(&phase(1.0), &phase(1.5)), None);
         assert_eq!(found(&phase(1.0), &phase(4.0)).as_deref(), Some("it 2.51x"));
+        let one_slow = phase(1.0).and(Phase { times: vec![PUT_MS_MAX], seconds: 0.0 });
+        assert!(found(&phase(1.0), &one_slow).is_some(), "a put of a second passes");
         let nothing = Phase { times: Vec::new(), seconds: 1.0 };
         assert!(found(&phase(1.0), &nothing).is_some(), "a phase without puts passes");
         let held_up = Phase { seconds: 2.0, ..phase(1.0) };

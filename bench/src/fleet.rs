@@ -9,6 +9,7 @@
 //! ```
 
 mod clients;
+pub(crate) mod overload;
 
 use crate::common::{Common, settings};
 use crate::etcd::{self, Etcd};

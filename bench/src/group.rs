@@ -434,7 +434,7 @@ impl Group {
         (0..self.ports.len()).map(|index| self.address(index)).collect()
     }
 
-    fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().flatten().filter_map(Member::pid).collect()
     }
 

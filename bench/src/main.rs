@@ -11,9 +11,11 @@ mod agent;
 mod allocations;
 mod calm;
 mod chart;
+mod child;
 mod churn;
 mod common;
 mod compare;
+mod cpu_limit;
 mod etcd;
 mod fleet;
 mod group;
@@ -21,6 +23,7 @@ mod group;
 mod hiqlite;
 mod job;
 mod limit;
+mod locks;
 mod measure;
 mod meter;
 mod ours;
@@ -70,6 +73,10 @@ enum Command {
     Calm(calm::Options),
     /// Hold thousands of clients with a session and a watch each, beside etcd, and fail if quorate loses a session.
     Fleet(fleet::Options),
+    /// Send a crowd of new clients to a full group, and fail if earlier clients lose sessions.
+    Overload(fleet::overload::Options),
+    /// Lock and unlock through `App` with an anchor, beside locks in PostgreSQL.
+    Locks(locks::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
     Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
@@ -97,6 +104,12 @@ enum Command {
     /// A replica, which `churn` starts.
     #[command(hide = true)]
     ChurnReplica(churn::ReplicaOptions),
+    /// A replica, which `locks` starts.
+    #[command(hide = true)]
+    LocksReplica,
+    /// The new clients, which `overload` starts.
+    #[command(hide = true)]
+    Arrivals { count: u32, addresses: Vec<String> },
 }
 
 /// The version of hiqlite, if it was compiled in.
@@ -158,6 +171,15 @@ fn main() -> ExitCode {
         Command::Calm(options) => in_runtime(calm::calm(options)),
         // The clients are tasks of this process, so they get all processors.
         Command::Fleet(options) => run(Builder::new_multi_thread(), fleet::fleet(options)),
+        Command::Overload(options) => {
+            run(Builder::new_multi_thread(), fleet::overload::overload(options))
+        }
+        Command::Arrivals { count, addresses } => {
+            in_runtime(fleet::overload::arrivals(count, addresses))
+        }
+        // Both sides get the runtime of `#[tokio::main]`, which a service has.
+        Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
+        Command::LocksReplica => run(Builder::new_multi_thread(), locks::replica()),
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),
         Command::Limit { data } => limits(&data),

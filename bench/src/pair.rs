@@ -85,7 +85,7 @@ async fn print_rows(options: &Options, station: Station, plans: &[&Plan]) -> Res
 }
 
 /// The lower quartile, the median and the upper quartile. `figures` must not be empty.
-fn quartiles(mut figures: Vec<f64>) -> [f64; 3] {
+pub(crate) fn quartiles(mut figures: Vec<f64>) -> [f64; 3] {
     figures.sort_by(f64::total_cmp);
     [1, 2, 3].map(|quarter| figures[((figures.len() - 1) * quarter + 2) / 4])
 }

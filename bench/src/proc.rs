@@ -79,6 +79,13 @@ fn sectors_written(stat: &str) -> Option<u64> {
     stat.split_whitespace().nth(6)?.parse().ok()
 }
 
+/// The TCP packets with data that all processes of this machine have sent so far.
+pub(crate) fn tcp_packets() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/net/netstat").ok()?;
+    let mut rows = text.lines().filter(|it| it.starts_with("TcpExt:")).map(|it| it.split(' '));
+    rows.next()?.zip(rows.next()?).find(|it| it.0 == "TCPOrigDataSent")?.1.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

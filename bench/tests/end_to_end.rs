@@ -188,3 +188,22 @@ fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
     let figures: Vec<f64> = table.lines().skip(1).map(figure).collect();
     assert!(figures[..6].iter().all(|figure| *figure > 0.0) && figures[6..] == [0.0], "{table}");
 }
+
+#[test]
+fn a_lock_and_its_release_take_two_log_entries_beside_postgres() {
+    let folder = tempfile::tempdir().unwrap();
+    let output = run(folder.path(), &["locks", "--rounds=1", "--run-ms=200", "--data=data"]);
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(table.matches("x (").count(), 15, "{table}");
+    let of_64_callers = table.lines().filter(|it| it.contains("app.lock")).nth(3).unwrap();
+    let entries: f64 = of_64_callers.split_whitespace().nth_back(4).unwrap().parse().unwrap();
+    assert_eq!(entries.round(), 2.0, "{table}");
+}
+
+#[test]
+fn a_fleet_keeps_its_sessions_when_a_crowd_arrives() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = "overload --clients 20 --stay 1 --settle 0 --heartbeat-ms 200 --data data";
+    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    assert!(String::from_utf8_lossy(&output.stdout).ends_with("\n0 of 20 earlier sessions lost\n"));
+}

@@ -15,6 +15,7 @@ pub struct Postgres {
     server: Option<ChildProcess>,
     folder: TempDir,
     port: u16,
+    syncs: bool,
 }
 
 /// The folder in `POSTGRES_BIN`, or else that of Debian's package.
@@ -32,17 +33,46 @@ fn programs() -> PathBuf {
 }
 
 impl Postgres {
+    /// A server that never syncs its files.
     pub async fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        Self::unstarted(&std::env::temp_dir(), false).initialized().await
+    }
+
+    /// A server with the default durability, in a new folder below `parent`.
+    pub async fn durable_in(parent: &Path) -> Self {
+        Self::unstarted(parent, true).initialized().await
+    }
+
+    /// Starts a standby. From now on, each commit of this server waits for the standby's disk.
+    pub async fn add_synchronous_standby(&self) -> Self {
+        let standby = Self::unstarted(self.folder().parent().unwrap(), self.syncs);
+        let options = ["--write-recovery-conf", "--checkpoint=fast", "--dbname", &self.url()];
+        let standby = standby.filled_by("pg_basebackup", &options).await;
+        self.execute("ALTER SYSTEM SET synchronous_standby_names = '*'");
+        self.execute("SELECT pg_reload_conf()");
+        let state = || self.value("SELECT sync_state FROM pg_stat_replication");
+        until("the standby is synchronous", || state() == "sync").await;
+        standby
+    }
+
+    fn unstarted(parent: &Path, syncs: bool) -> Self {
+        let folder = tempfile::tempdir_in(parent).unwrap();
         if folder.path().metadata().unwrap().uid() == 0 {
             chown(&folder, Some(UNPRIVILEGED), None).unwrap();
         }
-        let mut postgres = Self { server: None, folder, port: free_port() };
-        let options = ["--auth=trust", "--username=postgres", "--no-sync", "--locale=C"];
-        let made = postgres.command("initdb").args(options).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-        postgres.start().await;
-        postgres
+        Self { server: None, folder, port: free_port(), syncs }
+    }
+
+    async fn initialized(self) -> Self {
+        self.filled_by("initdb", &["--auth=trust", "--username=postgres", "--locale=C"]).await
+    }
+
+    async fn filled_by(mut self, program: &str, options: &[&str]) -> Self {
+        let made = self.command(program).arg("--no-sync").args(options).output();
+        let folder = self.folder().display();
+        assert!(made.as_ref().is_ok_and(|it| it.status.success()), "in {folder}: {made:?}");
+        self.start().await;
+        self
     }
 
     /// A command that runs as the server's user, in its folder.
@@ -62,7 +92,8 @@ impl Postgres {
 
     pub async fn start(&mut self) {
         let mut command = self.command("postgres");
-        command.args(["-F", "-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
+        command.args(["-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
+        command.args((!self.syncs).then_some("-F"));
         self.server = Some(ChildProcess::with_log(&mut command, &self.folder.path().join("log")));
         until("PostgreSQL answers", || self.psql("SELECT")).await;
     }

@@ -1,28 +1,70 @@
-//! quorate is *etcd as a crate*. Your own processes form a Raft group and share a strongly consistent, watchable
-//! key-value state, with leases, locks, leader election and live configuration. There is no server to run.
+//! quorate is *etcd as a crate*. It gives a service leader election, locks and live configuration,
+//! with no server to run. Your own processes form a Raft group and share a strongly consistent,
+//! watchable key-value state.
 //!
-//! - [`App`] runs a service in a group with one call. Begin here.
-//! - [`Replica`] is one of the identical processes of a service. The replicas find each other, and run a group by
-//!   themselves, with the options in [`Autopilot`].
-//! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or with [`NodeOptions`]
-//!   loaded from a file or the environment.
-//! - [`Client`] sends requests to a group, in this process or remote. [`client`] has the types of these requests.
+//! Begin with [`App`], which runs a service in its group:
+//!
+//! ```no_run
+//! use quorate::{App, Result};
+//!
+//! async fn service(app: App) -> Result<()> {
+//!     let batch = app.config("batch", 100).await?; // reloads in all processes
+//!     app.spawn_leader("relay", batch, async |batch, lead| {
+//!         println!("leading with token {}, in batches of {}", lead.token(), batch.get());
+//!         lead.stop_requested().await; // your work, in one process at a time
+//!         std::io::Result::Ok(())
+//!     });
+//!     app.stopping().await; // your server, whose handlers can call `app.lock`
+//!     Ok(())
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<()> {
+//!     App::from_env("billing")?.stop_on_signals().run(service).await
+//! }
+//! ```
+//!
+//! With `QUORATE_SOLO=true` this program runs alone. In production, run it as several *replicas*,
+//! and give all of them the same two variables:
+//!
+//! - `QUORATE_ANCHOR` names the [*anchor*](_docs::anchor), two small objects in PostgreSQL or
+//!   Kubernetes. With it the replicas find each other, and recover even when all of them are lost.
+//!   Add the crate `quorate-anchors`, and call [`AppBuilder::anchors`] before `run`.
+//! - `QUORATE_SECRET` is the [*secret*](_docs::tls), which encrypts the traffic and shuts other
+//!   processes out. Enable the feature `tls`. The command `quorate secret` prints a new secret.
+//!
+//! Continue with the [tutorial](_docs::tutorial), [A service](_docs::service) or
+//! [An existing service](_docs::existing).
+//!
+//! # What a service uses
+//!
+//! - [`recipes`] has locks, elections, shards, jobs, configuration, service discovery and more.
+//! - [`Client`], from [`App::client`], reads and writes keys. [`client`] has its requests.
 //! - [`Watch`] yields changes of keys. [`Map`] is a key prefix with values of one type.
-//! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
-//! - [`recipes`] has locks, leader election, shards, jobs, shared configuration, service discovery and more.
-#![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
+//! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
+//! - [`limits`] lists the limits of keys, values and requests.
 #![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test.")]
+//!
+//! # What `App` is built on
+//!
+//! - [`Replica`] is one of the identical processes of a service. The replicas run a group by
+//!   themselves, with the options in [`Autopilot`].
+//! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or
+//!   with [`NodeOptions`] loaded from a file or the environment.
+//! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
+//!
+//! # What an operator uses
+//!
+#![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
 //! - [`auth`] has users, roles and permissions.
 //! - [`Status`], [`Health`] and [`GroupEvent`] show an operator the condition of a member and its group.
 //! - [`Backup`] inspects and restores the backups that [`Node::backup`] writes.
-//! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
-//! - [`limits`] lists the limits of keys, values and requests.
 //!
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
 //!
-//! The [README](_docs::readme) has a first program. Continue with the [tutorial](_docs::tutorial),
-//! [A service](_docs::service) and the [guide to the API](_docs::api). [Building](_docs::building) lists
-//! the cargo features.
+//! The [README](_docs::readme) says when to use something else, and the
+//! [guide to the API](_docs::api) explains the requests. [Building](_docs::building) lists the
+//! cargo features.
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 // A build without the feature `node` uses only the client's half of the shared modules.
 #![cfg_attr(not(all(feature = "node", unix)), allow(dead_code, unused_imports))]

@@ -107,7 +107,8 @@ impl Autopilot {
     }
 
     /// Finds the replicas through an [anchor](crate::_docs::anchor). Any number of replicas then
-    /// works, and they recover from any loss by themselves. Their first start takes one permit.
+    /// works, and they recover by themselves even when all of them are lost. Their first start
+    /// takes one permit.
     ///
     /// **To give a running group an anchor, use [`with_anchor`](Self::with_anchor) first.**
     pub fn anchor(anchor: impl Anchor) -> Self {

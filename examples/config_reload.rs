@@ -1,7 +1,7 @@
 //! An operator changes the limits of a service while it runs.
 //!
-//! `cargo run --example config_reload` starts a group with one member in a temporary folder, a service in the same
-//! process, and an operator that connects over TCP. It ends after three valid and three invalid changes.
+//! `cargo run --example config_reload` runs a service alone, in a temporary folder, and also plays
+//! its operator. It ends after three valid and three invalid changes.
 //!
 //! What it shows: each change reaches the service without a restart, a read of the settings does not wait, an invalid
 //! value has no effect even at a restart, and a rollback brings an earlier value back.
@@ -9,7 +9,7 @@
 #![allow(clippy::print_stdout)] // an example prints what it does
 
 use quorate::recipes::Config;
-use quorate::{Client, Node, Result};
+use quorate::{App, NodeOptions, Result};
 use serde::{Deserialize, Serialize};
 
 /// Stored as JSON, so that an operator can read and edit it.
@@ -28,13 +28,20 @@ const FALLBACK: Limits = Limits { requests_per_second: 100, burst: 20 };
 #[tokio::main]
 async fn main() -> Result<()> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
-    let mut limits = open(&node.client()).await?;
+    // A real service calls `App::from_env`, so that its deployment chooses these options.
+    let mut options = NodeOptions::default();
+    options.solo = true;
+    options.data_dir = Some(folder.path().into());
+    App::from_options("api", options)?.run(service).await
+}
+
+async fn service(app: App) -> Result<()> {
+    let mut limits = open(&app).await?;
     assert_eq!(*limits.get(), FALLBACK);
     println!("the service begins with {:?}", limits.get());
 
-    let address = node.local_address().expect("it listens").to_string();
-    let operator = Client::connect([address]).await?;
+    // An operator would write these values with the command `quorate`.
+    let operator = app.client();
     for (wanted, mistake) in [(200, r#""many""#), (300, "0"), (400, "400,")] {
         assert!(!is_served(&limits, wanted));
         let good = format!(r#"{{"requests_per_second":{wanted}}}"#);
@@ -46,7 +53,7 @@ async fn main() -> Result<()> {
 
         operator.put(KEY, format!(r#"{{"requests_per_second":{mistake}}}"#)).await?;
         // The running service keeps its last good value, and a process that starts now takes the same one.
-        let newcomer = open(&node.client()).await?;
+        let newcomer = open(&app).await?;
         assert_eq!(newcomer.get(), changed);
         let mistake = newcomer.last_error().expect("it is refused");
         assert_eq!(limits.get(), changed);
@@ -61,15 +68,15 @@ async fn main() -> Result<()> {
     assert_eq!(*limits.changed().await?, FALLBACK);
     assert!(limits.last_error().is_none());
     println!("the service ends with   {:?}", limits.get());
-    node.shutdown().await
+    Ok(())
 }
 
-async fn open(client: &Client) -> Result<Config<Limits>> {
+async fn open(app: &App) -> Result<Config<Limits>> {
     let check = |limits: &Limits| match limits.requests_per_second {
         0 => Err("no request would be served"),
         _ => Ok(()),
     };
-    client.config_with(KEY, FALLBACK).validate(check).await
+    app.config(KEY, FALLBACK).validate(check).await
 }
 
 /// Called for each request: it reads the current settings, without waiting.

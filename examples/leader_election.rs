@@ -13,13 +13,13 @@
 
 #![allow(clippy::print_stdout)] // an example prints what it does
 
+use futures::future::try_join_all;
 use quorate::recipes::Leadership;
-use quorate::{Client, Node, Op, Reason, Result};
+use quorate::{App, AppBuilder, NodeOptions, Op, Owner, Reason, Result};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const ADDRESSES: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
@@ -45,101 +45,110 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 // ---------------------------------------------------------------------------------------- one of three processes
 
-/// Runs a member of the group, which is also a candidate.
+/// Runs a member of the group, which is also a candidate, until Ctrl-C.
 async fn one_of_three(folder: &Path, address: &str) -> Result<()> {
-    println!("{address}: waits for the others");
-    let node = Node::builder(folder).listen(address).form(ADDRESSES).await?;
-    node.ready().await?;
-    println!("{address}: waits for the leadership");
-    let client = node.client();
-    let session = client.session(TTL).await?;
-    let election = session.election("scheduler");
-    let leading = election.run_as_leader(address, async |leadership| {
-        println!("{address}: leads with token {}", leadership.token());
-        loop {
-            match run_a_job(&client, &leadership, address).await {
-                Ok(true) => println!("{address}: ran a job"),
-                Ok(false) => println!("{address}: was refused"), // it has lost the leadership, and will be told soon
-                // For example, the group is electing a new Raft leader.
-                Err(error) if error.is_retryable() => println!("{address}: goes on after {error}"),
-                Err(error) => return Err(error),
-            }
-            sleep(Duration::from_secs(1)).await;
+    let service = async |app: App| -> Result<()> {
+        println!("{address}: waits for the others");
+        app.ready().await?;
+        println!("{address}: waits for the leadership");
+        app.spawn_leader("scheduler", app.clone(), schedule);
+        app.stopping().await;
+        Ok(())
+    };
+    member(folder, address, &ADDRESSES.map(String::from))?.stop_on_signals().run(service).await
+}
+
+/// Runs in one process at a time. If it fails, another process takes over.
+async fn schedule(app: App, leadership: Arc<Leadership>) -> Result<()> {
+    let address = app.address();
+    println!("{address}: leads with token {}", leadership.token());
+    while !leadership.is_stop_requested() {
+        match run_a_job(&app, &leadership).await {
+            Ok(true) => println!("{address}: ran a job"),
+            // This process has lost the leadership, and `App` will soon end the work.
+            Ok(false) => println!("{address}: was refused"),
+            // For example, the group is electing a new Raft leader.
+            Err(error) if error.is_retryable() => println!("{address}: goes on after {error}"),
+            Err(error) => return Err(error),
         }
-    });
-    leading.await
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
 }
 
 /// The group accepts this write only from the current leader.
-async fn run_a_job(client: &Client, leadership: &Leadership, name: &str) -> Result<bool> {
-    let mark = Op::put("scheduler/last-run-by", name.to_owned());
-    Ok(client.txn().when(leadership.held()).then(mark).await?.succeeded)
+async fn run_a_job(app: &App, leadership: &Leadership) -> Result<bool> {
+    let mark = Op::put("scheduler/last-run-by", app.address().to_owned());
+    Ok(app.client().txn().when(leadership.held()).then(mark).await?.succeeded)
+}
+
+/// A real service calls `App::from_env`, so that its deployment chooses these options.
+fn member(folder: &Path, address: &str, founders: &[String]) -> Result<AppBuilder> {
+    let mut options = NodeOptions::default();
+    options.data_dir = Some(folder.into());
+    options.listen = Some(address.into());
+    options.form = founders.into();
+    Ok(App::from_options("scheduler", options)?.address(address).time_to_live(TTL))
 }
 
 // --------------------------------------------------------------------------------- three members in this process
 
 async fn all_in_one() -> Result<()> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let nodes = three_members(folder.path()).await?;
-    let last = Arc::new(AtomicU64::new(0));
-    let mut candidates = JoinSet::new();
-    for node in &nodes {
-        candidates.spawn(lead_once(
-            node.client(),
-            format!("node-{}", node.id()),
-            Arc::clone(&last),
-        ));
+    let apps = three_members(folder.path()).await?;
+    let last = AtomicU64::new(0);
+    try_join_all(apps.iter().map(|app| lead_once(app, &last))).await?;
+    // The whole group stops here, so the sessions end first, while it has a majority.
+    for app in &apps {
+        app.session().await?.close().await?;
     }
-    while let Some(result) = candidates.join_next().await {
-        result.expect("no candidate panics")?;
-    }
-    for node in nodes {
-        node.shutdown().await?;
-    }
+    try_join_all(apps.iter().map(App::shutdown)).await?;
     println!("three leaders, one after the other");
     Ok(())
 }
 
 /// Waits until it leads, writes, and resigns. `last` is the token of the previous leader.
-async fn lead_once(client: Client, name: String, last: Arc<AtomicU64>) -> Result<()> {
-    let session = client.session(TTL).await?;
-    let election = session.election("scheduler");
-    let leadership = election.campaign(&name).await?;
+async fn lead_once(app: &App, last: &AtomicU64) -> Result<()> {
+    let name = app.address();
+    // Unlike `spawn_leader`, `campaign` leaves the work to its caller.
+    let leadership = app.campaign("scheduler").await?;
     let token = leadership.token();
     println!("{name}: leads with token {token}");
     let before = last.swap(token.get(), Ordering::SeqCst);
     assert!(before < token.get(), "every leader has a larger token than all before it");
-    assert!(run_a_job(&client, &leadership, &name).await?, "it leads, so it may write");
-    let leader = election.leader().await?.expect("this candidate leads");
-    assert_eq!((&leader.name, leader.token), (&name, token));
+    assert!(run_a_job(app, &leadership).await?, "it leads, so it may write");
+    assert!(matches!(app.find_leader("scheduler").await?, Owner::Here(_)));
+
     let stale = leadership.held();
-    leadership.resign().await?;
-    let late = client.txn().when(stale).then(Op::put("scheduler/late", name.clone())).await?;
+    drop(leadership); // resigns in the background
+    let client = app.client();
+    while client.election_leader("scheduler").await?.is_some_and(|it| it.token == token) {
+        sleep(Duration::from_millis(10)).await;
+    }
+    let late = client.txn().when(stale).then(Op::put("scheduler/late", name.to_owned())).await?;
     assert!(!late.succeeded, "it led, so it may not write any more");
     println!("{name}: has resigned, and a late write of it was refused");
     Ok(())
 }
 
-/// Starts three members on free ports.
-async fn three_members(folder: &Path) -> Result<Vec<Node>> {
+/// Starts three members on free ports, and waits for their group.
+async fn three_members(folder: &Path) -> Result<Vec<App>> {
     loop {
-        let addresses = (0..3).map(|_| free_address().expect("a port is free")).collect::<Vec<_>>();
-        let mut founding = JoinSet::new();
+        let addresses = [(); 3].map(|()| free_address().expect("a port is free"));
+        let mut apps = Vec::new();
         for address in &addresses {
             let data = folder.join(address.replace(':', "-"));
-            let builder = Node::builder(data).listen(address).heartbeat(Duration::from_millis(50));
-            founding.spawn(builder.form(addresses.clone()));
+            apps.push(member(&data, address, &addresses)?.start().await?);
         }
-        let mut nodes = Vec::new();
-        while let Some(formed) = founding.join_next().await {
-            match formed.expect("no founder panics") {
-                // Another process has taken the port. Start all members again, because the other two wait for this one.
-                Err(error) if matches!(error.reason(), Reason::BadAddress { .. }) => break,
-                formed => nodes.push(formed?),
+        if try_join_all(apps.iter().map(App::ready)).await.is_ok() {
+            return Ok(apps);
+        }
+        for app in apps {
+            match app.shutdown().await {
+                // Another process has taken the port, so all members start again.
+                Err(error) if matches!(error.reason(), Reason::BadAddress { .. }) => {}
+                stopped => stopped?,
             }
-        }
-        if nodes.len() == addresses.len() {
-            return Ok(nodes);
         }
     }
 }

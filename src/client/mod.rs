@@ -109,8 +109,9 @@ use watch::handle::WatchMultiplexer;
 
 /// A handle to a group. It is cheap to clone.
 ///
-/// `Node::client` returns a client that calls its node directly, without a socket. [`Client::connect`] connects to a
-/// group from any other process. Both behave the same.
+/// A service gets its client from `App::client`. `Node::client` returns a client that calls its
+/// node directly, without a socket. [`Client::connect`] connects to a group from any other process.
+/// All behave the same.
 ///
 /// ```
 /// # #[tokio::main]
@@ -123,6 +124,46 @@ use watch::handle::WatchMultiplexer;
 /// assert_eq!(jobs.count, 1);
 /// # Ok(()) }
 /// ```
+///
+/// # Methods by task
+///
+/// - **Most services need:** [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete),
+///   [`range`](Self::range), [`watch`](Self::watch), [`map`](Self::map),
+///   [`transact`](Self::transact).
+/// - **Write under a condition:** [`put_if_absent`](Self::put_if_absent),
+///   [`update_if`](Self::update_if), [`delete_if`](Self::delete_if), [`txn`](Self::txn).
+/// - **Wait until an anchor has saved a write:** [`saved`](Self::saved), [`saving`](Self::saving).
+/// - **Connect, or derive a client:** [`connect`](Self::connect), [`builder`](Self::builder),
+///   [`namespace`](Self::namespace), [`namespace_prefix`](Self::namespace_prefix),
+///   [`concurrency`](Self::concurrency).
+/// - **Configuration:** [`config`](Self::config), [`config_with`](Self::config_with),
+///   [`config_uses`](Self::config_uses).
+/// - **Sessions, for locks and elections:** [`session`](Self::session),
+///   [`force_out`](Self::force_out), [`clear_up`](Self::clear_up).
+/// - **Leaders and shards:** [`election_leader`](Self::election_leader),
+///   [`election_view`](Self::election_view), [`ask_to_step_down`](Self::ask_to_step_down),
+///   [`shard_owners`](Self::shard_owners), [`shard_status`](Self::shard_status).
+/// - **Jobs:** [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now),
+///   [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job).
+/// - **Other recipes:** [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue),
+///   [`mirror`](Self::mirror), [`discover`](Self::discover),
+///   [`discover_or_all`](Self::discover_or_all).
+/// - **Leases without a session:** [`lease_grant`](Self::lease_grant),
+///   [`lease_keep_alive`](Self::lease_keep_alive), [`lease_revoke`](Self::lease_revoke),
+///   [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list).
+/// - **History:** [`versions`](Self::versions), [`compact`](Self::compact).
+/// - **Monitor the group:** [`status`](Self::status), [`anchor_status`](Self::anchor_status),
+///   [`autopilot_status`](Self::autopilot_status), [`recent_events`](Self::recent_events),
+///   [`group_name`](Self::group_name), and `metrics` with the feature of that name.
+/// - **Members:** [`members`](Self::members), [`promote_member`](Self::promote_member),
+///   [`replace_member`](Self::replace_member), [`remove_member`](Self::remove_member),
+///   [`move_leader`](Self::move_leader).
+/// - **Backup and recovery:** [`backup`](Self::backup), [`refound`](Self::refound).
+/// - **Users and roles:** [`auth`](Self::auth).
+/// - **Write your own recipe:** [`spawn`](Self::spawn), [`run_blocking`](Self::run_blocking),
+///   [`sleep`](Self::sleep), [`system_time`](Self::system_time), [`warn`](Self::warn),
+///   [`ended`](Self::ended), [`is_final`](Self::is_final), [`is_forked`](Self::is_forked),
+///   [`has_stale_watches`](Self::has_stale_watches).
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ForkSafe<Shared>>,

@@ -1,4 +1,4 @@
-//! The examples in the help of each command, and the completions for shells.
+//! The groups of commands and the examples in the help, and the completions for shells.
 //!
 //! `examples.txt` has one example in each line. The help of a command shows the lines that begin with its name.
 
@@ -8,6 +8,18 @@ use clap::Command;
 use clap_complete::Shell;
 
 const EXAMPLES: &str = include_str!("examples.txt");
+
+/// The commands by task, the most needed first.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Most services need", &["secret", "status", "config", "elections", "locks"]),
+    ("Monitoring", &["health", "events", "ui", "check"]),
+    ("Backup and recovery", &["backup", "inspect", "restore", "anchor", "refound", "recover"]),
+    ("Work and leases", &["jobs", "shards", "leases", "lock", "elect"]),
+    ("Keys", &["get", "put", "delete", "watch", "txn", "export", "import", "compact"]),
+    ("Members", &["serve", "members", "promote", "replace", "remove", "move-leader"]),
+    ("Users and roles", &["user", "role", "auth"]),
+    ("Shell", &["completions"]),
+];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Completions {
@@ -27,8 +39,33 @@ pub(crate) fn completions(
     out.raw(script)
 }
 
+/// Adds the examples, and lists the commands in their groups.
+///
+/// clap has only one heading for all commands. So this hides them from its list, and writes the
+/// groups into the template.
+pub(crate) fn with_help(root: Command) -> Command {
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let name = command.get_name();
+            let about = command.get_about().unwrap_or_default();
+            template += &format!("  {literal}{name:11}{literal:#}  {about}");
+            template.extend(command.get_visible_aliases().map(|it| format!(" [alias: {it}]")));
+            template += "\n";
+        }
+    }
+    template += "\n`quorate help <COMMAND>` explains a command.\n\n{all-args}{after-help}";
+    with_examples(root, "")
+        .mut_subcommands(|command| command.hide(true))
+        .override_usage("quorate [OPTIONS] <COMMAND>")
+        .help_template(template)
+}
+
 /// Adds their examples to all commands below `parent`. `path` has the words up to `parent`, each followed by a space.
-pub(crate) fn with_examples(parent: Command, path: &str) -> Command {
+fn with_examples(parent: Command, path: &str) -> Command {
     parent.mut_subcommands(|command| {
         let path = format!("{path}{} ", command.get_name());
         let own = EXAMPLES.lines().filter(|line| format!("{line} ").starts_with(&path));
@@ -46,6 +83,15 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
+    fn grouped_names() -> Vec<&'static str> {
+        GROUPS.iter().flat_map(|(_, names)| *names).copied().collect()
+    }
+
+    fn visible_names(parent: &Command) -> Vec<&str> {
+        let visible = parent.get_subcommands().filter(|it| !it.is_hide_set());
+        visible.map(Command::get_name).filter(|name| *name != "help").collect()
+    }
+
     /// The help of a command and of all below it. Only the first one has the common options.
     fn sections(command: &Command, path: &str) -> String {
         let is_first = path == "quorate";
@@ -62,8 +108,8 @@ mod tests {
             .to_string();
         let help: String =
             help.trim_end().lines().map(|it| format!("{}\n", it.trim_end())).collect();
-        let below =
-            command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help");
+        let names = if is_first { grouped_names() } else { visible_names(command) };
+        let below = names.iter().map(|name| command.find_subcommand(name).unwrap());
         let below: String =
             below.map(|it| sections(it, &format!("{path} {}", it.get_name()))).collect();
         assert!(help.contains(&format!("Examples:\n  {path}")), "no example in: {help}");
@@ -71,8 +117,18 @@ mod tests {
     }
 
     #[test]
+    fn each_command_is_in_exactly_one_group() {
+        let root = crate::Arguments::command();
+        let mut visible = visible_names(&root);
+        let mut grouped = grouped_names();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+    }
+
+    #[test]
     fn the_reference_has_the_help_of_each_command() {
-        let mut command = with_examples(crate::Arguments::command(), "");
+        let mut command = with_help(crate::Arguments::command());
         command.build();
         let head =
             "# All commands\n\n`make commands` writes this page from the help of `quorate`.\n";

@@ -296,7 +296,7 @@ fn hint_status(failure: Failure) -> Failure {
 }
 
 fn main() -> ExitCode {
-    let matches = help::with_examples(Arguments::command(), "").get_matches();
+    let matches = help::with_help(Arguments::command()).get_matches();
     let Arguments { command, json, write_out, connection } =
         Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let out = Output::new(json || write_out == Some(etcdctl::Format::Json));

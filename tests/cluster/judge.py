@@ -1,8 +1,13 @@
 """Turns the observer's record into figures, and names the expectations that they break."""
 import re
+import sys
 from dataclasses import dataclass
 from datetime import datetime
-from itertools import combinations, pairwise
+from itertools import pairwise
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from two_leaders import Term, overlaps
 
 TERM_BEGINS = "counts now"
 TERM_ENDS = re.compile(r": stopping$|a session is lost|a leadership is lost")
@@ -21,15 +26,6 @@ class Step:
     revision: int
     value: int
     created: int  # the revision that created the key
-
-
-@dataclass
-class Term:
-    """The time in which a process has led, or in which a group has counted."""
-
-    holder: str
-    began: float
-    ended: float
 
 
 def terms_in(log, holder, last_alive):
@@ -63,13 +59,6 @@ def terms_of_groups(steps):
         terms[-1].ended = step.at
         previous = step
     return terms
-
-
-def overlaps(terms):
-    """Yields the seconds and the holders of each pair of terms that overlap."""
-    for early, late in combinations(sorted(terms, key=lambda term: term.began), 2):
-        if late.began < early.ended:
-            yield min(early.ended, late.ended) - late.began, f"{early.holder} and {late.holder}"
 
 
 def has_lost_data(steps):
@@ -126,9 +115,9 @@ def safety(steps, terms, is_counting, keeps_data):
     columns = {"two": "no", "data": "kept" if is_counting else "?"}
     complaints = []
     if found := [*overlaps(terms), *overlaps(terms_of_groups(steps))]:
-        seconds, holders = max(found)
-        columns["two"] = f"{seconds:.3f}s"
-        complaints.append(f"two leaders: {holders}")
+        longest = max(found, key=lambda it: it.seconds)
+        columns["two"] = f"{longest.seconds:.3f}s"
+        complaints.append(f"two leaders: {longest.early.holder} and {longest.late.holder}")
     if steps and not terms:
         columns["two"] = "?"
         complaints.append(f"the counter has run, but no pod has logged `{TERM_BEGINS}`")

@@ -1,9 +1,15 @@
 """Compares what the processes have reported with each other, and with the final state."""
 import bisect
+from dataclasses import dataclass
+
+from two_leaders import Term, overlaps
 
 
-def common(one, other):
-    return max(0, min(one[1], other[1]) - max(one[0], other[0]))
+@dataclass(kw_only=True)
+class ProcessTerm(Term):
+    process: object
+    acts: list[float]
+    deposed: bool
 
 
 def terms_of(processes, finished):
@@ -20,25 +26,25 @@ def terms_of(processes, finished):
                 if span[0] < continued < span[1] < continued + 0.1 and max(acts, default=0) < continued:
                     span = (span[0], continued)
             deposed = token in ends and not (process.ended and ends[token] >= process.ended - 0.01)
-            terms.append(dict(span=span, token=int(token), process=process, acts=acts, deposed=deposed))
-    return sorted(terms, key=lambda term: term["span"])
+            terms.append(ProcessTerm(process.name, *span, int(token), process.stops,
+                                     process=process, acts=acts, deposed=deposed))
+    return sorted(terms, key=lambda term: (term.began, term.ended))
 
 
 def check_election(terms, window, is_excused):
     """The figures of one election in one round. Time in which a holder was stopped is no overlap."""
-    overlap, stale_acts, leaderless, covered = 0, 0, 0, window[0]
+    overlap = sum(it.seconds for it in overlaps(terms) if window[0] <= it.late.began < window[1])
+    stale_acts = 0
+    leaderless = 0
+    covered = window[0]
     for index, new in enumerate(terms):
-        begin, end = new["span"]
-        if window[0] <= begin < window[1]:
-            for old in terms[:index]:
-                both = (begin, min(end, old["span"][1]))
-                stopped = sum(common(both, stop) for stop in old["process"].stops + new["process"].stops)
-                overlap += max(0, both[1] - both[0] - stopped)
-                stale_acts += sum(at > begin for at in old["acts"])
-        if begin < window[1]:
-            leaderless, covered = leaderless + max(0, begin - covered), max(covered, end)
-    deposed = [it for it in terms if it["deposed"] and window[0] <= it["span"][1] < window[1] and not is_excused(it["process"])]
-    successor = min((it["span"][0] - window[0] for it in terms if window[0] <= it["span"][0] < window[1]), default=None)
+        if window[0] <= new.began < window[1]:
+            stale_acts += sum(at > new.began for old in terms[:index] for at in old.acts)
+        if new.began < window[1]:
+            leaderless += max(0, new.began - covered)
+            covered = max(covered, new.ended)
+    deposed = [it for it in terms if it.deposed and window[0] <= it.ended < window[1] and not is_excused(it.process)]
+    successor = min((it.began - window[0] for it in terms if window[0] <= it.began < window[1]), default=None)
     return dict(overlap=overlap, stale_acts=stale_acts, leaderless=leaderless + max(0, window[1] - covered),
                 deposed=len(deposed), successor=successor)
 

@@ -22,4 +22,12 @@ jobs:
           fetch-depth: 0 # the upgrade test builds the newest release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      # The image keeps cargo's downloads in /usr/local/cargo. This file is in the key because it
+      # names the compiler. Without `restore-keys`, old builds cannot pile up in the cache.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target
+          key: cargo-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/run', '.github/workflows/ci.yml') }}
       - run: .ci/run

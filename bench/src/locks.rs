@@ -66,22 +66,28 @@ struct LockFigures {
 
 enum Caller {
     App(App),
-    Database { client: tokio_postgres::Client, take: Statement, release: Statement },
+    Database {
+        client: tokio_postgres::Client,
+        take: Statement,
+        release: Statement,
+        _io: JoinSet<()>,
+    },
 }
 
 impl Caller {
     async fn connect(server: &Postgres, [take, release]: [&str; 2]) -> Result<Self> {
         let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
-        tokio::spawn(connection);
+        let mut _io = JoinSet::new();
+        _io.spawn(async { drop(connection.await) });
         let take = client.prepare(take).await?;
         let release = client.prepare(release).await?;
-        Ok(Self::Database { client, take, release })
+        Ok(Self::Database { client, take, release, _io })
     }
 
     async fn lock_and_release(&self, name: i64) -> Result {
         match self {
             Self::App(app) => app.lock(format!("customer/{name}")).await?.release().await?,
-            Self::Database { client, take, release } => {
+            Self::Database { client, take, release, .. } => {
                 while client.execute(take, &[&name]).await? == 0 {
                     sleep(ROW_PAUSE).await;
                 }

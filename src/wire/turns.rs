@@ -165,7 +165,7 @@ mod tests {
         let [first, second, mut third] = [(); 3].map(|()| {
             let mut task = Box::pin(turns.clone().run(poll_fn(|cx| {
                 wakers.lock().unwrap().push(cx.waker().clone());
-                std::task::Poll::Pending
+                std::task::Poll::<()>::Pending
             })));
             assert!(task.as_mut().now_or_never().is_none());
             task

@@ -19,6 +19,7 @@ use quorate::{Client, KeyRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const CROWD_KEYS: &str = "crowd/";
@@ -118,10 +119,11 @@ async fn has_room_and_no_crowd(addresses: &[String]) -> Result<bool> {
 /// The process of the new clients. It tells its parent how many of them have a session.
 pub(crate) async fn arrivals(count: u32, addresses: Vec<String>) -> Result {
     let served = Arc::new(AtomicU32::new(0));
+    let mut clients = JoinSet::<()>::new();
     for index in 0..count {
         let served = Arc::clone(&served);
         let addresses = addresses.clone();
-        tokio::spawn(async move {
+        clients.spawn(async move {
             loop {
                 _ = hold_session(index, &addresses, &served).await;
                 sleep(SECOND.mul_f64(1.0 + fastrand::f64())).await;

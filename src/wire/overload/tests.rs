@@ -33,3 +33,18 @@ async fn a_crowd_slows_the_accepts_until_it_is_turned_away() {
     assert!(!queue.needs_slow_accepts());
     assert!(queue.admit(&turns).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_waiting_client_gets_the_next_permit() {
+    let queue = NewClients::new();
+    let turns = Turns::new(1);
+    let mut crowd: Vec<_> = (0..ADMITTED_AT_ONCE + 2).map(|_| queue.admit(&turns)).collect();
+    for client in &mut crowd {
+        assert!(poll!(client).is_pending());
+    }
+    let [first, .., older, newest] = &mut crowd[..] else { unreachable!() };
+    assert_eq!(poll!(first), Poll::Ready(true));
+    assert!(poll!(&mut *older).is_pending() && poll!(&mut *newest).is_pending());
+    assert!(poll!(older).is_pending());
+    assert_eq!(poll!(newest), Poll::Ready(true));
+}

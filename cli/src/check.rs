@@ -1,7 +1,7 @@
 //! `check`: measures a disk and the round trips to hosts, and judges them against the heartbeat.
 //!
-//! A follower syncs its log before it answers a heartbeat, so each answer takes a round trip and a sync. Each of the two
-//! is good if it takes at most a quarter of a heartbeat.
+//! A follower syncs its log before it answers entries or a vote, which takes a round trip and a
+//! sync. Each of the two is good if it takes at most a quarter of a heartbeat.
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure, is_denial};

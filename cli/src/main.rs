@@ -61,7 +61,7 @@ use std::process::ExitCode;
 const AFTER_HELP: &str = "Examples:\n  quorate serve --solo --data-dir data\n  quorate put greeting hello\n\n\
     Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
     5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied, \
-    11 condition failed,\n12 in force but not saved.";
+    11 condition failed,\n12 in force but not saved, 13 a process has not taken the value.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
@@ -151,7 +151,7 @@ enum Command {
     /// Switch authentication on or off, get a token, or keep users and roles in a file
     #[command(subcommand)]
     Auth(auth::Action),
-    /// Show the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME, or accept that it has lost data
+    /// Show the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME, end its wait, or accept a loss
     #[command(subcommand)]
     Anchor(anchor::Action),
     /// Write the state of the group into a file

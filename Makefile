@@ -11,35 +11,51 @@ TIMED ?=
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
-	book commands picture release-check workflow oldest
+	book commands picture release-check workflow oldest lints test quick overload
 
-# The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
-OTHER_CRATES = -p quorate-anchors -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
-	-p quorate-example-billing -p quorate-network-faults -p quorate-test-kit -p ticker
-# The same selection for optimized programs, so that they share one build of the library.
-OPTIMIZED = --locked --release $(OTHER_CRATES) --features kubernetes
+# All debug programs. Each command selects the whole workspace and its tests, so that all use the
+# same features and share one build of the library.
+DEBUG_PROGRAMS = cargo build --locked --quiet --workspace --bins --tests
+DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
+# The optimized programs share one build too.
+OPTIMIZED = --locked --release --workspace --exclude quorate --features kubernetes
+
+## Check formatting, lints, all tests, the examples and the documentation (the default)
+verify: lints test
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
-## Check formatting, lints, all tests, the examples and the documentation (the default)
-verify:
+## First part of verify: formatting, clippy and the documentation
+lints:
 	$(TIMED) cargo fmt --all --check
 	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz,kubernetes --all-targets -- -D warnings
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
-	$(TIMED) cargo test --locked
-	$(TIMED) cargo test --locked $(OTHER_CRATES)
-	for example in quickstart leader_election distributed_lock config_reload config_layers remote_client service_discovery \
-			transactions typed_map replicas shards jobs semaphore migration; do \
-		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
-	done
-	cargo build --locked --quiet --example first_program
-	tests/first-program $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/examples/first_program
-	cargo run --locked --quiet --example takeover -- 1 > target/takeover.log
-	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
-	$(or $(CARGO_TARGET_DIR),target)/debug/quorate-example-balance > target/balance.log
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
+
+## Second part of verify: the tests of all crates, and the examples
+test:
+	$(TIMED) cargo test --locked --workspace
+	for example in quickstart leader_election distributed_lock config_reload config_layers remote_client service_discovery \
+			transactions typed_map replicas shards jobs semaphore migration; do \
+		$(DEBUG)/examples/$$example > target/$$example.log || exit 1; \
+	done
+	tests/first-program $(DEBUG)/examples/first_program
+	$(DEBUG)/examples/takeover 1 > target/takeover.log
+	$(DEBUG_PROGRAMS)
+	$(DEBUG)/quorate-example-balance > target/balance.log
+	python3 -B tests/two_leaders_test.py
+
+BASE ?= HEAD
+# The top-level modules of the library that differ from BASE, as filters for its unit tests.
+CHANGED = $(shell git diff --name-only $(BASE) -- 'src/*.rs' | sed -E 's,^src/([a-z_]+).*,\1::,' | sort -u)
+## Check formatting and the repository's rules, and run the unit tests of the modules that differ from BASE
+quick:
+	cargo fmt --all --check
+	cargo test --locked --workspace --lib --test tidy --no-run
+	cargo test --locked --workspace --quiet --test tidy
+	cargo test --locked --workspace --quiet --lib -- $(CHANGED)
 
 ## List the targets
 help:
@@ -58,11 +74,11 @@ book:
 
 ## Write docs/commands.md from the help of the command line
 commands:
-	WRITE_PAGE=1 cargo test --locked $(OTHER_CRATES) --bin quorate the_reference
+	WRITE_PAGE=1 cargo test --locked --workspace --bin quorate the_reference
 
 ## Draw docs/takeover.svg from a run of the tutorial's service
 picture:
-	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	$(DEBUG_PROGRAMS)
 	python3 -B examples/tutorial/picture.py $(or $(CARGO_TARGET_DIR),target)/debug/ticker docs/takeover.svg
 
 ## Check the workflow for GitHub (needs actionlint)
@@ -75,7 +91,7 @@ thorough:
 
 ## Hold three replicas through ten minutes of a table lock, and of a missing standby (needs PostgreSQL)
 stalls:
-	THOROUGH=1 cargo test --locked $(OTHER_CRATES) --test postgres eight_backends -- --nocapture
+	THOROUGH=1 cargo test --locked --workspace --test postgres eight_backends -- --nocapture
 
 ## Measure the start of a group of `quorate::testing`, a failover in it, and 200 of them at once
 test-groups:
@@ -99,6 +115,11 @@ size:
 fleet:
 	cargo build $(OPTIMIZED) --bin quorate-bench
 	$(or $(CARGO_TARGET_DIR),target)/release/quorate-bench fleet --clients 10000 --idle 600 --peers none
+
+## Send half as many clients again to a group that is full (needs root)
+overload:
+	cargo build $(OPTIMIZED) --bin quorate-bench
+	$(or $(CARGO_TARGET_DIR),target)/release/quorate-bench overload --heartbeat-ms 200 --clients 4000 --member-cpu 9
 
 ## Compile with the oldest supported Rust, and for Windows and macOS (needs rustup or micromamba)
 platforms:
@@ -139,7 +160,7 @@ CONSUMERS = target/etcd-consumers
 ETCD_PROGRAM = $(or $(CARGO_TARGET_DIR),target)/debug/quorate-etcd
 ## Build quorate-etcd for the targets that run it
 etcd-program:
-	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	$(DEBUG_PROGRAMS)
 
 # A folder with kubeadm, kubectl and the programs of the control plane. By default, micromamba installs them.
 KUBERNETES_BIN ?= $(CONSUMERS)/kubernetes/bin
@@ -200,7 +221,10 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--features sim --test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000
-## Simulate thousands of seeds of each scenario, as required before a release
+# The 15,000 seeds of `release-check`.
+RELEASE_RUNS = general:300 takeover:1000 exits:300 versions:500 auth:400 transact:200 \
+	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000
+## Simulate thousands of seeds of each scenario
 sim-long:
 	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done
 
@@ -217,7 +241,7 @@ network:
 # This uses the debug build, which `make verify` has already made.
 ## Run the three network faults that look most like the exit of a process
 network-worst:
-	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	$(DEBUG_PROGRAMS)
 	$(subst /release/,/debug/,$(NETWORK)) --ttl $(TTL) --rounds 2 --roles l,hl proxy:1@mesh c-proxy:7@mesh c-reset-in:7
 
 ROUNDS ?= 20
@@ -239,7 +263,7 @@ takeover:
 # `tests/replicas/run --help` explains the scenarios. The number after a colon is the number of rounds.
 UPDATES ?= 34
 REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$(UPDATES))) \
-	ready:5 kill:10 stop:10 scale:2 exchange:10 lost:100
+	ready:5 kill:10 stop:30 scale:2 exchange:10 lost:100
 ## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)
 replicas:
 	cargo build --locked --quiet --release --example replicas

@@ -39,7 +39,7 @@ pub(crate) struct Options {
     data: PathBuf,
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The measured time for each row, kind of lock and round.
+    /// For how many milliseconds each kind of lock runs, for each load and round.
     #[arg(long, default_value_t = 1000)]
     run_ms: u64,
 }
@@ -192,6 +192,7 @@ const KINDS: [&str; 5] = [
 pub(crate) async fn locks(options: Options) -> Result {
     std::fs::create_dir_all(&options.data)?;
     let folder = tempfile::tempdir_in(&options.data)?;
+    let mut anchor = Postgres::durable_in(&options.data).await;
     let mut alone = Postgres::durable_in(&options.data).await;
     let mut primary = Postgres::durable_in(&options.data).await;
     let mut standby = primary.add_synchronous_standby().await;
@@ -199,7 +200,7 @@ pub(crate) async fn locks(options: Options) -> Result {
     primary.execute(TABLE);
     // Otherwise the kernel would write the new databases to the disk during the rounds.
     rustix::fs::syncfs(std::fs::File::open(&options.data)?)?;
-    let mut replicas = start_replicas(folder.path(), &alone).await?;
+    let mut replicas = start_replicas(folder.path(), &anchor).await?;
     println!("PostgreSQL {}", alone.value("SHOW server_version"));
     for (callers, names) in [(1, 1), (64, 64), (16, 1)] {
         let load = LockLoad { callers, names, run_ms: options.run_ms };
@@ -221,7 +222,7 @@ pub(crate) async fn locks(options: Options) -> Result {
     for replica in replicas {
         replica.kill().await?;
     }
-    for server in [&mut alone, &mut primary, &mut standby] {
+    for server in [&mut anchor, &mut alone, &mut primary, &mut standby] {
         server.stop().await;
     }
     Ok(())

@@ -182,7 +182,8 @@ impl App {
     #[boxed]
     async fn until_sessions_are_refused(&self) {
         self.stopping().await;
-        let drains = !self.0.settings.owns_main && self.0.failure.get().is_none();
+        let is_over = self.0.failure.get().is_some() || *self.0.is_closing.borrow();
+        let drains = !self.0.settings.owns_main && !is_over;
         if drains || self.is_served() {
             self.client().sleep(LAST_SESSION_TIME).await;
         }

@@ -214,7 +214,8 @@ async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
     saving
 }
 
-/// A supervisor may kill the process before its work has stopped, and a busy group saves late.
+/// Starts a save to the anchor now. A busy group delays its saves, and Kubernetes or systemd may
+/// kill the process before its work has stopped.
 fn save_in_background(participant: &Participant) -> Option<Task> {
     let Participant::Replica(replica) = participant else { return None };
     let client = replica.client();

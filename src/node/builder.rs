@@ -43,7 +43,8 @@ pub(super) struct ReplicaStart {
     /// The listed addresses of all replicas.
     pub(super) seeds: Vec<String>,
     pub(super) entrance: Entrance,
-    /// The leader's task for replicas. It is passed in, so that other programs do not link it.
+    /// The task with which the leader adds and removes replicas. It is a function pointer, so that
+    /// a program without replicas does not link it.
     pub(super) manage_members: fn(Arc<MemberContext>, Arc<Roster>) -> BoxFuture<'static, ()>,
 }
 

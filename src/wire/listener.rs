@@ -115,7 +115,7 @@ pub(crate) fn serve_with(
         client_memory: ClientMemory::new(limits.client_bytes),
         client_turns: Turns::new(limits.client_turns),
         handshake_turns: Turns::new(HANDSHAKE_TURNS),
-        new_clients: NewClients::new(),
+        new_clients: Arc::new(NewClients::new()),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
         snapshot: slots(limits.snapshot_connections),
@@ -195,7 +195,7 @@ struct ServerContext {
     client_memory: ClientMemory,
     client_turns: Turns,
     handshake_turns: Turns,
-    new_clients: NewClients,
+    new_clients: Arc<NewClients>,
     handler: Arc<dyn Handler>,
     security: Security,
     handshakes: Arc<Semaphore>,
@@ -309,7 +309,6 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
     let shutdown = context.shutdown.clone();
     let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
     match kind {
-        ConnectionKind::Rpc if caller == 0 && !context.admit_client().await => {}
         ConnectionKind::Rpc => {
             let end = SilentEnd::default();
             let service = context.handler.service(caller, shown, end.clone());
@@ -318,8 +317,16 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
             // Only clients wait for turns. One call of a member can renew thousands of sessions.
             let turns =
                 if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
-            let served =
-                pin!(serve_rpc(connection, level, handler, &context.limits, &turns, shutdown));
+            let queue = (caller == 0).then(|| Arc::clone(&context.new_clients));
+            let served = pin!(serve_rpc(
+                connection,
+                level,
+                handler,
+                &context.limits,
+                &turns,
+                queue,
+                shutdown
+            ));
             turns.clone().run(served).await;
         }
         ConnectionKind::Peer(kind) => {
@@ -395,14 +402,6 @@ async fn handshake(
 }
 
 impl ServerContext {
-    async fn admit_client(&self) -> bool {
-        select_biased! {
-            is_admitted = self.new_clients.admit(&self.client_turns).fuse() => is_admitted,
-            // The client needs the goodbye, which names the other members.
-            () = self.shutdown.clone().draining().fuse() => true,
-        }
-    }
-
     /// Whether the process is so short of file descriptors that the server must refuse `accepted` if it is a client.
     fn is_scarce(&self, accepted: &Stream) -> bool {
         let numbers = socket::descriptor(accepted).zip(self.handler.open_files_limit());

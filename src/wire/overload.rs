@@ -1,44 +1,44 @@
 //! Makes new clients wait while the server is behind with the clients that it has.
 //!
 //! If a crowd of new clients delayed the renewals of the earlier ones, those would connect to
-//! other members, and so add to the load until all sessions are lost. So the server reads nothing
-//! from a new connection until a task gets its [turn](super::turns) without much delay.
+//! other members, and so add to the load until all sessions are lost.
 //!
-//! The client has finished its handshake by then, because members probe each other with one. It
-//! gets no refusal, because it would connect again at once, which costs more than its wait.
+//! A client of any version begins by asking for the status. If a connection begins with that
+//! request, the server answers only when a task gets its [turn](super::turns) without much delay.
+//! Any other first request is of an earlier client or of a node, and does not wait. The server
+//! sends no refusal, because the client would repeat its request at once.
 //!
 //! Clients that time out connect again, and these handshakes alone can overload the server. As a
 //! last resort it then accepts slowly, which also delays new connections of members.
 
-use super::turns::Turns;
 use crate::erased::boxed;
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
-use futures::FutureExt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The server is *overloaded* while a task of a client waits longer than this for its turn.
 const TURN_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Beyond this delay the server accepts slowly. A renewal needs three turns.
-const SLOW_ACCEPTS_FROM: Duration = Duration::from_millis(250);
+/// Beyond this delay the server accepts slowly. A renewal then takes three times as long, because
+/// reading, handling and answering it each need a turn.
+const SLOW_ACCEPTS_FROM: Duration = Duration::from_millis(200);
 /// How many new clients are admitted before the delay is measured again.
 const ADMITTED_AT_ONCE: usize = 16;
-/// After this time, a client with the default timeout has given up its first request.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A client that waits alone, such as an operator's command, is admitted after this time.
+const LONE_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The queue of the new connections of clients. The newest connection goes first: in the order of
-/// arrival, a long queue would admit only clients that have timed out and connected again.
+/// The queue of new clients. The newest goes first: in the order of arrival, a long queue would
+/// admit only clients that are about to time out.
 pub(super) struct NewClients {
-    /// A connection holds a permit while it measures the delay.
+    /// A client holds a permit while it measures the delay.
     measuring: Semaphore,
     permit_is_free: Notify,
     is_far_behind: AtomicBool,
-    refusing: Mutex<LoggedCondition>,
+    overloaded: Mutex<LoggedCondition>,
 }
 
 impl NewClients {
@@ -47,49 +47,64 @@ impl NewClients {
             measuring: Semaphore::new(ADMITTED_AT_ONCE),
             permit_is_free: Notify::new(),
             is_far_behind: AtomicBool::new(false),
-            refusing: Mutex::new(LoggedCondition::new(Duration::ZERO)),
+            overloaded: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         }
+    }
+
+    fn measuring(&self) -> usize {
+        ADMITTED_AT_ONCE - self.measuring.available_permits()
     }
 
     pub(super) fn needs_slow_accepts(&self) -> bool {
         // Only waiting clients measure the delay, so the flag is outdated without them.
-        self.measuring.available_permits() < ADMITTED_AT_ONCE / 2
-            && self.is_far_behind.load(Relaxed)
+        self.measuring() > 1 && self.is_far_behind.load(Relaxed)
     }
 
-    /// Waits until the server is not overloaded. Returns `false` if that takes too long.
-    ///
-    /// # Cancel safety
-    /// A dropped future wakes no other connection, so drop it only at the server's shutdown.
+    /// Waits until the server is not overloaded. The calling task must be one that waits for turns.
     #[boxed]
-    pub(super) async fn admit(&self, turns: &Turns) -> bool {
-        let is_admitted = timeout(WAIT_MAX, self.until_in_time(turns)).await.is_ok();
-        if self.measuring.available_permits() > 0 {
-            self.permit_is_free.notify_last();
-        }
-        if !is_admitted && self.refusing.lock().ignore_poison().holds().is_some() {
-            let cause = "the member is overloaded: give it more processor time, or add learners";
-            tracing::warn!(cause, "clients are turned away");
-        }
-        is_admitted
-    }
-
-    #[boxed]
-    async fn until_in_time(&self, turns: &Turns) {
+    pub(super) async fn admit(&self) {
+        // Declared first, so that it is dropped after the permit.
+        let _wake_next = WakeNext(self);
         let _permit = loop {
             match self.measuring.try_acquire() {
                 Ok(permit) => break permit,
                 Err(_) => self.permit_is_free.notified().await,
             }
         };
-        loop {
-            let began = Instant::now();
-            _ = timeout(SLOW_ACCEPTS_FROM, turns.clone().run(yield_now().boxed()).boxed()).await;
-            let delay = began.elapsed();
-            self.is_far_behind.store(delay >= SLOW_ACCEPTS_FROM, Relaxed);
-            if delay <= TURN_DELAY_MAX {
+        // The server moves a waiting handler into a new task, whose first poll needs no turn.
+        yield_now().await;
+        let began = Instant::now();
+        while self.measure_delay().await > TURN_DELAY_MAX {
+            if began.elapsed() < LONE_WAIT_MAX {
+                continue;
+            }
+            if self.overloaded.lock().ignore_poison().holds().is_some() {
+                tracing::warn!(
+                    "the member is overloaded, so new clients wait: give it more processor time"
+                );
+            }
+            if self.measuring() == 1 {
                 return;
             }
+        }
+    }
+
+    async fn measure_delay(&self) -> Duration {
+        let began = Instant::now();
+        yield_now().await;
+        let delay = began.elapsed();
+        self.is_far_behind.store(delay > SLOW_ACCEPTS_FROM, Relaxed);
+        delay
+    }
+}
+
+/// Wakes the newest waiting client when another one is admitted or has gone.
+struct WakeNext<'a>(&'a NewClients);
+
+impl Drop for WakeNext<'_> {
+    fn drop(&mut self) {
+        if self.0.measuring() < ADMITTED_AT_ONCE {
+            self.0.permit_is_free.notify_last();
         }
     }
 }

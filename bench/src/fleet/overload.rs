@@ -1,10 +1,11 @@
-//! `overload`: sends a crowd of new clients to a group that has a fleet already.
+//! `overload`: sends a crowd of new clients to a group whose earlier clients, the *fleet*, each
+//! hold a session and a watch.
 //!
 //! The new clients are in a process of their own. They all start at once, and each tries again
 //! after a failure, as a service does.
 //!
 //! ```text
-//! the fleet connects ─▶ the crowd arrives ─▶ its process is killed ─▶ normal again ─▶ count
+//! the fleet connects ─▶ the crowd arrives ─▶ its process is killed ─▶ the group recovers
 //! ```
 
 use super::clients::{Fleet, KEY, TTL};

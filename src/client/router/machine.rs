@@ -237,12 +237,14 @@ impl Routing {
     fn take_renewal(&mut self, route: &Route) {
         self.renewal_patience = Some(route.timeout / 2);
         let CallKind::Renewal { late_at, number } = route.kind else { return };
-        // The late renewal has overtaken its repetition, so the next member is not faster. If that
-        // member is overloaded too, it does not serve a new connection at all.
+        let Some(left) = self.endpoints.get(route.link.address()) else { return };
+        let failure = left.failure(self.cx.now).map(Error::reason);
+        // The late renewal has overtaken its repetition, so the next member is not faster.
         if late_at <= self.cx.now
             && self.renewals.iter().any(|it| it.1 > number)
+            && matches!(failure, Some(Reason::DeadlinePassed { .. }))
+            && route.link == left.link
             && route.link != self.current
-            && self.endpoints.get(route.link.address()).is_some_and(|it| it.link == route.link)
         {
             self.switch(route.link.clone(), SwitchCause::LateAnswer);
             self.cancel_check();

@@ -15,8 +15,8 @@ use crate::client::sender::ATTEMPT_MIN;
 use crate::error::{Reason, Result};
 use std::time::Duration;
 
-/// A call is slow after this time, and a ping fails after it. Both together take less time than
-/// the election that replaces a silent leader.
+/// The wait before a ping, and the shortest timeout of a ping. Both together stay below the second
+/// in which the group replaces a silent leader by default.
 pub(super) const SLOW: Duration = Duration::from_millis(400);
 /// On a slow link, a ping would wait behind a larger write, and that write would never complete.
 const WRITE_BYTES_MAX: usize = 16 * 1024;
@@ -46,7 +46,7 @@ impl Routing {
     }
 
     pub(super) fn take_ping(&mut self, link: &EndpointLink, answer: Result<Response>) {
-        // After any other error, the slow call fails by itself.
+        // Only a timeout shows silence. A broken connection also fails the slow call itself.
         if let Err(error) = answer
             && matches!(error.reason(), Reason::DeadlinePassed { .. })
         {

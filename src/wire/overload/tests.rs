@@ -1,50 +1,52 @@
-//! The test polls the new clients itself, so the pause between two polls is the delay of a turn.
+//! The tests poll the clients themselves, so the pause between two polls is the delay of a turn.
 
 use super::*;
-use futures::poll;
-use std::task::Poll;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::time::advance;
 
-#[tokio::test(start_paused = true)]
-async fn a_new_client_waits_while_turns_are_late_and_is_admitted_when_one_is_in_time() {
-    let queue = NewClients::new();
-    let turns = Turns::new(1);
-    let mut client = queue.admit(&turns);
-    for delay in [SLOW_ACCEPTS_FROM * 2, TURN_DELAY_MAX * 2, TURN_DELAY_MAX] {
-        assert!(poll!(&mut client).is_pending());
-        assert!(!queue.needs_slow_accepts(), "one client is no crowd");
+/// Gives each client three turns with this delay, and removes the clients that are admitted.
+async fn give_turns(clients: &mut Vec<BoxFuture<'_, ()>>, delay: Duration) {
+    for _ in 0..3 {
         advance(delay).await;
+        clients.retain_mut(|it| it.now_or_never().is_none());
     }
-    assert_eq!(poll!(client), Poll::Ready(true));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_slows_the_accepts_until_it_is_turned_away() {
+async fn a_crowd_waits_while_turns_are_late_and_slows_the_accepts_while_they_are_very_late() {
     let queue = NewClients::new();
-    let turns = Turns::new(1);
-    let mut crowd: Vec<_> = (0..2 * ADMITTED_AT_ONCE).map(|_| queue.admit(&turns)).collect();
-    for expected in [Poll::Pending, Poll::Pending, Poll::Ready(false)] {
-        assert_eq!(queue.needs_slow_accepts(), expected.is_ready());
-        for client in &mut crowd {
-            assert_eq!(poll!(client), expected);
-        }
-        advance(WAIT_MAX / 2).await;
-    }
+    let mut crowd: Vec<_> = (0..ADMITTED_AT_ONCE).map(|_| queue.admit()).collect();
+    give_turns(&mut crowd, LONE_WAIT_MAX).await;
+    assert!(queue.needs_slow_accepts());
+    give_turns(&mut crowd, SLOW_ACCEPTS_FROM).await;
     assert!(!queue.needs_slow_accepts());
-    assert!(queue.admit(&turns).await);
+    assert_eq!(crowd.len(), ADMITTED_AT_ONCE);
+    give_turns(&mut crowd, TURN_DELAY_MAX).await;
+    assert!(crowd.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newest_waiting_client_gets_the_next_permit() {
+async fn a_lone_client_is_admitted_by_an_overloaded_server() {
     let queue = NewClients::new();
-    let turns = Turns::new(1);
-    let mut crowd: Vec<_> = (0..ADMITTED_AT_ONCE + 2).map(|_| queue.admit(&turns)).collect();
-    for client in &mut crowd {
-        assert!(poll!(client).is_pending());
-    }
-    let [first, .., older, newest] = &mut crowd[..] else { unreachable!() };
-    assert_eq!(poll!(first), Poll::Ready(true));
-    assert!(poll!(&mut *older).is_pending() && poll!(&mut *newest).is_pending());
-    assert!(poll!(older).is_pending());
-    assert_eq!(poll!(newest), Poll::Ready(true));
+    let mut operator = vec![queue.admit()];
+    give_turns(&mut operator, LONE_WAIT_MAX / 2).await;
+    assert!(operator.len() == 1 && !queue.needs_slow_accepts());
+    give_turns(&mut operator, LONE_WAIT_MAX / 2).await;
+    assert!(operator.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_permit_of_a_client_that_has_gone_passes_to_the_newest_one() {
+    let queue = NewClients::new();
+    let mut crowd: Vec<_> = (0..ADMITTED_AT_ONCE + 2).map(|_| queue.admit()).collect();
+    give_turns(&mut crowd, LONE_WAIT_MAX).await;
+    let mut newest = vec![crowd.pop().unwrap()];
+    let mut older = vec![crowd.pop().unwrap()];
+    crowd.pop();
+    give_turns(&mut older, Duration::ZERO).await;
+    give_turns(&mut newest, Duration::ZERO).await;
+    assert_eq!([older.len(), newest.len()], [1, 0]);
+    give_turns(&mut older, Duration::ZERO).await;
+    assert!(older.is_empty());
 }

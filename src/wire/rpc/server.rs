@@ -19,10 +19,12 @@ use crate::erased::Tasks;
 use crate::error::phrases::UNKNOWN_REQUEST;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
+use crate::poison::IgnorePoison;
 use crate::wire::connection::{Connection, ConnectionError};
 use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::memory::{ClientMemory, SMALL_BYTES};
+use crate::wire::overload::NewClients;
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use crate::wire::turns::Turns;
 use bytes::Bytes;
@@ -32,7 +34,7 @@ use futures::{FutureExt, Stream};
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -89,6 +91,8 @@ struct ConnectionContext {
     traffic: Traffic,
     /// The channel is unbounded, but each push in it holds a part of `budget`.
     pushes: UnboundedSender<(u64, OutgoingReply)>,
+    /// Set on the connection of a client, until its first request that is not a login.
+    new_clients: Mutex<Option<Arc<NewClients>>>,
 }
 
 /// Serves the calls of one connection until either side closes it.
@@ -101,6 +105,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
     (service, end, traffic): (Service, SilentEnd, Traffic),
     bounds: &ServerLimits,
     turns: &Turns,
+    new_clients: Option<Arc<NewClients>>,
     shutdown: ShutdownSignal,
 ) {
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
@@ -126,6 +131,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         follows: Semaphore::new(bounds.follows),
         traffic,
         pushes,
+        new_clients: Mutex::new(new_clients),
     });
     let mut requests = pin!(requests);
     let mut stopping = pin!(shutdown.stopping());
@@ -253,10 +259,22 @@ impl ConnectionContext {
         })
     }
 
+    /// The queue in which `request` has to wait, if it is the first one of a new client.
+    fn queue_for(&self, request: &Request) -> Option<Arc<NewClients>> {
+        let is_login = matches!(request, Request::Auth(_));
+        let queue = self.new_clients.lock().ignore_poison().take_if(|_| !is_login);
+        queue.filter(|_| matches!(request, Request::Status))
+    }
+
     async fn handle(&self, admitted: Admitted<'_>) -> Result<Response, Error> {
         let Admitted { call, .. } = admitted;
         let (is_write, time) = (call.request.is_write(), call.timeout);
-        let handled = async { self.service.clone().oneshot(call).await };
+        let handled = async {
+            if let Some(queue) = self.queue_for(&call.request) {
+                queue.admit().await;
+            }
+            self.service.clone().oneshot(call).await
+        };
         let failed = match timeout(time, AssertUnwindSafe(handled).catch_unwind()).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(panic)) => panicked(&*panic),

@@ -243,6 +243,7 @@ fn a_client_returns_to_its_member_if_a_late_renewal_overtakes_its_repetition() {
     for (of_other, expected) in [(Hangs, 'a'), (Works, 'b')] {
         let mut rig = Rig::of("ab");
         rig.set("b", of_other);
+        rig.is_busy = true;
         let late = rig.handle(|it| it.route(&renewal(2 * SECOND)));
         rig.run(SECOND);
         assert_eq!(rig.send(&renewal(SECOND)), 'b');

@@ -1,6 +1,8 @@
 //! What goes into the router's state machine, and what comes out.
 
+use crate::api::{Call, Request};
 use crate::backoff::SeededRandom;
+use crate::client::sender::ATTEMPT_MIN;
 use crate::error::Error;
 use crate::types::NodeId;
 use crate::wire::RpcClient;
@@ -67,6 +69,19 @@ pub(super) enum CallKind {
     Direct {
         term: u64,
     },
+}
+
+/// On a slow link, a larger write would make its member look silent, and would move for ever.
+const MOVABLE_BYTES_MAX: usize = 16 * 1024;
+
+/// Whether the client can send the call to another member without harm, and has the time for it.
+pub(super) fn can_move(call: &Call) -> bool {
+    let is_repeatable = match &call.request {
+        Request::Query(_) => true,
+        Request::Propose { proposals, .. } => proposals.iter().all(|it| it.origin().is_some()),
+        _ => false,
+    };
+    is_repeatable && call.timeout > ATTEMPT_MIN / 2 && call.request.size_hint() <= MOVABLE_BYTES_MAX
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -8,10 +8,9 @@
 use super::direct_writes::DirectWrites;
 use super::endpoints::{Endpoints, MEMBERS_MAX};
 use super::events::{Ask, AskPurpose, CallEnd, CallKind, EndpointLink, EventContext};
-use super::events::{Question, Route, RouterAction, Uptime};
+use super::events::{Question, Route, RouterAction, Uptime, can_move};
 use super::failures::{is_gone, may_need_more_time};
 use super::race::Race;
-use super::silence::can_move;
 use crate::api::{Call, MemberLoad, Request, Response};
 use crate::backoff::{Pacing, SeededRandom};
 use crate::error::{Error, Reason, Result};

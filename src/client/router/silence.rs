@@ -10,26 +10,13 @@
 
 use super::events::{Ask, AskPurpose, EndpointLink, Question, RouterAction};
 use super::machine::Routing;
-use crate::api::{Call, Request, Response};
-use crate::client::sender::ATTEMPT_MIN;
+use crate::api::Response;
 use crate::error::{Reason, Result};
 use std::time::Duration;
 
 /// The wait before a ping, and the shortest timeout of a ping. Both together stay below the second
 /// in which the group replaces a silent leader by default.
 pub(super) const SLOW: Duration = Duration::from_millis(400);
-/// On a slow link, a ping would wait behind a larger write, and that write would never complete.
-const WRITE_BYTES_MAX: usize = 16 * 1024;
-
-/// Whether the client can send the call to another member without harm, and has the time for it.
-pub(super) fn can_move(call: &Call) -> bool {
-    let is_repeatable = match &call.request {
-        Request::Query(_) => true,
-        Request::Propose { proposals, .. } => proposals.iter().all(|it| it.origin().is_some()),
-        _ => false,
-    };
-    is_repeatable && call.timeout > ATTEMPT_MIN / 2 && call.request.size_hint() <= WRITE_BYTES_MAX
-}
 
 impl Routing {
     /// A call over `link` has waited for a further [`SLOW`].

@@ -230,7 +230,7 @@ fn a_slow_write_leaves_a_silent_member_but_not_one_that_waits_for_a_leader() {
 
 #[test]
 fn a_write_that_is_large_or_has_no_request_id_or_no_time_stays_at_its_member() {
-    use super::silence::can_move;
+    use super::events::can_move;
     let of_size = |bytes| rig::proposal(crate::types::Op::put("k", vec![0; bytes]));
     assert!(can_move(&rig::write(of_size(1), 3 * SECOND)));
     assert!(!can_move(&rig::write(of_size(1), SECOND)));

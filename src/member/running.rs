@@ -11,6 +11,7 @@
 
 use super::addresses::tasks::{Announcer, record_addresses};
 use super::admission::Admission;
+use super::autopilot::manager::manage_members;
 use super::backup::client_backups::ClientBackups;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
@@ -65,7 +66,6 @@ use crate::raft::state::full_scan::scan_periodically;
 use crate::raft::state::state_machine::{Raft, StateMachine};
 use crate::types::MemberProfile;
 use crate::wire::{ClientSlots, Security, Traffic};
-use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -125,11 +125,6 @@ pub(crate) struct MemberParts {
 }
 
 impl RaftMember {
-    /// Adds a background task, which ends with the member's other tasks.
-    pub(crate) fn spawn(&mut self, task: BoxFuture<'static, ()>) {
-        self.tasks.spawn_boxed(task, None);
-    }
-
     #[cfg(feature = "sim")]
     pub(crate) fn peek(&self) -> super::peek::Peek {
         self.context.peek(&self.log)
@@ -280,6 +275,9 @@ impl RaftMember {
         tasks.spawn(reconcile(local(), refusals.clone()));
         tasks.spawn(announcer.run());
         tasks.spawn(record_addresses(local()));
+        if let Some(roster) = &context.roster {
+            tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
+        }
         tasks.spawn(leave(local(), refusals));
         tasks.spawn(watch_health(local(), failed));
         tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));

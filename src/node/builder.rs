@@ -8,7 +8,6 @@ use crate::api::level::Level;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::bootstrap::Founders;
-use crate::member::context::MemberContext;
 use crate::member::credentials::AuthOptions;
 use crate::member::roster::Roster;
 use crate::raft::config::{History, Quota, Retention, Timing};
@@ -43,9 +42,6 @@ pub(super) struct ReplicaStart {
     /// The listed addresses of all replicas.
     pub(super) seeds: Vec<String>,
     pub(super) entrance: Entrance,
-    /// The task with which the leader adds and removes replicas. It is a function pointer, so that
-    /// a program without replicas does not link it.
-    pub(super) manage_members: fn(Arc<MemberContext>, Arc<Roster>) -> BoxFuture<'static, ()>,
 }
 
 /// How the member of a replica gets its identity.

@@ -192,7 +192,6 @@ impl NodeBuilder {
         addresses.set_own(
             self.own_address().ok().or(bound.filter(|it| address::check_reachable(it).is_ok())),
         );
-        let mut manage_members = None;
         let founders = match start {
             Start::Solo => Founders::alone(&self.name),
             Start::Form(founders) => {
@@ -227,7 +226,6 @@ impl NodeBuilder {
                     founding.check_name(&self.name)?;
                 }
                 addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
-                manage_members = Some(replica.manage_members);
                 (seeds, roster) = (replica.seeds, Some(replica.roster));
                 Founders::of(founding, own.address)
             }
@@ -300,10 +298,7 @@ impl NodeBuilder {
             slow_request: self.slow_request,
             profile: self.profile.clone(),
         };
-        let mut member = RaftMember::start(parts).await?;
-        if let Some((manage, roster)) = manage_members.zip(member.context.roster.clone()) {
-            member.spawn(manage(Arc::clone(&member.context), roster));
-        }
+        let member = RaftMember::start(parts).await?;
         handler.begin_serving(Arc::clone(&member.context));
         point(Point::StartServes);
         if bootstrap.initializes() {
@@ -462,7 +457,6 @@ impl NodeBuilder {
 }
 
 /// Stores the incarnation with which a replica founds or joins its group, and the founding record of a founder.
-#[boxed]
 async fn store_entrance(replica: &ReplicaStart, log: &LogStore) -> Result<(), Fault> {
     if matches!(replica.entrance, Entrance::Resume) {
         return Ok(());

@@ -5,7 +5,6 @@ use crate::api::founding::Tail;
 use crate::api::locate::LastEntry;
 use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason, Result};
-use crate::member::autopilot::manager::manage_members;
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
 use crate::node::autopilot::course::steps::Departure;
 use crate::node::autopilot::route::CallRoute;
@@ -68,7 +67,6 @@ impl Pilot {
             roster: Arc::clone(&self.roster),
             seeds: self.contacts.listed.clone(),
             entrance,
-            manage_members,
         };
         let node = match builder.open(Start::Replica(start)).await? {
             Opened::Member(node) => node,

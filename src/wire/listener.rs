@@ -59,11 +59,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 /// The pause after a failed `accept`. It prevents a busy loop while the process has no free file descriptors.
-/// An [overloaded](super::overload) server makes the same pause before each `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Handshakes have fewer turns than connected clients, so that a crowd cannot stop their renewals.
-/// The turns are separate, because the handshake of a member must not wait behind all requests.
-const HANDSHAKE_TURNS: usize = 4;
+/// A busy server polls about this many tasks of connected clients for each accepted connection. So
+/// a crowd cannot stop their renewals, and their requests cannot stop the accepts.
+const TURNS_PER_ACCEPT: usize = 128;
 
 /// An open port. Callers can already connect, but get no answer until the listener is passed to [`serve`].
 #[derive(Debug)]
@@ -114,7 +113,6 @@ pub(crate) fn serve_with(
         clients: clients.clone(),
         client_memory: ClientMemory::new(limits.client_bytes),
         client_turns: Turns::new(limits.client_turns),
-        handshake_turns: Turns::new(HANDSHAKE_TURNS),
         new_clients: Arc::new(NewClients::new()),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
@@ -194,7 +192,6 @@ impl Server {
 struct ServerContext {
     client_memory: ClientMemory,
     client_turns: Turns,
-    handshake_turns: Turns,
     new_clients: Arc<NewClients>,
     handler: Arc<dyn Handler>,
     security: Security,
@@ -252,9 +249,7 @@ async fn accept_next(
 ) -> (Stream, HandshakeSlots) {
     loop {
         let _any = wait_for_slot(&context.handshakes).await;
-        if context.new_clients.needs_slow_accepts() {
-            sleep(ACCEPT_PAUSE).await;
-        }
+        context.client_turns.clone().wait(TURNS_PER_ACCEPT).await;
         match port.accept_with(&context.spares).await {
             Ok(socket) => {
                 if let Some(lasted) = failing.ends() {
@@ -294,7 +289,7 @@ struct Admitted {
 #[boxed]
 async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
     let is_scarce = slots.scarce.is_some();
-    let handshake = context.handshake_turns.clone().run(handshake(socket, is_scarce, context));
+    let handshake = handshake(socket, is_scarce, context);
     let answered = select_biased! {
         answered = timeout(context.limits.handshake, handshake).fuse() => answered,
         () = context.shutdown.clone().stopping().fuse() => return,

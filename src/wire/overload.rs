@@ -8,14 +8,13 @@
 //! Any other first request is of an earlier client or of a node, and does not wait. The server
 //! sends no refusal, because the client would repeat its request at once.
 //!
-//! Clients that time out connect again, and these handshakes alone can overload the server. As a
-//! last resort it then accepts slowly, which also delays new connections of members.
+//! The handshakes of a crowd alone can overload the server. So each accept waits for a turn too,
+//! and the crowd stays in the kernel's queue. New connections of members wait there as well.
 
 use crate::erased::boxed;
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
@@ -23,9 +22,6 @@ use tokio::time::Instant;
 
 /// The server is *overloaded* while a task of a client waits longer than this for its turn.
 const TURN_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Beyond this delay the server accepts slowly. A renewal then takes three times as long, because
-/// reading, handling and answering it each need a turn.
-const SLOW_ACCEPTS_FROM: Duration = Duration::from_millis(200);
 /// How many new clients are admitted before the delay is measured again.
 const ADMITTED_AT_ONCE: usize = 16;
 /// A client that waits alone, such as an operator's command, is admitted after this time.
@@ -37,7 +33,6 @@ pub(super) struct NewClients {
     /// A client holds a permit while it measures the delay.
     measuring: Semaphore,
     permit_is_free: Notify,
-    is_far_behind: AtomicBool,
     overloaded: Mutex<LoggedCondition>,
 }
 
@@ -46,18 +41,12 @@ impl NewClients {
         Self {
             measuring: Semaphore::new(ADMITTED_AT_ONCE),
             permit_is_free: Notify::new(),
-            is_far_behind: AtomicBool::new(false),
             overloaded: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         }
     }
 
     fn measuring(&self) -> usize {
         ADMITTED_AT_ONCE - self.measuring.available_permits()
-    }
-
-    pub(super) fn needs_slow_accepts(&self) -> bool {
-        // Only waiting clients measure the delay, so the flag is outdated without them.
-        self.measuring() > 1 && self.is_far_behind.load(Relaxed)
     }
 
     /// Waits until the server is not overloaded. The calling task must be one that waits for turns.
@@ -74,7 +63,7 @@ impl NewClients {
         // The server moves a waiting handler into a new task, whose first poll needs no turn.
         yield_now().await;
         let began = Instant::now();
-        while self.measure_delay().await > TURN_DELAY_MAX {
+        while turn_delay().await > TURN_DELAY_MAX {
             if began.elapsed() < LONE_WAIT_MAX {
                 continue;
             }
@@ -88,14 +77,12 @@ impl NewClients {
             }
         }
     }
+}
 
-    async fn measure_delay(&self) -> Duration {
-        let began = Instant::now();
-        yield_now().await;
-        let delay = began.elapsed();
-        self.is_far_behind.store(delay > SLOW_ACCEPTS_FROM, Relaxed);
-        delay
-    }
+async fn turn_delay() -> Duration {
+    let began = Instant::now();
+    yield_now().await;
+    began.elapsed()
 }
 
 /// Wakes the newest waiting client when another one is admitted or has gone.

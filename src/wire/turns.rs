@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Invariants
-//! - Tasks get their turns in the order in which they were woken.
+//! - Tasks get their turns in the order in which they were woken, except in [`Turns::wait`].
 //! - A task has a turn only while it is in the run queue, and not while it waits for I/O.
 //! - The first poll of a task and its abort need no turn.
 
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
 /// A number of turns, and the tasks that wait for one. Clones share them.
 #[derive(Clone)]
@@ -56,8 +56,7 @@ impl Turns {
     /// Runs `future`, whose wake-ups wait for a turn. Await the result directly: while it is not
     /// polled, it may keep a turn from the other tasks.
     pub(super) async fn run<F: Future + Unpin>(self, mut future: F) -> F::Output {
-        let phase = Mutex::new(TurnPhase::Idle);
-        let own = EndOnDrop(Arc::new(TurnWaker { turns: self, task: AtomicWaker::new(), phase }));
+        let own = self.new_waker();
         let waker = Waker::from(Arc::clone(&own.0));
         poll_fn(|cx| {
             own.0.task.register(cx.waker());
@@ -65,6 +64,27 @@ impl Turns {
             Pin::new(&mut future).poll(&mut Context::from_waker(&waker))
         })
         .await
+    }
+
+    /// Waits for one turn, behind at most `ahead_max` of the waiting tasks. Unlike in `run`, other
+    /// wake-ups of the calling task do not end the wait. Await the result directly, as for `run`.
+    pub(super) async fn wait(self, ahead_max: usize) {
+        // Yield first, so that tokio polls the sockets, and clients with requests get in line.
+        tokio::task::yield_now().await;
+        let own = self.new_waker();
+        own.0.ask_for_turn(ahead_max);
+        poll_fn(|cx| {
+            own.0.task.register(cx.waker());
+            let _queue = own.0.turns.0.lock().ignore_poison();
+            let has_turn = *own.0.phase.lock().ignore_poison() == TurnPhase::HasTurn;
+            if has_turn { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    fn new_waker(self) -> EndOnDrop {
+        let phase = Mutex::new(TurnPhase::Idle);
+        EndOnDrop(Arc::new(TurnWaker { turns: self, task: AtomicWaker::new(), phase }))
     }
 }
 
@@ -94,18 +114,24 @@ impl TurnWaker {
         }
         queue.free += 1;
     }
-}
 
-impl Wake for TurnWaker {
-    fn wake(self: Arc<Self>) {
+    /// Takes a free turn, or else a place behind at most `ahead_max` waiting tasks.
+    fn ask_for_turn(self: &Arc<Self>, ahead_max: usize) {
         let mut queue = self.turns.0.lock().ignore_poison();
         if queue.free > 0 && self.advance(TurnPhase::Idle, TurnPhase::HasTurn) {
             queue.free -= 1;
             drop(queue);
             self.task.wake();
         } else if self.advance(TurnPhase::Idle, TurnPhase::Waiting) {
-            queue.waiting.push_back(Arc::clone(&self));
+            let place = queue.waiting.len().min(ahead_max);
+            queue.waiting.insert(place, Arc::clone(self));
         }
+    }
+}
+
+impl Wake for TurnWaker {
+    fn wake(self: Arc<Self>) {
+        self.ask_for_turn(usize::MAX);
     }
 }
 
@@ -201,5 +227,24 @@ mod tests {
             ended.unwrap();
         }
         assert_eq!(free_and_waiting(&turns), (2, 0));
+    }
+
+    #[tokio::test]
+    async fn a_wait_ends_after_the_given_number_of_tasks_however_often_it_is_polled() {
+        let turns = Turns::new(1);
+        let [running, ahead, behind] = [(); 3].map(|()| turns.clone().new_waker());
+        for task in [&running, &ahead, &behind] {
+            task.0.wake_by_ref();
+        }
+        let mut wait = Box::pin(turns.clone().wait(1));
+        for task in [running, ahead] {
+            for _ in 0..10 {
+                assert!(futures::poll!(&mut wait).is_pending());
+            }
+            drop(task);
+        }
+        assert!(futures::poll!(&mut wait).is_ready());
+        drop(behind);
+        assert_eq!(free_and_waiting(&turns), (1, 0));
     }
 }

@@ -18,9 +18,6 @@ use std::time::Duration;
 const READY_PATIENCE: Duration = Duration::from_millis(200);
 /// The pause after a check that has found no endpoint with a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(6);
-/// A search connects to all members. If each client of a crowd soon repeated a failed one, members
-/// that are overloaded would stay so. Calls try one endpoint after the other meanwhile.
-const RUSHES_BETWEEN_SEARCHES: u32 = 8;
 
 impl Routing {
     pub(super) fn is_searching(&self) -> bool {
@@ -64,10 +61,7 @@ impl Routing {
                 let cx = &mut self.cx;
                 match (race.second_best.take(), race.is_search) {
                     (Some((_, link, status)), _) => return self.end_search(link, &status),
-                    (None, true) => {
-                        let from = cx.now + cx.random.jitter(self.rush * RUSHES_BETWEEN_SEARCHES);
-                        self.searches.pause(from, &mut cx.random, Backoff::outage());
-                    }
+                    (None, true) => self.searches.pause(cx.now, &mut cx.random, Backoff::outage()),
                     (None, false) => self.earliest_check = cx.now + cx.random.jitter(OUTAGE_PAUSE),
                 }
                 self.rest();

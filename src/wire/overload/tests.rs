@@ -14,13 +14,10 @@ async fn give_turns(clients: &mut Vec<BoxFuture<'_, ()>>, delay: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_waits_while_turns_are_late_and_slows_the_accepts_while_they_are_very_late() {
+async fn a_crowd_waits_while_turns_are_late() {
     let queue = NewClients::new();
     let mut crowd: Vec<_> = (0..ADMITTED_AT_ONCE).map(|_| queue.admit()).collect();
     give_turns(&mut crowd, LONE_WAIT_MAX).await;
-    assert!(queue.needs_slow_accepts());
-    give_turns(&mut crowd, SLOW_ACCEPTS_FROM).await;
-    assert!(!queue.needs_slow_accepts());
     assert_eq!(crowd.len(), ADMITTED_AT_ONCE);
     give_turns(&mut crowd, TURN_DELAY_MAX).await;
     assert!(crowd.is_empty());
@@ -31,7 +28,7 @@ async fn a_lone_client_is_admitted_by_an_overloaded_server() {
     let queue = NewClients::new();
     let mut operator = vec![queue.admit()];
     give_turns(&mut operator, LONE_WAIT_MAX / 2).await;
-    assert!(operator.len() == 1 && !queue.needs_slow_accepts());
+    assert_eq!(operator.len(), 1);
     give_turns(&mut operator, LONE_WAIT_MAX / 2).await;
     assert!(operator.is_empty());
 }

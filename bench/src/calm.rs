@@ -12,6 +12,7 @@
 //! ```
 //!
 //! A put is timed from the moment at which it was due, so waiting for the previous put counts too.
+//! The time of its *call* leaves that wait out.
 //! Each writer also holds a session. A thread syncs a file of its own on the members' disk, which
 //! shows whether a slow put has waited for that disk.
 
@@ -62,8 +63,8 @@ pub(crate) struct Options {
     snapshot_mib: u64,
 }
 
-/// The latencies of puts in milliseconds.
-type Times = Arc<Mutex<Vec<f64>>>;
+/// The latencies of puts in milliseconds: since each was due, and since it was sent.
+type Times = Arc<Mutex<Vec<(f64, f64)>>>;
 
 /// The sorted latencies of a phase, and its length in seconds.
 struct Phase {
@@ -159,9 +160,11 @@ async fn write(client: Client, writer: u64, pause: Duration, times: Times) {
     loop {
         let due = pace.tick().await;
         random.fill(&mut value);
+        let sent = Instant::now();
         let put = client.put(format!("k/{:08}", random.u64(..KEYS)), value.clone()).await;
         let took = if put.is_ok() { due.elapsed().as_secs_f64() * 1e3 } else { f64::INFINITY };
-        times.lock().expect("no writer panics with the lock").push(took);
+        let call = sent.elapsed().as_secs_f64() * 1e3;
+        times.lock().expect("no writer panics with the lock").push((took, call));
     }
 }
 
@@ -202,13 +205,15 @@ async fn measure<T>(options: &Options, times: &Times, work: impl Future<Output =
     let syncs = tokio::task::spawn_blocking(move || longest_sync(&folder, &stop));
     let done = work.await;
     drop(running);
-    let mut taken = std::mem::take(&mut *times.lock().expect("no writer panics with the lock"));
+    let both = std::mem::take(&mut *times.lock().expect("no writer panics with the lock"));
+    let call = both.iter().map(|it| it.1).fold(f64::NAN, f64::max);
+    let mut taken: Vec<f64> = both.iter().map(|it| it.0).collect();
     taken.sort_unstable_by(f64::total_cmp);
     let seconds = began.elapsed().as_secs_f64();
     let longest = taken.last().copied().unwrap_or(f64::NAN);
     let sync = syncs.await.ok().and_then(Result::ok).unwrap_or(f64::NAN);
     println!(
-        "  {} puts in {seconds:.1} s; longest put {longest:.0} ms, longest sync {sync:.0} ms",
+        "  {} puts in {seconds:.1} s; longest put {longest:.0} ms, call {call:.0} ms, sync {sync:.0} ms",
         taken.len()
     );
     (Phase { times: taken, seconds }, done)

@@ -25,13 +25,13 @@ verify: lints test
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
+# One run of rustdoc is enough: with private items, it still refuses public links to them.
 ## First part of verify: formatting, clippy and the documentation
 lints:
 	$(TIMED) cargo fmt --all --check
 	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz,kubernetes --all-targets -- -D warnings
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
-	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 
 ## Second part of verify: the tests of all crates, and the examples

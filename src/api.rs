@@ -309,7 +309,11 @@ impl Response {
             _ if level >= Level::ANCHOR_USAGE => return self,
             Self::Events(events) => events.retain(status_layout::is_event_of_level_4),
             Self::Status(it) => status_layout::status_at_level_4(Arc::make_mut(it)),
-            Self::Anchor(Some(status)) => Arc::make_mut(status).usage = None,
+            Self::Anchor(Some(status)) => {
+                let status = Arc::make_mut(status);
+                status.usage = None;
+                status.location = None;
+            }
             Self::Propose(_) => self.convert_errors(level),
             _ => {}
         }

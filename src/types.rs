@@ -36,6 +36,8 @@ mod range;
 mod reads;
 mod status;
 
+#[cfg(feature = "node")]
+pub(crate) use anchor::location_checksum;
 pub use anchor::{AnchorStatus, AnchorUsage, LostWrites};
 pub use autopilot::AutopilotStatus;
 pub use backup::BackupInfo;

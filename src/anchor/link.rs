@@ -31,6 +31,8 @@ pub(crate) struct AnchorLink {
     period: Duration,
     /// Set by a tool: the time limit of each call of the store.
     pub(crate) call_limit: Option<Duration>,
+    /// The [`location_checksum`](crate::types::location_checksum) of the store's address.
+    pub(crate) location: Option<u32>,
     /// How long the latest successful call has taken.
     answer_time: Mutex<Option<Duration>>,
     opened: Instant,
@@ -126,6 +128,7 @@ impl AnchorLink {
             newer_backups: watch::Sender::new(()),
             bytes_max: store.backup_bytes_max().max(1),
             call_limit: None,
+            location: None,
             store,
             name: name.to_owned(),
             permit,
@@ -206,7 +209,15 @@ impl AnchorLink {
         let backup_age = troubles.backup.age().filter(|_| troubles.backup.is_in_store);
         let usage = troubles.backup.usage.clone();
         let error = troubles.error();
-        AnchorStatus { permit: self.permit, permit_left, backup_age, lost, error, usage }
+        AnchorStatus {
+            permit: self.permit,
+            permit_left,
+            backup_age,
+            lost,
+            error,
+            usage,
+            location: None,
+        }
     }
 
     /// Whether this leader has failed to save, or has not seen a current backup for too long. The

@@ -20,7 +20,7 @@
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
 //! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame, `Anchor` with its errors, alarms and problem, `PolicyChange::Protect`, two alarms about authentication, nested transactions with 128 items in each list |
-//! | 5 | 0.1.4 | the error `NotSaved`, the usage of an anchor, `ReplicaFaults`, the alarms `AnchorNearlyFull`, `NoCopy`, `ReplicaLost` and `StoresDiffer`, the problem `CutOff` |
+//! | 5 | 0.1.4 | the error `NotSaved`, the usage and location of an anchor, `ReplicaFaults`, the alarms `AnchorNearlyFull`, `NoCopy`, `ReplicaLost` and `StoresDiffer`, the problem `CutOff` |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.

@@ -39,7 +39,8 @@ layout!(struct LostWrites { after, before });
 layout!(struct RecentEvent { number, age, event });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
 
-/// Version 0.1.3 does not know `usage`. So it ends the message, and takes no byte if it is `None`.
+/// Version 0.1.3 knows neither `usage` nor `location`. So they end the message, and take no byte if
+/// both are `None`.
 impl Layout for AnchorStatus {
     fn write(&self, out: &mut Vec<u8>) {
         self.permit.write(out);
@@ -47,7 +48,10 @@ impl Layout for AnchorStatus {
         self.backup_age.write(out);
         self.lost.write(out);
         self.error.write(out);
-        self.usage.iter().for_each(|usage| usage.write(out));
+        if self.usage.is_some() || self.location.is_some() {
+            self.usage.write(out);
+            self.location.write(out);
+        }
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
@@ -57,7 +61,8 @@ impl Layout for AnchorStatus {
             backup_age: Layout::read(input)?,
             lost: Layout::read(input)?,
             error: Layout::read(input)?,
-            usage: (input.remaining() > 0).then(|| Layout::read(input)).transpose()?,
+            usage: if input.remaining() > 0 { Layout::read(input)? } else { None },
+            location: if input.remaining() > 0 { Layout::read(input)? } else { None },
         })
     }
 }
@@ -327,6 +332,7 @@ mod tests {
             backup_age: None,
             lost: None,
             error: None,
+            location: Some(4),
             usage: Some(AnchorUsage { bytes: 2, bytes_max: 3, largest: vec![("a".into(), 2)] }),
         };
         assert_eq!(AnchorStatus::from_bytes(status.to_bytes()), Ok(status.clone()));

@@ -24,6 +24,41 @@ pub struct AnchorStatus {
     /// `None` from a member before version 0.1.4. The field is never serialized.
     #[serde(skip)]
     pub usage: Option<AnchorUsage>,
+    /// The [`location_checksum`] of the store's address, as the answering member has it.
+    #[serde(skip)]
+    pub(crate) location: Option<u32>,
+}
+
+impl AnchorStatus {
+    /// Whether `address` names another server or database than the option `anchor` of the member
+    /// that the client has asked. Credentials and parameters do not count, and names are not
+    /// resolved. `false` if that is unknown: the member has got its anchor as an object, is older
+    /// than 0.1.4, or one of the addresses names no server or namespace.
+    #[must_use]
+    pub fn has_other_address(&self, address: &str) -> bool {
+        self.location.zip(location_checksum(address)).is_some_and(|(own, given)| own != given)
+    }
+}
+
+/// The checksum of the part of an anchor's address that says where the store is. Clients get it,
+/// so it must not depend on a password. `None` if that part is not clear.
+pub(crate) fn location_checksum(address: &str) -> Option<u32> {
+    let address = address.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+    let location = match address.split_once(':').filter(|(scheme, _)| !scheme.contains('=')) {
+        // An address such as `kubernetes:billing` depends on where the process runs.
+        Some((_, name)) if !name.contains('/') => return None,
+        Some((_, url)) => {
+            let (path, parameters) = url.split_once('?').unwrap_or((url, ""));
+            let path = path.rsplit('@').next().filter(|_| !parameters.contains('@'))?;
+            path.trim_start_matches('/').to_owned()
+        }
+        None => {
+            let value = |name| address.split_whitespace().find_map(|it| it.strip_prefix(name));
+            let port = value("port=").map(|port| format!(":{port}")).unwrap_or_default();
+            format!("{}{port}/{}", value("host=")?, value("dbname=").unwrap_or_default())
+        }
+    };
+    (!location.contains('=')).then(|| crc32c::crc32c(location.to_lowercase().as_bytes()))
 }
 
 /// How much of its anchor a group needs. The `Display` form is a sentence.
@@ -97,5 +132,35 @@ impl fmt::Display for LostWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { after, before } = self;
         write!(f, "a recovery has lost any writes between the revisions {after} and {before}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::location_checksum;
+
+    #[test]
+    fn the_location_of_a_store_does_not_depend_on_credentials_or_parameters() {
+        let own = location_checksum("postgres://db:5432/shop").unwrap();
+        for same in [
+            "postgresql://user:pass@word@DB:5432/shop?sslmode=require",
+            "\u{feff} postgres://db:5432/shop\r\n",
+            "password=a:b dbname=shop host=db port=5432",
+        ] {
+            assert_eq!(location_checksum(same), Some(own), "{same}");
+        }
+        for other in
+            ["postgres://db:5433/shop", "postgres://db:5432/test", "host=db", "kubernetes:a/b"]
+        {
+            assert_ne!(location_checksum(other).unwrap(), own, "{other}");
+        }
+        for unclear in [
+            "postgres://user:pass?word@db/shop",
+            "sql://db;password=a",
+            "password=a",
+            "kubernetes:b",
+        ] {
+            assert_eq!(location_checksum(unclear), None, "{unclear}");
+        }
     }
 }

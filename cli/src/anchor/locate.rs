@@ -96,7 +96,7 @@ async fn is_beside_replica(connection: &Connection) -> bool {
     has_variables && has_local_replica(connection).await
 }
 
-/// Whether a member of the named group answers at the default endpoint, and may have an anchor.
+/// Whether a member of the named group answers at the default endpoint, and may have this anchor.
 async fn has_local_replica(connection: &Connection) -> bool {
     let Ok(builder) = connection.builder() else { return false };
     let Ok(answer) = survey::ask(builder, ENDPOINT_DEFAULT).await else { return false };
@@ -107,7 +107,10 @@ async fn has_local_replica(connection: &Connection) -> bool {
         return false;
     }
     let status = tokio::time::timeout(ANSWER_TIMEOUT, answer.client.anchor_status()).await;
-    !matches!(status, Ok(Ok(None)))
+    // Only a leader reports the anchor. Assume a match without one, so that `status` still works.
+    let Ok(Ok(status)) = status else { return true };
+    let address = std::env::var(VARIABLES[0]).unwrap_or_default();
+    status.is_some_and(|it| !it.has_other_address(&address))
 }
 
 /// Returns the address of a member, or why there is none. Fails if a member runs without a

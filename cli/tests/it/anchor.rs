@@ -1,6 +1,6 @@
 //! The commands through an anchor in PostgreSQL, with and without a running replica.
 
-use crate::kit::{Ran, Running, quorate, run, run_with_input, wait_for};
+use crate::kit::{Ran, Running, default_port, quorate, run, run_with_input, wait_for};
 use quorate_test_kit::{Postgres, free_address};
 use rustix::process::Signal;
 use std::process::Command;
@@ -177,4 +177,23 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
     stop(replica);
     assert_eq!(service.run("anchor end-wait --json").ok().json()["has_ended_wait"], false);
     service.store.stop().await;
+}
+
+#[tokio::test]
+async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
+    let service = Service { address: "127.0.0.1:7401".to_owned(), ..Service::new().await };
+    let Some(_port) = default_port() else { return };
+    let _replica = service.start();
+    service.run("config set mode 1").ok();
+
+    let mut elsewhere = service.command("config set mode 2");
+    elsewhere.env("QUORATE_ANCHOR", format!("postgres://user@{}/shop", free_address()));
+    run(&mut elsewhere).exits(4, "store is not reached");
+    run(elsewhere.env("QUORATE_DATA_DIR", "data")).exits(4, "store is not reached");
+    assert_eq!(service.mode().trim(), "1");
+
+    let denied = service.store.url() + "?user=unknown";
+    let ran = run(service.command("config set mode 3").env("QUORATE_ANCHOR", denied));
+    ran.exits(0, "uses 127.0.0.1:7401, and not the anchor");
+    assert_eq!(service.mode().trim(), "3");
 }

@@ -398,3 +398,15 @@ async fn member_process() {
     println!("ready as {}", node.id());
     eprintln!("{}", node.failed().await);
 }
+
+/// Reserves the default endpoint for one test at a time. `None` if another program listens there.
+pub(crate) fn default_port() -> Option<impl Sized> {
+    static IN_USE: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let reserved = IN_USE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    if let Err(error) = std::net::TcpListener::bind("127.0.0.1:7401") {
+        // The test harness would hide the output of `eprintln`.
+        let _ = writeln!(std::io::stderr(), "skipped: the default port is not free: {error}");
+        return None;
+    }
+    Some(reserved)
+}

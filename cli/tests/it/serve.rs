@@ -4,7 +4,6 @@ use crate::kit::{self, Ran, Running, quorate, run, tls_file, wait_for};
 use quorate_test_kit::free_address;
 use rustix::process::Signal;
 use std::fs;
-use std::io::Write;
 use std::process::Command;
 use tempfile::{TempDir, tempdir};
 
@@ -136,11 +135,7 @@ fn replicas_found_a_group_and_one_leaves_it_at_sigterm() {
 /// Commands run without an endpoint only while this test's member has the port, so they reach no other group.
 #[test]
 fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
-    if let Err(error) = std::net::TcpListener::bind("127.0.0.1:7401") {
-        // The test harness would hide the output of `eprintln`.
-        let _ = writeln!(std::io::stderr(), "skipped: the default port is not free: {error}");
-        return;
-    }
+    let Some(_port) = crate::kit::default_port() else { return };
     let folder = tempdir().unwrap();
     let member = Running::start(&mut serve(&folder, "--solo --data-dir data"));
     member.stderr_line("at 127.0.0.1:7401 serves requests");

@@ -45,7 +45,13 @@ impl Gateway {
             };
             answer.map(|status| status.map(Response::Anchor)).boxed()
         };
-        self.on_leader(&own, Request::Anchor { save, forwarded: true }, forwarded, deadline).await
+        let request = Request::Anchor { save, forwarded: true };
+        let mut response = self.on_leader(&own, request, forwarded, deadline).await?;
+        if let Response::Anchor(Some(status)) = &mut response {
+            // Report this member's address of the store. The leader may reach it by another one.
+            Arc::make_mut(status).location = anchor.location;
+        }
+        Ok(response)
     }
 
     /// On the leader: waits until the anchor has all entries that are committed now.

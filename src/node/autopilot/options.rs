@@ -50,6 +50,7 @@ pub struct Autopilot {
     permit: Option<Duration>,
     /// The checksum of the anchor's address, or 0 if the application has passed an object.
     pub(super) store_checksum: u32,
+    store_location: Option<u32>,
 }
 
 #[derive(Clone)]
@@ -131,7 +132,8 @@ impl Autopilot {
     }
 
     pub(crate) fn store_address(self, address: &str) -> Self {
-        Self { store_checksum: crc32c::crc32c(address.as_bytes()), ..self }
+        let store_checksum = crc32c::crc32c(address.as_bytes());
+        Self { store_checksum, store_location: crate::types::location_checksum(address), ..self }
     }
 
     pub(super) fn has_list(&self) -> bool {
@@ -156,13 +158,10 @@ impl Autopilot {
                 format!("permit is {permit:?}: choose from {shortest:?} to an hour, normally 30s")
             }
             Some(store) => {
-                let link = Arc::new(AnchorLink::new(
-                    store,
-                    &builder.name,
-                    permit,
-                    period,
-                    self.has_list(),
-                ));
+                let mut link =
+                    AnchorLink::new(store, &builder.name, permit, period, self.has_list());
+                link.location = self.store_location;
+                let link = Arc::new(link);
                 if let Peers::Recorded(recorded) = &mut self.peers {
                     *recorded = Some(Arc::clone(&link));
                 }
@@ -186,6 +185,7 @@ impl Autopilot {
             anchor: None,
             permit: None,
             store_checksum: 0,
+            store_location: None,
         }
     }
 

@@ -13,7 +13,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "recipes",
         ],
     ),
-    ("crc32c", &["node", "anchor", "wire", "mvcc", "raft", "member", "recipes"]),
+    ("crc32c", &["node", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"]),
     ("croner", &["recipes"]),
     ("async_recursion", &["erased"]),
     (

@@ -9,7 +9,7 @@ TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
-	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
+	semver sim sim-auth sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
 	book commands picture release-check workflow oldest lints test quick overload
 
@@ -18,7 +18,7 @@ TIMED ?=
 DEBUG_PROGRAMS = cargo build --locked --quiet --workspace --bins --tests
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
 # The optimized programs share one build too.
-OPTIMIZED = --locked --release --workspace --exclude quorate --features kubernetes
+OPTIMIZED = --locked --release --workspace --exclude quorate --features kubernetes,program
 
 ## Check formatting, lints, all tests, the examples and the documentation (the default)
 verify: lints test
@@ -210,10 +210,6 @@ sim:
 sim-auth:
 	$(MAKE) sim SEEDS=5000 SCENARIO=auth
 
-## Build the simulation without running it
-sim-build:
-	cargo test --locked --profile sim --features sim --test sim --no-run
-
 # Long runs turn off openraft's validation of its state at each access, which would take an eighth
 # of their time. They also accept a slower build for faster code.
 LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
@@ -266,8 +262,8 @@ REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$
 	ready:5 kill:10 stop:30 scale:2 exchange:10 lost:100
 ## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)
 replicas:
-	cargo build --locked --quiet --release --example replicas
-	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/examples/replicas $(REPLICAS)
+	cargo build $(OPTIMIZED) --bin quorate-replicas
+	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-replicas $(REPLICAS)
 
 # tests/cluster/README.md explains SCENARIOS, RUNS, JOBS, PROGRAMS and the other variables.
 ## Run the manifests of examples/kubernetes on a real Kubernetes (needs root and cgroup v1)
@@ -319,7 +315,7 @@ FUZZERS ?= 2
 fuzz:
 	fuzz/run $(SECONDS) $(FUZZERS) $(TARGETS)
 
-# The program in tests/released/member is built against each version, with the lock file of that version. Its manifest expects the
+# The program in tests/released/member is built against each release, with the lock file of that version. Its manifest expects the
 # library three folders up, so it is copied to this path in the tree of each version.
 MEMBER = target/released/member
 # A shell pattern for the versions that have neither replicas nor users.
@@ -328,12 +324,11 @@ BEFORE_0_1_2 = 5fdf7b6|5570fb80
 BEFORE_0_1_3 = $(BEFORE_0_1_2)|1a65871d
 # The number of tests that run side by side. Each has about five processes that write all the time.
 UPGRADE_THREADS ?= 2
-UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features since-0-1-3 --target-dir target/outside/build
 ## Upgrade a group of each released version to this one under writes, and downgrade it again
 upgrade: upgrade-build
 	$(MAKE) upgrade-run
 
-## First step of upgrade: build a member of each version
+## First step of upgrade: build a member of each released version
 upgrade-build:
 	set -e; for version in $(RELEASED); do \
 		git cat-file -e $$version^{commit} 2> /dev/null || \
@@ -343,6 +338,7 @@ upgrade-build:
 		git archive $$version | tar -x -C $$old; \
 		rm -rf $$old/$(MEMBER); \
 		cp -r tests/released/member $$old/target/released; \
+		cat tests/released/member/released.toml >> $$old/$(MEMBER)/Cargo.toml; \
 		cp -r tests/kit $$old/tests; \
 		cp $$old/Cargo.lock $$old/$(MEMBER); \
 		case $$version in \
@@ -350,14 +346,10 @@ upgrade-build:
 			$(BEFORE_0_1_3)) features=since-0-1-2;; \
 			*) features=since-0-1-3;; \
 		esac; \
-		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --features "$$features" \
+		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --no-default-features --features "$$features" \
 			--target-dir target/outside/build; \
 		cp target/outside/build/debug/released-member target/released/member-$$version; \
 	done
-	rm -rf $(MEMBER)
-	cp -r tests/released/member target/released
-	cp Cargo.lock $(MEMBER)
-	$(UPGRADE_TEST) --no-run
 
 ## Second step of upgrade: run the test
 upgrade-run:
@@ -369,7 +361,7 @@ upgrade-run:
 			*) skip=;; \
 		esac; \
 		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
-			$(UPGRADE_TEST) -- --nocapture --test-threads $(UPGRADE_THREADS) $$skip; \
+			cargo test --locked --workspace --test upgrade -- --ignored --nocapture --test-threads $(UPGRADE_THREADS) $$skip; \
 	done
 
 ## Print the commit of the newest released version

@@ -23,6 +23,8 @@
 //!
 //! Each line is written at once, so that a kill cannot cut it.
 
+#![allow(clippy::disallowed_methods, reason = "the tasks of this program end with its process")]
+
 #[cfg(feature = "since-0-1-3")]
 mod anchor;
 #[cfg(feature = "since-0-1-3")]

@@ -1,11 +1,7 @@
 //! Processes of a released version and of the current one share the recipes. `make upgrade` builds
 //! the programs and runs this.
 
-#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
-
-mod process;
-
-use process::{NEW, Process, form, leaders, newest_level, old};
+use crate::process::{NEW, Process, form, leaders, newest_level, old};
 use quorate_test_kit::wait_for;
 
 const OLD: usize = 0;
@@ -59,6 +55,7 @@ impl Mixed {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
     let mut it = Mixed::start("recipes");
     it.order(OLD, "stand old 0");
@@ -97,6 +94,7 @@ fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
     let mut it = Mixed::start("recipes");
     it.order(LOW, "register a");
@@ -119,6 +117,7 @@ fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn since_0_1_2_both_versions_share_configurations_queues_shards_and_jobs() {
     let mut it = Mixed::start("work");
     for (one, other) in [(OLD, LOW), (LOW, OLD)] {

@@ -1,7 +1,5 @@
 //! Processes that answer each order with a line.
 
-#![allow(dead_code, reason = "each test program uses a part of this module")]
-
 use quorate_test_kit::{ChildProcess, PATIENCE, free_address};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -1,10 +1,6 @@
 //! Members and clients of a released version meet users and roles. `make upgrade` builds the programs and runs this.
 
-#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
-
-mod process;
-
-use process::{NEW, Process, form, newest_level, old};
+use crate::process::{NEW, Process, form, newest_level, old};
 use quorate_test_kit::PATIENCE;
 use std::process::Command;
 use std::thread;
@@ -51,6 +47,7 @@ fn check_old_client(address: &str, user: &str) {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn an_old_client_is_known_by_its_certificate_and_fails_at_once_when_denied() {
     let folder = tempfile::tempdir().unwrap();
     let (mut members, addresses) = form([NEW; 3], SECURE, folder.path());
@@ -64,6 +61,7 @@ fn an_old_client_is_known_by_its_certificate_and_fails_at_once_when_denied() {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn authentication_can_be_switched_on_exactly_when_all_members_support_it() {
     let folder = tempfile::tempdir().unwrap();
     let ([mut first, mut second, last], addresses) =

@@ -4,11 +4,7 @@
 //! Each replica has a new address and an empty folder. It writes, watches, and stands in an
 //! election. An old remote client writes, watches, and holds a lock throughout.
 
-#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
-
-mod process;
-
-use process::{NEW, Process, addresses, leaders, newest_level, old};
+use crate::process::{NEW, Process, addresses, leaders, newest_level, old};
 use quorate_test_kit::wait_for;
 use std::collections::BTreeMap;
 use std::fs;
@@ -46,6 +42,7 @@ struct Step {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeated() {
     let old_level = newest_level(&old()).to_string();
     let new_level = newest_level(NEW).to_string();
@@ -74,6 +71,7 @@ fn replicas_without_volumes_lose_nothing_in_a_rollout_that_is_undone_and_repeate
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
     let mut service = Service::start(Entrance::Autopilot);
     service.roll(&Step { leader: "old-1", joins: "both-1", leaves: "old-1" });
@@ -88,6 +86,7 @@ fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn an_app_since_0_1_3_with_an_anchor_and_a_secret_loses_nothing_in_a_rollout_and_its_undo() {
     let old_level = newest_level(&old()).to_string();
     let new_level = newest_level(NEW).to_string();

@@ -11,12 +11,7 @@
 //! and in order. `Group::hear` checks each event when it comes, and `Group::finish` whether each acknowledged write is
 //! in the history.
 
-#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
-
-mod group;
-mod process;
-
-use group::{Group, NEW_LEVEL, OLD_LEVEL, Stop, Version};
+use crate::group::{Group, NEW_LEVEL, OLD_LEVEL, Stop, Version};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -35,6 +30,7 @@ fn roll(round: &str, stop: Stop, steps: &[(usize, Version)]) -> Group {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn no_write_or_event_is_lost_during_an_upgrade() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [(0, Version::New), (1, Version::New), (2, Version::New)];
@@ -68,6 +64,7 @@ fn check_refusal(group: &mut Group) {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn no_write_or_event_is_lost_when_a_partial_upgrade_is_rolled_back() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [(0, Version::New), (1, Version::New), (1, Version::Old), (0, Version::Old)];
@@ -76,6 +73,7 @@ fn no_write_or_event_is_lost_when_a_partial_upgrade_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn all_members_can_be_downgraded_if_one_has_kept_the_format_level_from_rising() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let new = [(0, Version::NewThatHolds), (1, Version::New), (2, Version::New)];
@@ -85,6 +83,7 @@ fn all_members_can_be_downgraded_if_one_has_kept_the_format_level_from_rising() 
 }
 
 #[test]
+#[ignore = "`make upgrade` runs it"]
 fn a_rolling_restart_converts_the_group_into_replicas_that_replace_wiped_members() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [0, 1, 2].map(|member| (member, Version::Replica));

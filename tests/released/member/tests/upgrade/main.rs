@@ -1,0 +1,10 @@
+//! Groups whose processes run two versions. `OLD_MEMBER` names the program of the released one.
+
+#![expect(clippy::disallowed_methods, reason = "these tests run against real clocks and processes")]
+
+mod group;
+mod members;
+mod permissions;
+mod process;
+mod recipes;
+mod rollout;

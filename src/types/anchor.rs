@@ -58,7 +58,9 @@ pub(crate) fn location_checksum(address: &str) -> Option<u32> {
             format!("{}{port}/{}", value("host=")?, value("dbname=").unwrap_or_default())
         }
     };
-    (!location.contains('=')).then(|| crc32c::crc32c(location.to_lowercase().as_bytes()))
+    // PostgreSQL's default port may be left out, and the loopback address has two spellings.
+    let location = location.to_lowercase().replace(":5432/", "/").replace("localhost", "127.0.0.1");
+    (!location.contains('=')).then(|| crc32c::crc32c(location.as_bytes()))
 }
 
 /// How much of its anchor a group needs. The `Display` form is a sentence.
@@ -146,9 +148,11 @@ mod tests {
             "postgresql://user:pass@word@DB:5432/shop?sslmode=require",
             "\u{feff} postgres://db:5432/shop\r\n",
             "password=a:b dbname=shop host=db port=5432",
+            "postgres://db/shop",
         ] {
             assert_eq!(location_checksum(same), Some(own), "{same}");
         }
+        assert_eq!(location_checksum("host=localhost"), location_checksum("host=127.0.0.1"));
         for other in
             ["postgres://db:5433/shop", "postgres://db:5432/test", "host=db", "kubernetes:a/b"]
         {

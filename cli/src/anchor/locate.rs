@@ -59,7 +59,7 @@ pub(crate) async fn locate(
             ));
             return Ok(connection.clone());
         }
-        Err(failure) => return Err(failure),
+        Err(failure) => return Err(failure.hint("to ask a member directly, give --endpoints")),
     };
     let _spinner = progress::spinner("looking for the members");
     let mut record = record;

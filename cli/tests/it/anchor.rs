@@ -7,6 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 struct Service {
+    name: &'static str,
     store: Postgres,
     folder: TempDir,
     address: String,
@@ -15,6 +16,7 @@ struct Service {
 impl Service {
     async fn new() -> Self {
         Self {
+            name: "shop",
             store: Postgres::new().await,
             folder: TempDir::new().unwrap(),
             address: free_address(),
@@ -23,7 +25,7 @@ impl Service {
 
     fn command(&self, words: &str) -> Command {
         let mut command = quorate(&Vec::from_iter(words.split(' ')));
-        command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", "shop");
+        command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", self.name);
         command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.folder);
         command
     }
@@ -181,7 +183,9 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
 
 #[tokio::test]
 async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
-    let service = Service { address: "127.0.0.1:7401".to_owned(), ..Service::new().await };
+    // The commands of the other tests ask at this port too, and must not find their group there.
+    let address = "127.0.0.1:7401".to_owned();
+    let service = Service { name: "local", address, ..Service::new().await };
     let Some(_port) = default_port() else { return };
     let _replica = service.start();
     service.run("config set mode 1").ok();
@@ -189,7 +193,7 @@ async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
     let mut elsewhere = service.command("config set mode 2");
     elsewhere.env("QUORATE_ANCHOR", format!("postgres://user@{}/shop", free_address()));
     run(&mut elsewhere).exits(4, "store is not reached");
-    run(elsewhere.env("QUORATE_DATA_DIR", "data")).exits(4, "store is not reached");
+    run(elsewhere.env("QUORATE_DATA_DIR", "data")).exits(4, "give --endpoints");
     assert_eq!(service.mode().trim(), "1");
 
     let denied = service.store.url() + "?user=unknown";

@@ -199,6 +199,7 @@ pub(crate) async fn locks(options: Options) -> Result {
     alone.execute(TABLE);
     primary.execute(TABLE);
     // Otherwise the kernel would write the new databases to the disk during the rounds.
+    #[cfg(target_os = "linux")]
     rustix::fs::syncfs(std::fs::File::open(&options.data)?)?;
     let mut replicas = start_replicas(folder.path(), &anchor).await?;
     println!("PostgreSQL {}", alone.value("SHOW server_version"));

@@ -242,10 +242,15 @@ async fn failover(
     failure: Failure,
 ) -> Result<Outcome> {
     let mut sample = Sample::default();
+    let probe = Job::FirstWrite { limit_ms: 30_000 };
+    if column.side() == Side::Quorate {
+        // The first leader has to replicate the membership, or the others cannot elect a successor.
+        let leader = group.find_leader().await?;
+        group.agent(leader)?.ask(&probe).await?;
+    }
     for _ in 0..times {
         let leader = group.find_leader().await?;
         let survivors: Vec<usize> = (0..group.size()).filter(|index| *index != leader).collect();
-        let probe = Job::FirstWrite { limit_ms: 30_000 };
         let mut callers = match column.side() {
             Side::Etcd | Side::QuorateEtcd => Some(group.callers(&survivors).await?),
             Side::Quorate | Side::Hiqlite | Side::HiqliteSql => None,

@@ -480,6 +480,7 @@ impl NodeBuilder {
     /// Pass the same addresses, including this node's own, on every founder. The first start waits until all founders
     /// are running. Later starts do not wait, and the group works as soon as a majority is running. At a later start the
     /// addresses may be new, also all at once: a member is known by its folder, and finds the others through the list.
+    /// Until the group has answered its first request, it can still need each founder.
     ///
     /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.

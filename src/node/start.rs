@@ -457,6 +457,7 @@ impl NodeBuilder {
 }
 
 /// Stores the incarnation with which a replica founds or joins its group, and the founding record of a founder.
+#[boxed]
 async fn store_entrance(replica: &ReplicaStart, log: &LogStore) -> Result<(), Fault> {
     if matches!(replica.entrance, Entrance::Resume) {
         return Ok(());

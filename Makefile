@@ -9,7 +9,7 @@ TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
-	semver sim sim-auth sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
+	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
 	book commands picture release-check workflow oldest lints test quick overload
 
@@ -209,6 +209,10 @@ sim:
 ## Simulate 5,000 groups whose users and roles change under faults
 sim-auth:
 	$(MAKE) sim SEEDS=5000 SCENARIO=auth
+
+## Build the simulation without running it
+sim-build:
+	cargo test --locked --profile sim --features sim --test sim --no-run
 
 # Long runs turn off openraft's validation of its state at each access, which would take an eighth
 # of their time. They also accept a slower build for faster code.

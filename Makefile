@@ -11,7 +11,7 @@ TIMED ?=
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
-	book commands picture release-check workflow oldest lints test quick overload
+	book commands picture release-check workflow oldest lints test run-examples quick overload
 
 # All debug programs. Each command selects the whole workspace and its tests, so that all use the
 # same features and share one build of the library.
@@ -21,7 +21,7 @@ DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
 OPTIMIZED = --locked --release --workspace --exclude quorate --features kubernetes,program
 
 ## Check formatting, lints, all tests, the examples and the documentation (the default)
-verify: lints test
+verify: lints test run-examples
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
@@ -34,9 +34,14 @@ lints:
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 
-## Second part of verify: the tests of all crates, and the examples
+## Second part of verify: the tests of all crates
 test:
 	$(TIMED) cargo test --locked --workspace
+	python3 -B tests/two_leaders_test.py
+
+## Third part of verify: run the examples
+run-examples:
+	cargo test --locked --quiet --workspace --no-run
 	for example in quickstart leader_election distributed_lock config_reload config_layers remote_client service_discovery \
 			transactions typed_map replicas shards jobs semaphore migration; do \
 		$(DEBUG)/examples/$$example > target/$$example.log || exit 1; \
@@ -45,7 +50,6 @@ test:
 	$(DEBUG)/examples/takeover 1 > target/takeover.log
 	$(DEBUG_PROGRAMS)
 	$(DEBUG)/quorate-example-balance > target/balance.log
-	python3 -B tests/two_leaders_test.py
 
 BASE ?= HEAD
 # The top-level modules of the library that differ from BASE, as filters for its unit tests.

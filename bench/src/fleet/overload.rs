@@ -43,8 +43,8 @@ pub(crate) struct Options {
     /// The seconds to wait after the earlier clients have connected.
     #[arg(long, default_value_t = 15)]
     settle: u64,
-    /// Then limit each member to this percentage of a core, so that the members are full before the
-    /// clients run out of processor time. Needs root.
+    /// After `--settle`, limit each member to this percentage of a core, so that the members are
+    /// the bottleneck, and not the clients. Needs root.
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..=1000))]
     member_cpu: Option<u32>,
 }

@@ -33,19 +33,21 @@ const BOOTSTRAP_POINTS: [Point; 3] =
 const LEADER_POINT: Point = Point::LevelRaised;
 /// Only a leader with `detect_exits(true)` reaches this point, so it also has a group of its own.
 const EXIT_POINT: Point = Point::SessionsEnd;
-/// Only replicas reach these points, and this test runs none.
-const OF_REPLICAS: [Point; 11] = [
+/// Only replicas and the tools for their anchor reach these points, and this test runs neither.
+const OF_REPLICAS: [Point; 13] = [
     Point::FoundingReserved,
     Point::FoundingChecked,
     Point::FoundingStored,
     Point::AutopilotSteps,
     Point::RefoundingRetired,
+    Point::RestoreRenumbered,
     Point::PermitConfirmed,
     Point::BackupStored,
     Point::ClaimPrepared,
     Point::ClaimWritten,
     Point::ClosingStored,
     Point::ClosingRetired,
+    Point::RecordBlocked,
 ];
 /// The number of rounds after which a point counts as never reached.
 const ROUNDS: usize = 12;

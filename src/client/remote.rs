@@ -383,7 +383,9 @@ async fn ask(
         if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause {
             // If the last attempt has timed out, report the error of the attempt before it. The earlier error is more
             // useful, because the last attempt may just have had too little time left.
-            let is_late = error.kind() == ErrorKind::Timeout;
+            // A timeout during the handshake has the kind `Unavailable`, so the clock decides too.
+            let is_late = error.kind() == ErrorKind::Timeout
+                || (error.is_retryable() && Instant::now() >= deadline);
             let error = before.filter(|_| is_late).unwrap_or(error);
             return (address, stub, Err(error));
         }

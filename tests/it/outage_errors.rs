@@ -6,6 +6,8 @@ use futures::future::join_all;
 use quorate::{Client, Error, Node, Reason};
 use std::future::pending;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -102,4 +104,21 @@ async fn elections_configs_mirrors_and_registrations_fail_if_their_group_is_repl
         assert_eq!(*error.reason(), Reason::GroupMismatch, "{error}");
         assert!(error.to_string().contains("connect again"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn connecting_names_the_refusal_although_the_last_handshake_times_out() {
+    const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+    let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let builder = Client::builder().endpoints([port.local_addr().unwrap().to_string()]);
+    // Only the first connection gets an answer.
+    let refuse = async {
+        let (mut socket, _) = port.accept().await.unwrap();
+        socket.write_all(&TLS_ALERT).await.unwrap();
+        socket.shutdown().await.unwrap();
+        socket
+    };
+    let (result, _socket) = tokio::join!(builder.timeout(TIMEOUT).connect(), refuse);
+    let text = result.unwrap_err().to_string();
+    assert!(text.contains("the group's secret"), "{text}");
 }

@@ -7,7 +7,7 @@ use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
 use crate::progress;
 use crate::replicas::{self, MAJORITY_LOST, has_lost_majority};
-use crate::resilience::WITHOUT_MAJORITY;
+use crate::resilience::{WITHOUT_MAJORITY, permit_advice};
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::select_ok;
 use indicatif::HumanBytes;
@@ -226,6 +226,8 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
         Ok(survey) => {
             if is_majority_lost(&survey) {
                 next_step = MAJORITY_LOST;
+            } else if let Some(advice) = survey.answers().find_map(|it| permit_advice(&it.status)) {
+                next_step = advice;
             }
             let failed_read = read_through_any(&survey).await.err();
             let mut problems = problems(&survey);

@@ -45,7 +45,7 @@ impl AnchorStatus {
 pub(crate) fn location_checksum(address: &str) -> Option<u32> {
     let address = address.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
     let location = match address.split_once(':').filter(|(scheme, _)| !scheme.contains('=')) {
-        // An address such as `kubernetes:billing` depends on where the process runs.
+        // `kubernetes:billing` has no namespace, so it names another store in each namespace.
         Some((_, name)) if !name.contains('/') => return None,
         Some((_, url)) => {
             let (path, parameters) = url.split_once('?').unwrap_or((url, ""));

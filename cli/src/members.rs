@@ -5,7 +5,7 @@ use crate::failure::{Exit, Failure};
 use crate::ids::TypedNumber;
 use crate::names::{self, Names};
 use crate::output::{Output, Table, millis, or_dash, rounded};
-use crate::resilience::{self, Roster, outage_advice};
+use crate::resilience::{self, Roster, WITHOUT_MAJORITY};
 use crate::{progress, typed};
 use quorate::{Client, Member, NodeId, Reason};
 use serde_json::json;
@@ -209,7 +209,7 @@ async fn connect(connection: &Connection) -> Result<(Client, Vec<Member>), Failu
         Ok(members) => Ok((client, members)),
         Err(error) if error.is_retryable() => {
             let failure = Failure::from(error).hint("`quorate status` works without a majority");
-            Err(failure.hint(outage_advice(&client).await))
+            Err(failure.hint(WITHOUT_MAJORITY))
         }
         Err(error) => Err(error.into()),
     }
@@ -328,8 +328,7 @@ impl CatchUp<'_> {
         let Self { learner, again, .. } = self;
         let again = format!("run the command again as `{again}`");
         let Ok(members) = self.client.members().timeout(ATTEMPT_MIN).await else {
-            let advice = outage_advice(self.client).await;
-            return format!("{advice}. When the group has a leader, {again}");
+            return format!("{WITHOUT_MAJORITY}. When the group has a leader, {again}");
         };
         let is_heard = |it: &Member| it.silent_for.is_some_and(|silent| silent < ATTEMPT_MIN);
         if members.iter().any(|it| it.id == *learner && !it.is_voter && !is_heard(it)) {

@@ -7,7 +7,7 @@ use crate::output::counted;
 use crate::ui::text;
 use crate::{replicas, survey};
 use futures::future::join_all;
-use quorate::{Client, Member, NodeId, Problem, Status};
+use quorate::{Client, Member, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -16,8 +16,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub(crate) const WITHOUT_MAJORITY: &str = "start the stopped members. If a majority is lost for \
     good, see `quorate recover --help`, or `quorate restore --help` if no data folder is left. For a \
     group of replicas, see `quorate refound --help`";
-const WITHOUT_PERMIT: &str = "make the anchor's store reachable for the leader, whose log has the \
-    cause. The group then serves again by itself";
 const HOW_TO_JOIN: &str = "start a new member with an empty folder and `join`";
 const REPLICAS_MANAGE: &str = "The leader of a group of replicas chooses the voters by itself, and \
     can undo this change: `quorate status` shows what it waits for";
@@ -26,17 +24,6 @@ const REPLICAS_MANAGE: &str = "The leader of a group of replicas chooses the vot
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member that this process does not reach has for an answer to the leader.
 const HEARTBEATS: Duration = Duration::from_secs(1);
-
-/// The next step if this member has a leader, and the leader has no permit from the anchor.
-pub(crate) fn permit_advice(status: &Status) -> Option<&'static str> {
-    status.health.as_ref()?.problems.contains(&Problem::NoPermit).then_some(WITHOUT_PERMIT)
-}
-
-/// The next step after a request that needs the leader has failed.
-pub(crate) async fn outage_advice(client: &Client) -> &'static str {
-    let status = timeout(ANSWER_TIMEOUT, client.status()).await;
-    status.ok().and_then(|it| permit_advice(&it.ok()?)).unwrap_or(WITHOUT_MAJORITY)
-}
 
 /// How a group with these members gets a learner.
 pub(crate) fn how_to_join(members: &[Member]) -> &'static str {

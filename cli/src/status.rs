@@ -7,16 +7,21 @@ use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
 use crate::progress;
 use crate::replicas::{self, MAJORITY_LOST, has_lost_majority};
-use crate::resilience::{WITHOUT_MAJORITY, permit_advice};
+use crate::resilience::WITHOUT_MAJORITY;
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::select_ok;
 use indicatif::HumanBytes;
-use quorate::{Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, RecentEvent, Status};
+use quorate::{
+    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, Problem, RecentEvent, Status,
+};
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
 /// How many of the leader's latest decisions `status` shows.
 const DECISIONS_SHOWN: usize = 3;
+/// The next step for a group that has a leader, and no permit from its anchor.
+const WITHOUT_PERMIT: &str =
+    "check that the leader can read and write the anchor's store: its log has the cause";
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
     let survey = take_survey(connection).await?;
@@ -135,6 +140,11 @@ fn is_majority_lost(survey: &Survey) -> bool {
     survey.leader().is_none() && survey.answers().any(|it| has_lost_majority(&it.status))
 }
 
+fn lacks_permit(survey: &Survey) -> bool {
+    let health = nearest_to_leader(survey).and_then(|it| it.status.health.as_ref());
+    health.is_some_and(|it| it.problems.contains(&Problem::NoPermit))
+}
+
 async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
     let _spinner = progress::spinner("asking the members");
     Survey::take(connection).await
@@ -226,8 +236,8 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
         Ok(survey) => {
             if is_majority_lost(&survey) {
                 next_step = MAJORITY_LOST;
-            } else if let Some(advice) = survey.answers().find_map(|it| permit_advice(&it.status)) {
-                next_step = advice;
+            } else if lacks_permit(&survey) {
+                next_step = WITHOUT_PERMIT;
             }
             let failed_read = read_through_any(&survey).await.err();
             let mut problems = problems(&survey);

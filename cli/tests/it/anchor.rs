@@ -148,10 +148,8 @@ async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_s
     );
     let direct = format!("get mode --timeout 2s --endpoints {}", service.address);
     wait_for("the end of the permit", || service.run(&direct).stdout.is_empty());
-    let health = service.run(&direct.replace("get mode", "health")).exits(4, "store reachable");
-    for ran in [health, service.run(&direct.replace("get mode", "members"))] {
-        assert!(!ran.stderr.contains("refound"), "{}", ran.stderr);
-    }
+    let health = service.run(&direct.replace("get mode", "health")).exits(4, "anchor's store");
+    assert!(!health.stderr.contains("refound"), "{}", health.stderr);
     let moved = service.store.url() + "?options=-csearch_path%3Dmoved";
     for words in ["config set mode 2 --timeout 3s", "get mode --timeout 3s"] {
         run(service.command(words).env("QUORATE_ANCHOR", &moved)).exits(4, "a member runs");

@@ -29,5 +29,5 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target
-          key: cargo-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/run', '.github/workflows/ci.yml') }}
+          key: cargo-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/run', '.ci/rustc', '.github/workflows/ci.yml') }}
       - run: .ci/run

@@ -132,7 +132,11 @@ async fn requests_that_are_not_polled_do_not_block_others() {
     let begin = |n| client.put(format!("begun/{n}"), "v").timeout(PATIENCE).into_future();
     let mut begun: Vec<_> = (0..64).map(begin).collect();
     for write in &mut begun {
-        assert!(futures::poll!(write).is_pending());
+        // The answer can arrive during the first poll, if this thread is preempted.
+        while let std::task::Poll::Ready(answer) = futures::poll!(&mut *write) {
+            answer.unwrap();
+            *write = begin(0);
+        }
     }
     let inner = client.put("inner", "v").timeout(Duration::from_secs(5)).await;
     inner.expect("the write waits for requests that are not polled");

@@ -62,9 +62,9 @@ async fn a_folder_can_be_opened_after_its_node_was_dropped() {
         drop(node);
     }
     // If a start is cancelled, its thread finishes a little later.
-    for _ in 0..5 {
+    for millis in [0, 2, 5, 10, 20] {
         let started = builder(folder.path()).solo();
-        drop(timeout(Duration::from_millis(20), started).await);
+        drop(timeout(Duration::from_millis(millis), started).await);
     }
     let again = async {
         loop {

@@ -17,8 +17,8 @@ class Goal:
 GOALS = [
     Goal(7, True, "long-outage+replicas3+permit300", unready=0),
     Goal(10, True, "canaries+replicas1", unready=0),
-    # The work may not end at all. The observer needs some seconds to watch a successor group.
-    Goal(7, True, "lose-standby", unready=0),
+    # The work may not end at all. Its writes pause until the leader has founded a successor group.
+    Goal(5, True, "lose-standby", unready=0),
     # The pods of these two wait for their next restart, or for the operator.
     Goal(30, False, "bad-value", unready=150, permits=2),
     Goal(10, False, "crash-all", unready=60, permits=1),

@@ -16,6 +16,8 @@ TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)")
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 # Each group derives its first revision from the clock, so a larger leap separates two groups.
 REVISION_LEAP_MAX = 1_000_000
+# The leader sleeps this long after each step.
+STEP_SECONDS = 1
 
 
 @dataclass
@@ -79,13 +81,28 @@ def timing(steps, applied, now):
     return {"first": f"{first - applied:.0f}s", "gap": f"{longest_gap(steps, first, now):.0f}s"}
 
 
+def missed_steps(steps, terms):
+    """The latest possible times of the steps that the observer has missed within a term.
+
+    Its watch has to start again when a successor replaces the group, while the leader counts on.
+    The counter's value shows how many steps the leader has made in that time.
+    """
+    ordered = in_order(steps)
+    for early, late, following in zip(ordered, ordered[1:], ordered[2:]):
+        size = following.value - late.value
+        if size > 0 and any(it.began <= early.at and late.at <= it.ended for it in terms):
+            made = (late.value - early.value) // size
+            times = (late.at - it * STEP_SECONDS for it in range(1, made))
+            yield from (it for it in times if it > early.at)
+
+
 def recovery(steps, terms, lives, event, has_victims=True):
     """The longest time after `event` in which a process has run, and no leader has worked.
 
     `lives` has only the processes that the event has spared. If a successor has replaced the group
     of the victims, the time counts from the event, although they may count on for a while.
     """
-    moments = [it.at for it in steps] + [it.began for it in terms]
+    moments = [it.at for it in steps] + [it.began for it in terms] + [*missed_steps(steps, terms)]
     gaps = list(pairwise([event, *sorted(it for it in moments if it > event)]))
     successors = [it.began for it in terms_of_groups(steps) if it.began > event]
     if successors and has_victims:

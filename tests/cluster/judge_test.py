@@ -62,6 +62,16 @@ class Judge(unittest.TestCase):
         self.assertEqual(recovery(steps, [], [Term("survivor", 0, 30)], event=5), 20)
         self.assertEqual(recovery(steps, [], [Term("old", 0, 19), Term("new", 21, 30)], 5), 4)
 
+    def test_steps_that_the_observer_has_missed_are_work_and_a_pause_is_not(self):
+        def pause(values, terms=(Term("pod", 0, 30),)):
+            steps = [Step(at, at, value, 1) for at, value in zip([1, 2, 10, 11], values)]
+            return recovery(steps, terms, [Term("pod", 0, 30)], event=1)
+
+        self.assertEqual(pause([1, 2, 7, 8]), 4)
+        self.assertEqual(pause([1, 2, 3, 4]), 8)
+        self.assertEqual(pause([2, 4, 6, 8]), 8)
+        self.assertEqual(pause([1, 2, 7, 8], [Term("old", 0, 3), Term("new", 10, 30)]), 8)
+
     def test_the_time_without_a_ready_pod_counts_from_the_event(self):
         counts = [(2, 0), (9, 1), (20, 0), (22, 0), (25, 2)]
         self.assertEqual([longest_unready(counts, it, 30) for it in (0, 10, 26)], [9, 5, 0])

@@ -205,10 +205,12 @@ semver:
 # tests/sim/scenario.rs lists the values of SCENARIO.
 SEEDS ?= 200
 FROM ?= 0
+# .ci/run sets other options, with which the simulation shares the dependencies of the tests.
+SIM_BUILD ?= --profile sim --features sim
 ## Simulate SEEDS groups under faults, or repeat one SEED and print its events
 sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
-		cargo test --locked --profile sim --features sim --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
+		cargo test --locked $(SIM_BUILD) --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
 
 ## Simulate 5,000 groups whose users and roles change under faults
 sim-auth:
@@ -216,7 +218,7 @@ sim-auth:
 
 ## Build the simulation without running it
 sim-build:
-	cargo test --locked --profile sim --features sim --test sim --no-run
+	cargo test --locked $(SIM_BUILD) --test sim --no-run
 
 # Long runs turn off openraft's validation of its state at each access, which would take an eighth
 # of their time. They also accept a slower build for faster code.

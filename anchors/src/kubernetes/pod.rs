@@ -81,6 +81,7 @@ fn new_client() -> io::Result<HttpClient> {
 fn provider() -> Arc<CryptoProvider> {
     // Unlike that of quorate, this provider also has TLS 1.2.
     #[cfg(all(feature = "kubernetes", feature = "ring"))]
+    #[allow(deprecated, reason = "rustls 0.23.48 prefers providers with post-quantum ciphers")]
     let own = tokio_rustls::rustls::crypto::ring::default_provider;
     #[cfg(not(all(feature = "kubernetes", feature = "ring")))]
     let own = quorate::Tls::crypto_provider;

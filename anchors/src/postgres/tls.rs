@@ -63,6 +63,7 @@ impl Protection {
     /// Blocks. Reads the files again, because certificates rotate.
     pub(super) fn connector(self, parameters: &Parameters) -> io::Result<MakeRustlsConnect> {
         #[cfg(feature = "ring")]
+        #[allow(deprecated, reason = "rustls 0.23.48 prefers providers with post-quantum ciphers")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         #[cfg(not(feature = "ring"))]
         #[allow(deprecated, reason = "only this call finds the provider that a feature enables")]

@@ -4,7 +4,7 @@ use crate::flags::{Flags, is_off};
 use crate::process::Failure;
 use crate::text::decode_text;
 use quorate_etcd::rustls::client::verify_server_name;
-use quorate_etcd::rustls::crypto::{CryptoProvider, ring::default_provider};
+use quorate_etcd::rustls::crypto::{CryptoProvider, ring};
 use quorate_etcd::rustls::pki_types::pem::PemObject;
 use quorate_etcd::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use quorate_etcd::rustls::server::{
@@ -18,8 +18,9 @@ use quorate_etcd::rustls::{
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
+#[allow(deprecated, reason = "rustls 0.23.48 prefers providers with post-quantum ciphers")]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
+    Arc::new(ring::default_provider())
 }
 
 fn read_pem(path: &str) -> Result<String, String> {
@@ -121,7 +122,7 @@ fn versions(flags: &Flags) -> Result<Vec<&'static SupportedProtocolVersion>, Fai
 
 /// The cryptography with the ciphers of `--cipher-suites`. As in etcd, the flag does not limit TLS 1.3.
 fn provider_for_clients(flags: &Flags) -> Result<CryptoProvider, Failure> {
-    let mut provider = default_provider();
+    let mut provider = Arc::unwrap_or_clone(provider());
     if limit(flags, "cipher-suites").is_none() {
         return Ok(provider);
     }

@@ -20,7 +20,7 @@ GOALS = [
     # The work may not end at all. Its writes pause until the leader has founded a successor group.
     Goal(5, True, "lose-standby", unready=0),
     # The pods of these two wait for their next restart, or for the operator.
-    Goal(30, False, "bad-value", unready=150, permits=2),
+    Goal(10, False, "bad-value", unready=150, permits=1),
     Goal(10, False, "crash-all", unready=60, permits=1),
     Goal(2, True, "rollout rollout+replicas1 rollout+replicas3 rollout+replicas8", unready=0),
     Goal(2, True, "drain-1 api-away leader-without-api refused-config", unready=0),

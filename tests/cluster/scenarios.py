@@ -351,6 +351,8 @@ def bad_value(trial):
     began = time.monotonic()
     trial.through_anchor("config", "set", "mode", '"good"', f"--keep-in={trial.folder}")
     trial.notes["command"] = f"{time.monotonic() - began:.0f}s"
+    # Until now the value has killed each process that could lead.
+    trial.event = time.time()
     trial.wait_for_group()
     if "good" not in trial.quorate("config", "get", "mode"):
         raise Failure("the pods lack the new value")

@@ -21,7 +21,8 @@ use futures::{FutureExt, TryFutureExt};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::process;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpSocket;
@@ -46,7 +47,11 @@ const ENDING_PAUSE: Duration = Duration::from_millis(2);
 
 /// A listening port. If a host name resolves to several addresses of this machine, the port is open on all of them.
 #[derive(Debug)]
-pub(super) struct BoundPort(Vec<Listener>);
+pub(super) struct BoundPort {
+    listeners: Vec<Listener>,
+    /// The id of the process that opened the port.
+    owner: u32,
+}
 
 /// Resolves `address`, and connects to the first IP address that answers. With TLS the peer must show a member's
 /// certificate. An error means that no request was sent.
@@ -266,7 +271,7 @@ fn open_all(candidates: Vec<SocketAddr>) -> io::Result<(BoundPort, Option<io::Er
         let none = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         return Err(failure.unwrap_or_else(none));
     }
-    Ok((BoundPort(listeners), failure))
+    Ok((BoundPort { listeners, owner: process::id() }, failure))
 }
 
 impl BoundPort {
@@ -275,7 +280,7 @@ impl BoundPort {
     /// # Cancel safety
     /// No connection is lost if the future is dropped.
     pub(super) async fn accept(&self) -> io::Result<Stream> {
-        let (socket, _) = match &self.0[..] {
+        let (socket, _) = match &self.listeners[..] {
             [only] => only.accept().await?,
             several => select_all(several.iter().map(|it| Box::pin(it.accept()))).await.0?,
         };
@@ -306,7 +311,23 @@ impl BoundPort {
 
     /// The first address on which the port is open.
     pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.0[0].local_addr()
+        self.listeners[0].local_addr()
+    }
+}
+
+/// A child process shares the sockets until it calls `exec`, so closing them may not free the port.
+/// On Linux, `shutdown` stops a listener in all processes. Other systems may refuse that call.
+impl Drop for BoundPort {
+    fn drop(&mut self) {
+        // A forked child must not stop the listeners of its parent.
+        if self.owner != process::id() {
+            return;
+        }
+        for listener in &self.listeners {
+            #[cfg(feature = "testing")]
+            let Listener::Tcp(listener) = listener else { continue };
+            let _ = SockRef::from(listener).shutdown(Shutdown::Both);
+        }
     }
 }
 
@@ -501,13 +522,28 @@ mod tests {
         let port = |host: &str| SocketAddr::new(host.parse().unwrap(), 0);
         let (first, second) = ("127.0.0.1", "127.0.0.2");
         let (open, failure) = open_all(vec![port(first), port(first), port(second)]).unwrap();
-        assert!(failure.is_none() && open.0.len() == 2, "{failure:?} {open:?}");
+        assert!(failure.is_none() && open.listeners.len() == 2, "{failure:?} {open:?}");
         let number = open.local_address().unwrap().port();
         for host in [second, first, second] {
             let called = Stream::connect(SocketAddr::new(host.parse().unwrap(), number));
             let (called, accepted) = futures::join!(called, open.accept());
             called.unwrap();
             accepted.unwrap();
+        }
+    }
+
+    /// A cloned descriptor shares its socket in the same way as that of a forked child.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_forked_child_neither_keeps_a_port_open_nor_closes_it() {
+        for is_dropped_by_child in [false, true] {
+            let address = free_address();
+            let mut port = bind(&address, &Security::Loopback).await.unwrap();
+            let Listener::Tcp(listener) = &port.listeners[0] else { unreachable!() };
+            let _of_other_process = SockRef::from(listener).try_clone().unwrap();
+            port.owner += u32::from(is_dropped_by_child);
+            drop(port);
+            assert_eq!(bind(&address, &Security::Loopback).await.is_err(), is_dropped_by_child);
         }
     }
 

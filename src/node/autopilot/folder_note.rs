@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::process;
 
 /// Further sessions end after their time to live.
 pub(super) const SESSIONS_MAX: usize = 256;
@@ -31,11 +32,13 @@ layout!(struct FolderNote { incarnation, store, sessions });
 pub(super) struct NoteFile {
     path: PathBuf,
     locked: Option<File>,
+    /// The id of the process that runs the replica.
+    owner: u32,
 }
 
 impl NoteFile {
     pub(super) fn in_folder(folder: &Path) -> Self {
-        Self { path: folder.join("PROCESS"), locked: None }
+        Self { path: folder.join("PROCESS"), locked: None, owner: process::id() }
     }
 
     fn lock(&mut self, creates: bool) -> Option<&File> {
@@ -71,6 +74,16 @@ impl NoteFile {
     }
 }
 
+/// A child process shares the lock until it calls `exec`, so closing the file may not release it.
+impl Drop for NoteFile {
+    fn drop(&mut self) {
+        // A forked child must not release the lock of its parent.
+        if let Some(file) = self.locked.as_ref().filter(|_| self.owner == process::id()) {
+            let _ = file.unlock();
+        }
+    }
+}
+
 fn checksum(file: &File, fields: &[u8]) -> Option<[u8; 4]> {
     let metadata = file.metadata().ok()?;
     let identity = [metadata.dev(), metadata.ino()].map(u64::to_be_bytes);
@@ -90,7 +103,13 @@ mod tests {
         std::fs::copy(&own.path, &copy.path).unwrap();
         let mut next = NoteFile::in_folder(folders[0].path());
         assert_eq!([next.read(), copy.read()], [None, None]);
-        own.locked.unwrap().unlock().unwrap();
+
+        // A cloned file shares its lock in the same way as that of a forked child.
+        let of_child = || own.locked.as_ref().map(|it| it.try_clone().unwrap());
+        drop(NoteFile { path: own.path.clone(), locked: of_child(), owner: own.owner + 1 });
+        assert_eq!(next.read(), None);
+        let _of_child = of_child();
+        drop(own);
         assert_eq!(next.read(), Some(note));
     }
 }

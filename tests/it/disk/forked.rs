@@ -1,4 +1,4 @@
-//! A child process inherits neither the lock nor open files of the data folder.
+//! A child process keeps neither the port, nor the lock or open files of the data folder.
 
 use crate::bad_input::builder;
 use crate::kit::alone::is_alone;
@@ -21,6 +21,35 @@ async fn a_forked_child_does_not_keep_the_folder_locked_after_a_shutdown() {
     drop(child);
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
+}
+
+/// A replica closes its port and opens it again when it becomes a member.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_forked_child_does_not_keep_the_port_of_a_replica() {
+    use crate::kit::{PATIENCE, free_address};
+    use quorate::Autopilot;
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+
+    if !is_alone("disk::forked::a_forked_child_does_not_keep_the_port_of_a_replica") {
+        return;
+    }
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let addresses = [(); 3].map(|()| free_address());
+    let open = async |index: usize| {
+        let node = builder(folders[index].path()).listen(&*addresses[index]).group_name("billing");
+        node.open_replica(Autopilot::dns(addresses.join(","), 3)).await.unwrap()
+    };
+    let first = open(0).await;
+    let _before_founding = Forked::new();
+    let _others = [open(1).await, open(2).await];
+    timeout(PATIENCE, first.started()).await.unwrap().unwrap();
+
+    let _before_shutdown = Forked::new();
+    first.shutdown().await.unwrap();
+    let refused = TcpStream::connect(&addresses[0]).await.unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
 }
 
 /// Otherwise the program would keep the disk space of files that the node has removed.

@@ -165,13 +165,16 @@ class Trial:
         return manifest
 
     def apply(self, manifest=None):
-        if not self.observer.steps():
-            self.applied = time.time()
+        has_counted = bool(self.observer.steps())
         path = self.settings.examples / self.scenario.manifest
         if manifest or self.variants:
             path = self.folder / "manifest.json"
             path.write_text((manifest or self.manifest()).text())
         self.kubectl("apply", "-f", path)
+        # The times of a first start count from here, because kubectl can validate the file for a
+        # second before it creates the workload.
+        if not has_counted:
+            self.applied = time.time()
 
     def through_anchor(self, *arguments):
         """Without the secret, the command reaches only the API, as from a laptop."""

@@ -8,8 +8,6 @@
 //! It ends when its standard input is closed, so no process is left if the controller is killed.
 
 use crate::etcd::Etcd;
-#[cfg(feature = "hiqlite")]
-use crate::hiqlite::Hiqlite;
 use crate::job::{Job, Reply};
 use crate::ours::Quorate;
 use crate::role::Role;
@@ -65,13 +63,6 @@ async fn serve(role: Role) -> Result {
             let stores = connect_all(&addresses, connections, connect).await?;
             run_jobs(stores, OwnMember::None).await
         }
-        #[cfg(feature = "hiqlite")]
-        Role::Hiqlite(member) => {
-            let store = Hiqlite::start(&member).await?;
-            run_jobs(vec![vec![store.clone()]], OwnMember::Hiqlite(store)).await
-        }
-        #[cfg(not(feature = "hiqlite"))]
-        Role::Hiqlite(_) => Err("this was built without the feature `hiqlite`".into()),
     }
 }
 
@@ -80,8 +71,6 @@ enum OwnMember {
     None,
     Quorate(Box<Node>),
     Replica(Box<Replica>),
-    #[cfg(feature = "hiqlite")]
-    Hiqlite(Hiqlite),
 }
 
 impl OwnMember {
@@ -96,8 +85,6 @@ impl OwnMember {
                 let leader = replica.client().status().await?.leader;
                 Ok(leader.is_some() && leader == replica.member_id())
             }
-            #[cfg(feature = "hiqlite")]
-            Self::Hiqlite(member) => member.leads().await,
         }
     }
 
@@ -106,8 +93,6 @@ impl OwnMember {
             Self::None => Ok(()),
             Self::Quorate(node) => Ok(node.shutdown().await?),
             Self::Replica(replica) => Ok(replica.shutdown().await?),
-            #[cfg(feature = "hiqlite")]
-            Self::Hiqlite(member) => member.shut_down().await,
         }
     }
 }

@@ -21,12 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time for starting, filling and ending a group, in milliseconds.
-fn station_ms(side: Side) -> u64 {
-    match side {
-        Side::Quorate | Side::Etcd | Side::QuorateEtcd => 2_500,
-        Side::Hiqlite | Side::HiqliteSql => 10_000,
-    }
-}
+const STATION_MS: u64 = 2_500;
 
 /// The measurements of a run.
 pub(crate) struct Run {
@@ -65,7 +60,7 @@ impl Run {
     fn estimate_ms(&self, station: Station, side: Side) -> u64 {
         let steps = self.steps(station, side);
         let steps = steps.map(|(index, _)| self.plans[index].task.estimate_ms(&self.scale, side));
-        steps.reduce(|sum, step| sum + step).map_or(0, |steps| station_ms(side) + steps)
+        steps.reduce(|sum, step| sum + step).map_or(0, |steps| STATION_MS + steps)
     }
 
     /// The estimated duration of the run.
@@ -111,7 +106,7 @@ impl Run {
         }
         let mut group = Group::start(side, &station.settings(&self.settings)).await?;
         prepare(&mut group, station).await?;
-        bar.inc(station_ms(side));
+        bar.inc(STATION_MS);
         for (index, column) in self.steps(station, side) {
             let plan = &self.plans[index];
             bar.set_message(format!("round {}: {}, {}", round + 1, plan.name, column.name()));
@@ -239,7 +234,7 @@ pub(crate) fn compare_columns(row: &mut Row) {
 const T_99: [f64; 10] = [63.657, 9.925, 5.841, 4.604, 4.032, 3.707, 3.499, 3.355, 3.250, 3.169];
 
 /// The ratio of two columns over the rounds in which both have a result. Needs at least two rounds.
-pub(crate) fn ratio(own: &[Option<f64>], other: &[Option<f64>]) -> Option<Ratio> {
+fn ratio(own: &[Option<f64>], other: &[Option<f64>]) -> Option<Ratio> {
     let logs: Vec<f64> = own
         .iter()
         .zip(other)

@@ -3,8 +3,7 @@
 //! ```text
 //! Group ─┬─ quorate: three agents, each a member with callers inside (embedded) ─┐
 //!        │                                                                       ├─ a fourth agent with remote callers
-//!        ├─ etcd: three servers ─────────────────────────────────────────────────┘
-//!        └─ hiqlite: three agents, each a member with callers inside
+//!        └─ etcd: three servers ─────────────────────────────────────────────────┘
 //! ```
 //!
 //! Dropping a group kills its processes and deletes its files.
@@ -13,7 +12,7 @@ use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
 use crate::meter::monotonic_ns;
 use crate::proc::{self, Memory};
-use crate::role::{HiqliteMember, Part, Role};
+use crate::role::Role;
 use crate::store::{Result, Store};
 use bytes::Bytes;
 use quorate_test_kit::free_port;
@@ -59,10 +58,6 @@ pub(crate) enum Side {
     Etcd,
     /// The program `quorate-etcd`. It gets etcd's flags and etcd's callers.
     QuorateEtcd,
-    /// hiqlite, for callers of its cache.
-    Hiqlite,
-    /// hiqlite, for callers of its SQLite.
-    HiqliteSql,
 }
 
 /// The place of the callers.
@@ -80,10 +75,6 @@ pub(crate) enum Column {
     EmbeddedLeader,
     /// A process next to quorate's members, connected to all of them.
     Remote,
-    /// In the processes of all members of a hiqlite group, using its cache.
-    Hiqlite,
-    /// The same, using its SQLite.
-    HiqliteSql,
 }
 
 impl Column {
@@ -95,8 +86,6 @@ impl Column {
             Self::Embedded => "embedded",
             Self::EmbeddedLeader => "embedded-leader",
             Self::Remote => "remote",
-            Self::Hiqlite => "hiqlite",
-            Self::HiqliteSql => "hiqlite-sql",
         }
     }
 
@@ -105,15 +94,13 @@ impl Column {
             Self::Etcd | Self::EtcdLeader => Side::Etcd,
             Self::Embedded | Self::EmbeddedLeader | Self::Remote => Side::Quorate,
             Self::QuorateEtcd => Side::QuorateEtcd,
-            Self::Hiqlite => Side::Hiqlite,
-            Self::HiqliteSql => Side::HiqliteSql,
         }
     }
 
-    /// The column of etcd with the same callers at the same members, for the ratio. hiqlite has none.
+    /// The column of etcd with the same callers at the same members, for the ratio.
     pub(crate) fn beside(self) -> Option<Self> {
         match self {
-            Self::Etcd | Self::EtcdLeader | Self::Hiqlite | Self::HiqliteSql => None,
+            Self::Etcd | Self::EtcdLeader => None,
             Self::Embedded | Self::Remote | Self::QuorateEtcd => Some(Self::Etcd),
             Self::EmbeddedLeader => Some(Self::EtcdLeader),
         }
@@ -224,15 +211,7 @@ impl Group {
                 let mut command = Command::from(etcd::command(binary, &start)?);
                 Ok(Member::Server(command.kill_on_drop(true).spawn()?))
             }
-            Side::Hiqlite => self.spawn_hiqlite(folder, index, Part::Cache),
-            Side::HiqliteSql => self.spawn_hiqlite(folder, index, Part::Sql),
         }
-    }
-
-    fn spawn_hiqlite(&self, folder: PathBuf, index: usize, part: Part) -> Result<Member> {
-        let ports = self.ports.clone();
-        let member = HiqliteMember { folder, index, ports, part };
-        Ok(Member::Agent(Agent::spawn(&self.settings, &Role::Hiqlite(member))?))
     }
 
     /// Waits until a member takes part in its group.
@@ -281,7 +260,7 @@ impl Group {
     pub(crate) async fn work(&mut self, column: Column, job: &Job) -> Result<Sample> {
         self.find_leader().await?;
         match column {
-            Column::Embedded | Column::EmbeddedLeader | Column::Hiqlite | Column::HiqliteSql => {
+            Column::Embedded | Column::EmbeddedLeader => {
                 let parts = if column == Column::EmbeddedLeader { 1 } else { self.members.len() };
                 self.work_inside(&job.split(parts)).await
             }
@@ -341,9 +320,6 @@ impl Group {
         let role = match self.side {
             Side::Quorate => Role::Remote { addresses, connections },
             Side::Etcd | Side::QuorateEtcd => Role::Etcd { addresses, connections },
-            Side::Hiqlite | Side::HiqliteSql => {
-                return Err("there are no remote callers for hiqlite".into());
-            }
         };
         let mut agent = Agent::spawn(&self.settings, &role)?;
         agent.ready().await?;
@@ -386,7 +362,7 @@ impl Group {
         }
         let limit_ms = PATIENCE.as_millis() as u64;
         let at = match self.side {
-            Side::Quorate | Side::Hiqlite | Side::HiqliteSql => {
+            Side::Quorate => {
                 for index in members {
                     self.agent(*index)?.ready().await?;
                 }

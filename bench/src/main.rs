@@ -2,7 +2,7 @@
 //! results.
 //!
 //! ```text
-//! compare ─▶ plan (rows) ─▶ group (processes) ─▶ agent (a process of callers) ─▶ work ─▶ Store: quorate, etcd, hiqlite
+//! compare ─▶ plan (rows) ─▶ group (processes) ─▶ agent (a process of callers) ─▶ work ─▶ Store: quorate, etcd
 //!    │                        └─ proc: memory, processor, disk
 //!    └─▶ report (JSON) ─▶ table, chart
 //! ```
@@ -19,8 +19,6 @@ mod cpu_limit;
 mod etcd;
 mod fleet;
 mod group;
-#[cfg(feature = "hiqlite")]
-mod hiqlite;
 mod job;
 mod limit;
 mod locks;
@@ -112,17 +110,11 @@ enum Command {
     Arrivals { count: u32, addresses: Vec<String> },
 }
 
-/// The version of hiqlite, if it was compiled in.
-#[cfg(feature = "hiqlite")]
-const HIQLITE: Option<&str> = Some(hiqlite::VERSION);
-#[cfg(not(feature = "hiqlite"))]
-const HIQLITE: Option<&str> = None;
-
 #[derive(Args)]
 struct Compare {
     #[command(flatten)]
     common: Common,
-    /// The peers to run: etcd, quorate-etcd, hiqlite if it was compiled in, or `none`.
+    /// The peers to run: etcd, quorate-etcd, or `none`.
     #[arg(long, value_delimiter = ',', default_value = "etcd")]
     peers: Vec<String>,
     /// Only rows whose names begin with one of these.
@@ -154,7 +146,7 @@ struct Profile {
     common: Common,
     /// The name of a row of `compare`, such as `put/256`.
     workload: String,
-    /// Where the callers are: etcd, etcd-leader, quorate-etcd, embedded, embedded-leader, remote, hiqlite or hiqlite-sql.
+    /// Where the callers are: etcd, etcd-leader, quorate-etcd, embedded, embedded-leader or remote.
     #[arg(long, default_value = "embedded")]
     column: String,
     #[arg(long, default_value_t = 30)]
@@ -235,17 +227,11 @@ async fn compare(options: Compare) -> Result {
                 sides.push(Side::QuorateEtcd);
             }
             "" | "none" => {}
-            "hiqlite" => match HIQLITE {
-                Some(version) => {
-                    versions.insert(peer.clone(), version.to_owned());
-                    sides.extend([Side::Hiqlite, Side::HiqliteSql]);
-                }
-                None => {
-                    let reason = "built without the feature `hiqlite`".to_owned();
-                    eprintln!("NOTE: hiqlite is absent: {reason}");
-                    absent.insert(peer.clone(), reason);
-                }
-            },
+            "hiqlite" => {
+                let reason = "the bench has no adapter for it".to_owned();
+                eprintln!("NOTE: {peer} is absent: {reason}");
+                absent.insert(peer.clone(), reason);
+            }
             other => return Err(format!("no peer is called {other}").into()),
         }
     }
@@ -302,8 +288,6 @@ async fn profile(options: Profile) -> Result {
         Column::Embedded,
         Column::EmbeddedLeader,
         Column::Remote,
-        Column::Hiqlite,
-        Column::HiqliteSql,
     ];
     let column = columns.into_iter().find(|column| column.name() == options.column);
     let column = column.ok_or("no column has such a name")?;
@@ -312,7 +296,7 @@ async fn profile(options: Profile) -> Result {
     let plan = plan.ok_or("no workload has such a name")?;
     let program = match column.side() {
         Side::Etcd => Some(etcd::server::find()?),
-        Side::Quorate | Side::QuorateEtcd | Side::Hiqlite | Side::HiqliteSql => None,
+        Side::Quorate | Side::QuorateEtcd => None,
     };
     let settings = plan.station.settings(&settings(&options.common, program));
     let mut group = Group::start(column.side(), &settings).await?;

@@ -253,7 +253,7 @@ async fn failover(
         let survivors: Vec<usize> = (0..group.size()).filter(|index| *index != leader).collect();
         let mut callers = match column.side() {
             Side::Etcd | Side::QuorateEtcd => Some(group.callers(&survivors).await?),
-            Side::Quorate | Side::Hiqlite | Side::HiqliteSql => None,
+            Side::Quorate => None,
         };
         let failed = monotonic_ns();
         match failure {
@@ -306,8 +306,6 @@ pub(crate) async fn prepare(group: &mut Group, station: plan::Station) -> Result
             Side::Etcd => Column::Etcd,
             Side::QuorateEtcd => Column::QuorateEtcd,
             Side::Quorate => Column::Embedded,
-            Side::Hiqlite => Column::Hiqlite,
-            Side::HiqliteSql => Column::HiqliteSql,
         };
         let job = Job::Fill { from: 0, to: plan::KEYS, value_bytes: 256 };
         group.work(column, &job).await?;

@@ -7,7 +7,7 @@ use crate::group::{Column, Settings, Side};
 use crate::job::Act;
 use crate::report::Figure;
 use crate::store::Fresh;
-use Column::{Embedded, EmbeddedLeader, Etcd, EtcdLeader, Hiqlite, HiqliteSql, Remote};
+use Column::{Embedded, EmbeddedLeader, Etcd, EtcdLeader, Remote};
 use std::collections::BTreeMap;
 
 /// The sizes and times of a run.
@@ -234,24 +234,7 @@ pub(crate) fn plans(scale: &Scale) -> Vec<Plan> {
     plans.extend(waits(scale));
     plans.extend(life(scale));
     plans.extend(service(scale));
-    for plan in &mut plans {
-        plan.columns.extend(of_hiqlite(plan));
-    }
     plans
-}
-
-/// The columns of hiqlite in a row. It has no watches, leases or elections. Rows in which members fail have no column
-/// for it, because it takes seconds to start with any timeout, which would be all that they show.
-fn of_hiqlite(plan: &Plan) -> &'static [Column] {
-    match plan.task {
-        Task::Load { act: Act::Put, value_bytes: 256, .. }
-        | Task::Load { act: Act::Get(Fresh::Serializable), .. } => &[Hiqlite, HiqliteSql],
-        Task::Load { act: Act::Get(Fresh::Linearizable), .. } => &[HiqliteSql],
-        // Both parts of a member are idle.
-        Task::Lock { .. } | Task::IdleProcessor => &[Hiqlite],
-        Task::Memory { .. } if plan.name == "idle/memory" => &[Hiqlite],
-        _ => &[],
-    }
 }
 
 /// Callers at all members, and remote callers for quorate.

@@ -24,7 +24,7 @@ pub(crate) struct Report {
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_ms: u64,
     pub(crate) rounds: u32,
-    /// The version of each side that took part: `quorate`, `etcd`, `hiqlite`.
+    /// The version of each side that took part: `quorate`, `etcd`.
     pub(crate) versions: BTreeMap<String, String>,
     /// Peers that were requested and are missing, with the reason.
     pub(crate) absent: BTreeMap<String, String>,
@@ -68,7 +68,7 @@ pub(crate) struct Row {
     pub(crate) figure: Figure,
     /// Other numbers that the results depend on: `value_bytes`, `keys`, `callers`, `watchers` …
     pub(crate) parameters: BTreeMap<String, u64>,
-    /// By column: `etcd`, `etcd-leader`, `quorate-etcd`, `embedded`, `embedded-leader`, `remote`, `hiqlite`, `hiqlite-sql`.
+    /// By column: `etcd`, `etcd-leader`, `quorate-etcd`, `embedded`, `embedded-leader`, `remote`.
     pub(crate) columns: BTreeMap<String, Column>,
     /// By column of quorate, relative to the column of etcd with callers in the same places.
     pub(crate) ratios: BTreeMap<String, Ratios>,
@@ -216,7 +216,7 @@ pub(crate) mod tests {
             election_ms: 500,
             rounds: 2,
             versions: [("etcd".to_owned(), "3.5.1".to_owned())].into(),
-            absent: [("hiqlite".to_owned(), "not built".to_owned())].into(),
+            absent: [("quorate-etcd".to_owned(), "not built".to_owned())].into(),
             limits: Limits {
                 fdatasync_p50_us: 200.0,
                 fdatasync_p99_us: 400.0,
@@ -251,7 +251,7 @@ pub(crate) mod tests {
                 "file_system": "ext4",
             },
             "durability": "fsync", "members": 3, "heartbeat_ms": 100, "election_ms": 500,
-            "rounds": 2, "versions": { "etcd": "3.5.1" }, "absent": { "hiqlite": "not built" },
+            "rounds": 2, "versions": { "etcd": "3.5.1" }, "absent": { "quorate-etcd": "not built" },
             "limits": {
                 "fdatasync_p50_us": 200.0, "fdatasync_p99_us": 400.0,
                 "batched_records_per_second": 50_000.0, "loopback_p50_us": 13.5,

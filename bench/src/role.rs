@@ -22,26 +22,4 @@ pub(crate) enum Role {
     Remote { addresses: Vec<String>, connections: usize },
     /// Callers of an etcd cluster; the leader's address comes first.
     Etcd { addresses: Vec<String>, connections: usize },
-    /// A member of a hiqlite group, with callers in its process.
-    Hiqlite(HiqliteMember),
-}
-
-/// A member of a hiqlite group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct HiqliteMember {
-    pub(crate) folder: PathBuf,
-    /// The index of this member, from 0.
-    pub(crate) index: usize,
-    /// The ports of all members: for requests, and for Raft.
-    pub(crate) ports: Vec<(u16, u16)>,
-    /// The part that its callers use.
-    pub(crate) part: Part,
-}
-
-/// The two parts of hiqlite.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Part {
-    Cache,
-    Sql,
 }

@@ -5,8 +5,7 @@
 //!
 //! ```text
 //! work ──▶ Store ─┬─ quorate::Client   in a member's process, or remote
-//!                 ├─ etcd              gRPC over tonic
-//!                 └─ hiqlite           in a member's process (feature `hiqlite`)
+//!                 └─ etcd              gRPC over tonic
 //! ```
 
 use bytes::Bytes;

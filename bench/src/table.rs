@@ -1,10 +1,6 @@
 //! Formats a report as a table, for a terminal or as Markdown, and compares two reports.
-//!
-//! The main table compares quorate with etcd. hiqlite only has its own results there. Its ratios to the embedded column
-//! of quorate are a separate list.
 
-use crate::compare::ratio;
-use crate::report::{Column, Figure, Latency, Ratio, Report, Row};
+use crate::report::{Column, Figure, Latency, Ratio, Report};
 use crate::store::Result;
 use std::fmt::Write;
 
@@ -23,7 +19,7 @@ pub(crate) fn text(report: &Report) -> Result<String> {
         for (name, column) in row.columns.iter().filter(|(name, _)| !name.starts_with("etcd")) {
             let ratios = row.ratios.get(name);
             let beside = ratios.map_or("etcd", |ratios| ratios.beside.as_str());
-            let beside = row.columns.get(beside).filter(|_| !HIQLITE.contains(&name.as_str()));
+            let beside = row.columns.get(beside);
             let own = (figure(row.figure, Some(column)), times(column.latency.as_ref()));
             let other = figure(row.figure, beside);
             let other_times = times(beside.and_then(|it| it.latency.as_ref()));
@@ -38,27 +34,7 @@ pub(crate) fn text(report: &Report) -> Result<String> {
             title = "";
         }
     }
-    let beside_hiqlite = beside_hiqlite(report);
-    if !beside_hiqlite.is_empty() {
-        writeln!(out, "\n{:<42} {:<16} embedded/hiqlite (99 %)", "workload", "column of hiqlite")?;
-    }
-    for (row, name, ratio) in beside_hiqlite {
-        writeln!(out, "{:<42} {name:<16} {}", row.title, spread(ratio))?;
-    }
     Ok(out)
-}
-
-/// The columns of hiqlite.
-const HIQLITE: [&str; 2] = ["hiqlite", "hiqlite-sql"];
-
-/// The embedded column of quorate divided by those of hiqlite, whose callers are in the same places.
-fn beside_hiqlite(report: &Report) -> Vec<(&Row, &'static str, Ratio)> {
-    let ratio_to = |row: &Row, name: &str| {
-        let (own, other) = (row.columns.get("embedded")?, row.columns.get(name)?);
-        ratio(&own.rounds, &other.rounds)
-    };
-    let pairs = report.rows.iter().flat_map(|row| HIQLITE.map(|name| (row, name)));
-    pairs.filter_map(|(row, name)| Some((row, name, ratio_to(row, name)?))).collect()
 }
 
 /// Formats the rows and ratios as Markdown.
@@ -88,16 +64,6 @@ pub(crate) fn markdown(report: &Report) -> Result<String> {
         let shown = |name: &str| figure(row.figure, row.columns.get(name));
         let (etcd, own) = (shown("etcd"), shown("quorate-etcd"));
         writeln!(out, "| {} | {etcd} | {own} | {} |", row.title, spread(ratios.figure))?;
-    }
-    let beside_hiqlite = beside_hiqlite(report);
-    if !beside_hiqlite.is_empty() {
-        writeln!(out, "\n| | column of hiqlite | quorate, embedded | hiqlite | ratio |")?;
-        writeln!(out, "|---|---|---|---|---|")?;
-    }
-    for (row, name, ratio) in beside_hiqlite {
-        let shown = |name: &str| figure(row.figure, row.columns.get(name));
-        let (title, own, other) = (&row.title, shown("embedded"), shown(name));
-        writeln!(out, "| {title} | `{name}` | {own} | {other} | {} |", spread(ratio))?;
     }
     Ok(out)
 }

@@ -2,8 +2,8 @@
 # Each target has a line that begins with `##` above it, which `make help` prints.
 
 SHELL := bash
-# The commits of the released versions, the newest last: 0.1.0, 0.1.1, 0.1.2 and 0.1.3.
-RELEASED ?= 5fdf7b6 5570fb80 1a65871d 159d9de4
+# The commits of the released versions, the newest last: 0.1.0, 0.1.1, 0.1.2, 0.1.3 and 0.1.4.
+RELEASED ?= 5fdf7b6 5570fb80 1a65871d 159d9de4 9b011ff7
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
@@ -196,10 +196,13 @@ semver:
 	$(SEMVER) -p quorate --baseline-rev 5570fb80 --features discover,metrics,tls
 	$(SEMVER) -p quorate --baseline-rev 1a65871d --features auth,cron,discover,metrics,testing,tls
 	$(SEMVER) -p quorate --baseline-rev 159d9de4 --features auth,cron,discover,metrics,testing,tls
+	$(SEMVER) -p quorate --baseline-rev 9b011ff7 --features auth,cron,discover,metrics,testing,tls
 	$(SEMVER) -p quorate-etcd --baseline-rev 5570fb80 --features program
 	$(SEMVER) -p quorate-etcd --baseline-rev 1a65871d --features program
 	$(SEMVER) -p quorate-etcd --baseline-rev 159d9de4 --features program
+	$(SEMVER) -p quorate-etcd --baseline-rev 9b011ff7 --features program
 	$(K8S_VERSION) $(SEMVER) -p quorate-anchors --baseline-rev 159d9de4 --features kubernetes,postgres
+	$(K8S_VERSION) $(SEMVER) -p quorate-anchors --baseline-rev 9b011ff7 --features kubernetes,kubernetes-pod,postgres
 
 # The simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
 # tests/sim/scenario.rs lists the values of SCENARIO.
@@ -354,10 +357,11 @@ upgrade-build:
 		case $$version in \
 			$(BEFORE_0_1_2)) features=;; \
 			$(BEFORE_0_1_3)) features=since-0-1-2;; \
-			*) features=since-0-1-3;; \
+			159d9de4) features=since-0-1-3;; \
+			*) features=since-0-1-4;; \
 		esac; \
-		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --no-default-features --features "$$features" \
-			--target-dir target/outside/build; \
+		CARGO_PROFILE_DEV_OPT_LEVEL=0 cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml \
+			--no-default-features --features "$$features" --target-dir target/outside/build; \
 		cp target/outside/build/debug/released-member target/released/member-$$version; \
 	done
 

@@ -13,11 +13,11 @@ mod data;
 mod replica_data;
 
 use crate::kit::{PATIENCE, wait_for};
-use anchor_data::{AnchorNotes, CLOSED, CRASHED, next_token, start_anchored};
+use anchor_data::{AnchorNotes, CLOSED, CRASHED, PERMIT, WITH_NOTES, next_token, start_anchored};
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_three};
 use quorate::auth::Credentials;
 use quorate::recipes::job::RunOutcome;
-use quorate::{Backup, Client, ErrorKind, Node, Replica};
+use quorate::{Backup, Client, ErrorKind, Node, Replica, Revision};
 use replica_data::{LEASE_TTL, PASSWORD, ReplicaNotes, log_in, start_replicas};
 use std::fmt::Debug;
 use std::fs;
@@ -30,11 +30,13 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 /// The archives in `tests/released`: one for each level of formats.
-const VERSIONS: [&str; 4] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4"];
+const VERSIONS: [&str; 5] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7"];
 /// The archives that also have a group of replicas, with users and the records of recipes.
-const WITH_REPLICAS: [&str; 2] = ["1a65871d", "159d9de4"];
+const WITH_REPLICAS: [&str; 3] = ["1a65871d", "159d9de4", "9b011ff7"];
 /// The archives that also have the records and backups of anchors.
-const WITH_ANCHORS: [&str; 1] = ["159d9de4"];
+const WITH_ANCHORS: [&str; 2] = ["159d9de4", "9b011ff7"];
+/// The archives that also have a backup of format 2, and a record with notes.
+const SINCE_LEVEL_5: [&str; 1] = ["9b011ff7"];
 /// A restart may add one tick of 10 s to the stored lease. Starting its time again would add 90 s.
 const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
@@ -163,6 +165,36 @@ async fn an_anchor_of_an_earlier_release_keeps_the_saved_writes_of_a_lost_replic
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_with_the_notes_of_an_earlier_release_opens_with_all_data() {
+    let _ports = reserve_ports().await;
+    for folder in SINCE_LEVEL_5.map(unpack) {
+        let store = folder.path().join(WITH_NOTES);
+        assert!(fs::read_to_string(store.join("Record")).unwrap().contains(r#""notes":"#));
+        check_anchor(&store, UnsavedWrite::Kept).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_format_2_is_restored_with_a_new_revision_for_its_uncommitted_write() {
+    for folder in SINCE_LEVEL_5.map(unpack) {
+        let backup = folder.path().join("recovered.backup");
+        assert!(fs::read(&backup).unwrap().starts_with(b"QBKP\x02"));
+        let noted = fs::read(folder.path().join("recovered.json")).unwrap();
+        let committed: Revision = serde_json::from_slice(&noted).unwrap();
+
+        let data = folder.path().join("restored");
+        Backup::restore(&backup, &data).await.unwrap();
+        let node = Node::builder(&data).solo().await.unwrap();
+        let client = node.client();
+        assert_eq!(client.get("committed").await.unwrap().unwrap().mod_revision, committed);
+        let uncommitted = client.get(AFTER).await.unwrap().unwrap();
+        assert_eq!(uncommitted.value, "the loss of the majority");
+        assert!(uncommitted.mod_revision.get() > Backup::REVISION_BUMP);
+        node.shutdown().await.unwrap();
+    }
+}
+
 /// What becomes of the write that followed the last save.
 #[derive(Clone, Copy, PartialEq)]
 enum UnsavedWrite {
@@ -177,7 +209,7 @@ async fn check_anchor(store: &Path, unsaved: UnsavedWrite) {
     let mut last_token = notes.last_token;
     // The second start opens what this version has made of the record and the backup.
     for is_last in [false, true] {
-        let replica = timeout(PATIENCE, start_anchored(store)).await.unwrap().unwrap();
+        let replica = timeout(PATIENCE, start_anchored(store, PERMIT)).await.unwrap().unwrap();
         let client = replica.client();
         check_keys_and_users(&client, ADDRESSES[0], &notes.saved).await;
         let found = client.get(AFTER).await.unwrap().map(|kv| kv.mod_revision);

@@ -10,6 +10,7 @@ const FIRST: &str = include_str!("../../released/5fdf7b6.forms");
 const SECOND: &str = include_str!("../../released/5570fb80.forms");
 const THIRD: &str = include_str!("../../released/1a65871d.forms");
 const FOURTH: &str = include_str!("../../released/159d9de4.forms");
+const FIFTH: &str = include_str!("../../released/9b011ff7.forms");
 
 /// One value, as a released version has written it.
 struct Sample {
@@ -57,7 +58,8 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
-    for (file, is_final) in [(FIRST, false), (SECOND, true), (THIRD, true), (FOURTH, true)] {
+    for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH] {
+        let is_final = file != FIRST;
         for sample in samples(file) {
             macro_rules! check_as_one_of {
                 ($($type:ty),*) => {

@@ -96,4 +96,9 @@ fn main() {
                 "backup_age":{"secs":2,"nanos":3},"lost":{"after":4,"before":5},"error":"e"},
             {"permit":$TIME,"permit_left":$TIME,"backup_age":null,"lost":null,"error":null}]"#;
     }
+    #[cfg(feature = "since-0-1-4")]
+    print_all! {
+        Vec<Alarm> = r#"["anchor_nearly_full","no_copy","replica_lost","stores_differ"]"#;
+        Vec<Problem> = r#"["cut_off"]"#;
+    }
 }

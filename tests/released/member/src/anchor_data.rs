@@ -15,8 +15,10 @@ use std::time::Duration;
 pub(crate) const CLOSED: &str = "anchor-closed";
 /// The store of a replica that was killed.
 pub(crate) const CRASHED: &str = "anchor-crashed";
+/// The store of a replica with a long permit that was shut down. Its record has notes.
+pub(crate) const WITH_NOTES: &str = "anchor-with-notes";
 /// The shortest permit for the default heartbeat, because a successor has to wait for its end.
-const PERMIT: Duration = Duration::from_secs(6);
+pub(crate) const PERMIT: Duration = Duration::from_secs(6);
 
 /// What a client of the released version has read just before the end of the group.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,8 +31,8 @@ pub(crate) struct AnchorNotes {
 }
 
 /// Starts a replica whose anchor and folder are in `store`.
-pub(crate) async fn start_anchored(store: &Path) -> Result<Replica> {
-    let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(PERMIT);
+pub(crate) async fn start_anchored(store: &Path, permit: Duration) -> Result<Replica> {
+    let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(permit);
     let builder = Node::builder(store.join("replica")).listen(ADDRESSES[0]);
     let replica = builder.group_name("anchored").autopilot(autopilot).await?;
     replica.ready().await?;

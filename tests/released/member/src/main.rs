@@ -44,6 +44,8 @@ mod work;
 mod write;
 #[cfg(feature = "since-0-1-3")]
 mod write_anchors;
+#[cfg(feature = "since-0-1-4")]
+mod write_recovered;
 #[cfg(feature = "since-0-1-2")]
 mod write_replicas;
 
@@ -93,6 +95,8 @@ async fn main() {
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
         #[cfg(feature = "since-0-1-3")]
         ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
+        #[cfg(feature = "since-0-1-4")]
+        ["write-recovered", folder] => write_recovered::write(Path::new(folder)).await,
         #[cfg(feature = "since-0-1-3")]
         ["app", shared, name] => app::run(Path::new(shared), name).await,
         ["level", folder] => level::say_newest(folder).await,

@@ -111,9 +111,9 @@ package:
 	.ci/package
 	tests/first-program
 
-## Measure what quorate adds to the size and the build time of a program; with BESIDE, also at that commit
+## Measure what quorate adds to the build of a program; with BESIDE, also at that commit
 size:
-	tests/size/run $(BESIDE)
+	python3 -B tests/size/measure.py $(if $(BESIDE),--beside $(BESIDE)) $(ROWS)
 
 ## Hold 10,000 clients for ten minutes, and through a kill of each member
 fleet:

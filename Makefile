@@ -29,7 +29,7 @@ verify: lints test run-examples
 ## First part of verify: formatting, clippy and the documentation
 lints:
 	$(TIMED) cargo fmt --all --check
-	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz,kubernetes --all-targets -- -D warnings
+	$(TIMED) cargo clippy --locked --workspace --features quorate/fuzz,kubernetes --all-targets --test sim -- -D warnings
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
@@ -103,7 +103,7 @@ test-groups:
 
 ## Measure how soon 10,000 shards settle on 100 clients, and how soon those of a killed member work again
 shards:
-	cargo test --locked --profile sim --features sim --test recipes -- --ignored --nocapture ten_thousand_shards
+	cargo test --locked --profile sim --test recipes -- --ignored --nocapture ten_thousand_shards
 	cargo test --locked --test recipes -- --nocapture shards_of_each_killed
 
 ## Install the library, the adapters and both programs from packages and from git, and follow the tutorial
@@ -208,8 +208,7 @@ semver:
 # tests/sim/scenario.rs lists the values of SCENARIO.
 SEEDS ?= 200
 FROM ?= 0
-# .ci/run sets other options, with which the simulation shares the dependencies of the tests.
-SIM_BUILD ?= --profile sim --features sim
+SIM_BUILD ?= --profile sim
 ## Simulate SEEDS groups under faults, or repeat one SEED and print its events
 sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
@@ -227,7 +226,7 @@ sim-build:
 # of their time. They also accept a slower build for faster code.
 LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
-	--features sim --test sim -- --nocapture
+	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000
 # The 15,000 seeds of `release-check`.
@@ -292,7 +291,7 @@ IMAGES ?= 5000
 ## Restart groups from IMAGES moments at which all members could have lost power
 power:
 	IMAGES=$(IMAGES) \
-		cargo test --locked --profile sim --features sim --test sim -- --nocapture --exact power
+		cargo test --locked --profile sim --test sim -- --nocapture --exact power
 
 # KILLS and PAUSES are the numbers of kills and pauses under load. OUTSIDE is the length, in seconds, of a further run with remote
 # clients. The tests also interrupt a member at each `Point` of src/fault.rs.
@@ -301,8 +300,8 @@ PAUSES ?= 50
 OUTSIDE ?= 600
 ## Kill and pause real members under load, for longer than the ordinary tests do
 crash:
-	KILLS=$(KILLS) PAUSES=$(PAUSES) OUTSIDE=$(OUTSIDE) \
-		cargo test --locked --features sim --test it crash -- --nocapture --test-threads 1
+	KILLS=$(KILLS) PAUSES=$(PAUSES) OUTSIDE=$(OUTSIDE) HOOK=1 \
+		cargo test --locked --workspace --test it crash -- --include-ignored --nocapture --test-threads 1
 
 ## Format the sources, and apply clippy's suggestions
 fix:

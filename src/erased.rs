@@ -1,35 +1,32 @@
 //! Forms of generic functions that are compiled once, and not again for each future or closure that uses them.
 //!
-//! Each service that links quorate pays for these copies, in the time of its build and the size of its binary:
+//! Each service that links quorate pays for these copies, in the time of its build and the size of
+//! its binary:
 //!
 //! | the compiler emits | for each | use instead |
 //! |---|---|---|
-//! | the destructor of a future, and of all futures that it awaits | code generation unit that uses the future | [`boxed`] |
 //! | four copies of tokio's task code | type of a spawned future or closure | [`Tasks`], [`spawn_blocking`] |
 //! | the code of `FuturesUnordered` | type of the futures in it, or in `join_all` | [`Unordered`], [`join_all`] |
 //! | a stable sort | call of `sort_by`, and `collect` into a `BTreeMap` | [`sort_by`], [`Gather`] |
-//! | the code that locks a mutex or makes an error | caller | `#[inline(never)]` on a function with many callers |
 //!
 //! Each of these forms costs allocations or a call. So code that runs for each key or each batched request
 //! keeps the generic form. `make size` measures the result.
 
 use futures::future::BoxFuture;
 use futures::stream::{FusedStream, FuturesUnordered};
-use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
+use futures::{FutureExt, Stream, StreamExt};
 use std::any::Any;
 use std::cmp::Ordering;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::runtime::Handle;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 
-/// Makes an `async fn` return its future as a `BoxFuture`. The body becomes an `async move` block, so an argument or a
-/// field of one that the body does not use is dropped at once. It does not work with `self: &Arc<Self>`.
-///
-/// Some public futures are `Sync`, and must stay so. They await only `#[boxed(Sync)]` functions, or use `SyncFuture`.
-pub(crate) use async_recursion::async_recursion as boxed;
+/// A boxed future that is also `Sync`. Some public futures are `Sync`, and must stay so. They await
+/// this type in place of `BoxFuture`, or use `SyncFuture`.
+pub(crate) type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// A `JoinSet` that boxes its futures. Dropping it aborts its tasks.
 #[derive(Debug, Default)]
@@ -78,7 +75,7 @@ impl DerefMut for Tasks {
 type AnyOutput = Box<dyn Any + Send>;
 
 fn erase<T: Send + 'static>(future: BoxFuture<'_, T>) -> BoxFuture<'_, AnyOutput> {
-    future.map(|output| Box::new(output) as AnyOutput).boxed()
+    Box::pin(async { Box::new(future.await) as AnyOutput })
 }
 
 fn typed<T: 'static>(output: AnyOutput) -> T {
@@ -89,9 +86,26 @@ fn typed<T: 'static>(output: AnyOutput) -> T {
 #[inline(always)]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, JoinError>> {
+) -> BlockingWork<T> {
     let work: Box<dyn FnOnce() -> AnyOutput + Send> = Box::new(|| Box::new(work()));
-    tokio::task::spawn_blocking(work).map_ok(typed)
+    BlockingWork { task: tokio::task::spawn_blocking(work), output: PhantomData }
+}
+
+/// The future of [`spawn_blocking`].
+pub(crate) struct BlockingWork<T> {
+    task: JoinHandle<AnyOutput>,
+    output: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for BlockingWork<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match ready!(self.task.poll_unpin(cx)) {
+            Ok(output) => Poll::Ready(Ok(typed(output))),
+            Err(error) => Poll::Ready(Err(error)),
+        }
+    }
 }
 
 /// Runs `work` as a task of `runtime`, and waits for it. Dropping the future aborts the task.
@@ -153,14 +167,29 @@ impl<T: 'static> FusedStream for Unordered<'_, T> {
 pub(crate) fn join_all<'a, T: Send + 'static>(
     futures: impl IntoIterator<Item: Future<Output = T> + Send + 'a>,
 ) -> BoxFuture<'a, Vec<T>> {
-    let futures: Vec<_> = futures.into_iter().map(|it| erase(it.boxed())).collect();
-    futures::future::join_all(futures).map(|all| all.into_iter().map(typed).collect()).boxed()
+    let mut erased = Vec::new();
+    for future in futures {
+        erased.push(erase(Box::pin(future)));
+    }
+    join_erased(erased)
+}
+
+fn join_erased<T: Send + 'static>(futures: Vec<BoxFuture<'_, AnyOutput>>) -> BoxFuture<'_, Vec<T>> {
+    Box::pin(async {
+        let mut outputs = Vec::new();
+        for output in futures::future::join_all(futures).await {
+            outputs.push(typed(output));
+        }
+        outputs
+    })
 }
 
 /// Sorts like `slice::sort_by`: equal items keep their order.
 pub(crate) fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
     let swaps = sorting_swaps(items.len(), &|one, other| compare(&items[one], &items[other]));
-    swaps.into_iter().enumerate().for_each(|(place, other)| items.swap(place, other));
+    for (place, other) in swaps.into_iter().enumerate() {
+        items.swap(place, other);
+    }
 }
 
 /// Sorts like `slice::sort_by_key`.

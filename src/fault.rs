@@ -2,6 +2,7 @@
 //!
 //! With the feature `sim`, the functions `point` and `bug` call a *hook*: callbacks that the test has installed
 //! (`src/tooling/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
+//! The feature alone changes no behaviour, so all tests share one build that has it.
 //!
 //! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The code
 //!   must work the same with and without its points. At a point the code must hold no lock that another thread needs.
@@ -156,6 +157,20 @@ pub(crate) fn point(point: Point) {
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 pub(crate) fn point(_: Point) {}
+
+/// Whether a simulation or a crash test has installed its hook. Such a test is short and has few
+/// clients, so it needs lower limits to reach all code. Other tests get the limits of production.
+#[cfg(feature = "sim")]
+pub(crate) fn has_hook() -> bool {
+    crate::sim::hook().is_some()
+}
+
+/// Always false without the feature `sim`.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub(crate) fn has_hook() -> bool {
+    false
+}
 
 /// Whether a test has switched this bug on.
 #[cfg(feature = "sim")]

@@ -126,6 +126,7 @@ mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
 mod types;
+mod vec_map;
 mod wire;
 mod world;
 

@@ -9,7 +9,7 @@
 //! The leader tells a joiner only the nonces that it has written since the first request. A replica
 //! of any version follows a leader only if its own record has one of the nonces that it was told.
 
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ pub(super) const NONCES_KEPT: usize = 16;
 
 /// By process: when a joiner has first asked, and the nonces written since then, the newest first.
 #[derive(Debug, Default)]
-pub(super) struct Joiners(BTreeMap<u64, (Instant, Vec<u64>)>);
+pub(super) struct Joiners(VecMap<u64, (Instant, Vec<u64>)>);
 
 impl Joiners {
     pub(super) fn note_write(&mut self, nonce: u64) {
@@ -33,7 +33,7 @@ impl Joiners {
     pub(super) fn ask(&mut self, now: Instant, process: u64, valid: Duration) -> Option<Vec<u64>> {
         self.0.retain(|_, (asked, _)| now - *asked < valid);
         let written = self.0.get(&process).map(|(_, nonces)| nonces.clone());
-        self.0.entry(process).or_insert((now, Vec::new()));
+        self.0.get_or_insert_with(process, || (now, Vec::new()));
         written
     }
 }

@@ -8,11 +8,11 @@ use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERI
 use super::rules::{AnchorRules, RecordSwap};
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use crate::backoff::random;
-use crate::erased::boxed;
 use crate::error::with_causes;
 use crate::poison::IgnorePoison;
 use crate::types::{AnchorStatus, AnchorUsage};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -294,69 +294,81 @@ impl AnchorLink {
     }
 
     /// Gives the rules the present record. Creates a blank one if it is missing.
-    #[boxed]
-    pub(crate) async fn read_record(&self) -> Result<(), AnchorError> {
-        let updates = self.updates.load(Ordering::SeqCst);
-        let saved = self.saving.borrow().saved;
-        let found = self.fetch_record().await;
-        if !matches!(found, Ok(Some(_))) {
-            self.rules().note_failed_read();
-        }
-        let Some((record, version)) = found? else {
-            let blank = self.rules().blank(random());
-            if self.swap_record(&blank).await? {
-                self.prompted.notify_one();
+    pub(crate) fn read_record(&self) -> BoxFuture<'_, Result<(), AnchorError>> {
+        Box::pin(async move {
+            let updates = self.updates.load(Ordering::SeqCst);
+            let saved = self.saving.borrow().saved;
+            let found = self.fetch_record().await;
+            if !matches!(found, Ok(Some(_))) {
+                self.rules().note_failed_read();
             }
-            return Ok(());
-        };
-        // A store that has lost a write of the record may have lost the backup too.
-        if record.phase == RecordPhase::Blank || record.saved < saved {
-            self.doubt_backup();
-        }
-        if updates == self.updates.load(Ordering::SeqCst) {
-            self.updates.fetch_add(1, Ordering::SeqCst);
-            self.rules().note_record(Instant::now(), record, Some(version));
-        }
-        if self.rules().needs_backup(Instant::now()) {
-            // A claim reads the backup again, and reports a failure.
-            _ = self.read_backup().await;
-        }
-        Ok(())
+            let Some((record, version)) = found? else {
+                let blank = self.rules().blank(random());
+                if self.swap_record(&blank).await? {
+                    self.prompted.notify_one();
+                }
+                return Ok(());
+            };
+            // A store that has lost a write of the record may have lost the backup too.
+            if record.phase == RecordPhase::Blank || record.saved < saved {
+                self.doubt_backup();
+            }
+            if updates == self.updates.load(Ordering::SeqCst) {
+                self.updates.fetch_add(1, Ordering::SeqCst);
+                self.rules().note_record(Instant::now(), record, Some(version));
+            }
+            if self.rules().needs_backup(Instant::now()) {
+                // A claim reads the backup again, and reports a failure.
+                _ = self.read_backup().await;
+            }
+            Ok(())
+        })
     }
 
     /// Returns `false` if the record has changed. After an error, the write may still take effect.
-    #[boxed]
-    pub(crate) async fn swap_record(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
-        let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
-        let is_written = match self.call(call).await {
-            // Only the answer may be lost. A claim that is given up would cost a whole permit.
-            Err(error @ AnchorError::Away(_)) => match self.fetch_record().await {
-                Ok(Some((found, _))) if found == swap.record => true,
-                _ => return Err(error),
-            },
-            answer => answer?,
-        };
-        if is_written {
-            self.updates.fetch_add(1, Ordering::SeqCst);
-            self.rules().note_record(Instant::now(), swap.record.clone(), None);
-        }
-        Ok(is_written)
+    pub(crate) fn swap_record<'a>(
+        &'a self,
+        swap: &'a RecordSwap,
+    ) -> BoxFuture<'a, Result<bool, AnchorError>> {
+        Box::pin(async move {
+            let call =
+                self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
+            let is_written = match self.call(call).await {
+                // Only the answer may be lost. A claim that is given up would cost a whole permit.
+                Err(error @ AnchorError::Away(_)) => match self.fetch_record().await {
+                    Ok(Some((found, _))) if found == swap.record => true,
+                    _ => return Err(error),
+                },
+                answer => answer?,
+            };
+            if is_written {
+                self.updates.fetch_add(1, Ordering::SeqCst);
+                self.rules().note_record(Instant::now(), swap.record.clone(), None);
+            }
+            Ok(is_written)
+        })
     }
 
     /// Writes the notes of `swap`, unless the record has changed, and reads the record again.
-    #[boxed]
-    pub(crate) async fn write_notes(&self, swap: &RecordSwap) -> Result<(), AnchorError> {
-        let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
-        self.call(call).await?;
-        self.read_record().await
+    pub(crate) fn write_notes<'a>(
+        &'a self,
+        swap: &'a RecordSwap,
+    ) -> BoxFuture<'a, Result<(), AnchorError>> {
+        Box::pin(async move {
+            let call =
+                self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
+            self.call(call).await?;
+            self.read_record().await
+        })
     }
 
-    #[boxed]
-    pub(crate) async fn read_backup(&self) -> Result<Option<AnchorBackup>, AnchorError> {
-        let found = self.fetch(AnchorSlot::Backup).await?;
-        let backup = found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()?;
-        self.rules().note_backup(backup.as_ref().map(|it| it.position.group));
-        Ok(backup)
+    pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
+        Box::pin(async move {
+            let found = self.fetch(AnchorSlot::Backup).await?;
+            let backup = found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()?;
+            self.rules().note_backup(backup.as_ref().map(|it| it.position.group));
+            Ok(backup)
+        })
     }
 
     pub(crate) async fn backup_version(&self) -> Result<Option<String>, AnchorError> {
@@ -388,21 +400,23 @@ impl AnchorLink {
 
     /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
     /// backup of a group replaces one of the same position, which may lack the sessions.
-    #[boxed]
-    pub(crate) async fn store_backup(
-        &self,
-        new: &AnchorBackup,
+    pub(crate) fn store_backup<'a>(
+        &'a self,
+        new: &'a AnchorBackup,
         is_last: bool,
-    ) -> Result<(), AnchorError> {
-        let (version, old) = self.fetch_backup().await?;
-        match old.map(|it| it.position) {
-            Some(old) if old.group > new.position.group => {
-                let text = "the anchor has the backup of a later group: if this lasts, delete it";
-                Err(AnchorError::Refused(text.to_owned()))
+    ) -> BoxFuture<'a, Result<(), AnchorError>> {
+        Box::pin(async move {
+            let (version, old) = self.fetch_backup().await?;
+            match old.map(|it| it.position) {
+                Some(old) if old.group > new.position.group => {
+                    let text =
+                        "the anchor has the backup of a later group: if this lasts, delete it";
+                    Err(AnchorError::Refused(text.to_owned()))
+                }
+                Some(old) if old > new.position || (old == new.position && !is_last) => Ok(()),
+                _ if self.swap_backup(version, new).await? => Ok(()),
+                _ => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
             }
-            Some(old) if old > new.position || (old == new.position && !is_last) => Ok(()),
-            _ if self.swap_backup(version, new).await? => Ok(()),
-            _ => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
-        }
+        })
     }
 }

@@ -3,10 +3,10 @@
 use super::handle::App;
 use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::erased::boxed;
 use crate::error::Result;
 use crate::poison::IgnorePoison;
 use crate::recipes::{Election, Leadership, may_pass};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::pin::pin;
 use std::sync::Arc;
@@ -66,21 +66,22 @@ impl App {
         self.unless_stopping(async { lead }).await
     }
 
-    #[boxed]
-    async fn until_elected(&self, name: &str) -> Result<Leadership> {
-        let mut pauses = Backoff::outage();
-        loop {
-            let election = self.election(&self.session_for_work().await?, name);
-            match election.campaign(self.address()).await {
-                // The application may have opened a configuration during the wait.
-                Ok(lead) if self.check_configs().await.is_ok() && lead.is_held() => {
-                    return Ok(lead);
+    fn until_elected<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Leadership>> {
+        Box::pin(async move {
+            let mut pauses = Backoff::outage();
+            loop {
+                let election = self.election(&self.session_for_work().await?, name);
+                match election.campaign(self.address()).await {
+                    // The application may have opened a configuration during the wait.
+                    Ok(lead) if self.check_configs().await.is_ok() && lead.is_held() => {
+                        return Ok(lead);
+                    }
+                    Err(error) if !may_pass(&error) => return Err(error),
+                    _ => {}
                 }
-                Err(error) if !may_pass(&error) => return Err(error),
-                _ => {}
+                self.client().sleep(pauses.next()).await;
             }
-            self.client().sleep(pauses.next()).await;
-        }
+        })
     }
 
     pub(super) fn election(&self, session: &Session, name: &str) -> Election {

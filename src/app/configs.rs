@@ -4,11 +4,11 @@ use super::handle::App;
 use super::participant::Participant;
 use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
-use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::{ConfigUse, reports_prefix};
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -74,33 +74,34 @@ impl App {
     }
 
     /// Keeps one key for each open configuration on the shared session.
-    #[boxed]
-    pub(super) async fn report_configs(self) {
-        let mut table = self.0.configs.table.subscribe();
-        let mut has_warned = false;
-        let mut warn = |error: Error| {
-            if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(%error, "`quorate config status` cannot list this process");
-            }
-        };
-        // A service without configurations needs no session.
-        _ = table.wait_for(|it| !it.unreported.is_empty()).await;
-        while self.ready().await.is_ok() && !self.is_stopping() {
-            match self.session().await {
-                Ok(session) => _ = session.run(self.report_on(&session, &mut warn)).await,
-                Err(error) => {
-                    warn(error);
-                    sleep(REFUSAL_PAUSE).await;
+    pub(super) fn report_configs(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut table = self.0.configs.table.subscribe();
+            let mut has_warned = false;
+            let mut warn = |error: Error| {
+                if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "`quorate config status` cannot list this process");
+                }
+            };
+            // A service without configurations needs no session.
+            _ = table.wait_for(|it| !it.unreported.is_empty()).await;
+            while self.ready().await.is_ok() && !self.is_stopping() {
+                match self.session().await {
+                    Ok(session) => _ = session.run(self.report_on(&session, &mut warn)).await,
+                    Err(error) => {
+                        warn(error);
+                        sleep(REFUSAL_PAUSE).await;
+                    }
                 }
             }
-        }
+        })
     }
 
     async fn report_on(&self, session: &Session, warn: &mut (dyn FnMut(Error) + Send)) {
         let table = &self.0.configs.table;
         let mut changes = table.subscribe();
         // `None` after a failed write, whose outcome may be unknown.
-        let mut stored = BTreeMap::<String, Option<ConfigUse>>::new();
+        let mut stored = HashMap::<String, Option<ConfigUse>>::new();
         let mut keys = table.borrow().open_keys();
         let mut pauses = Backoff::outage();
         let mut retry_at = None;
@@ -147,18 +148,19 @@ impl App {
         }
     }
 
-    #[boxed]
-    async fn write_report(
-        &self,
-        session: &Session,
-        key: &str,
+    fn write_report<'a>(
+        &'a self,
+        session: &'a Session,
+        key: &'a str,
         report: Option<ConfigUse>,
-    ) -> Result<()> {
-        let key = format!("{}{}", reports_prefix(key), session.lease_id());
-        let Some(report) = report else { return session.client().delete(key).await.map(drop) };
-        let member = self.look(Participant::member_address).flatten();
-        let report = ConfigUse { process: self.address().to_owned(), member, ..report };
-        let put = session.client().put(key, Codec::Json.encode(&report)?);
-        put.lease(session.lease_id()).await.map(drop)
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let key = format!("{}{}", reports_prefix(key), session.lease_id());
+            let Some(report) = report else { return session.client().delete(key).await.map(drop) };
+            let member = self.look(Participant::member_address).flatten();
+            let report = ConfigUse { process: self.address().to_owned(), member, ..report };
+            let put = session.client().put(key, Codec::Json.encode(&report)?);
+            put.lease(session.lease_id()).await.map(drop)
+        })
     }
 }

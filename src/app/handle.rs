@@ -5,7 +5,7 @@ use super::watchdog::Watchdog;
 use super::work_list::WorkList;
 use crate::backoff::Backoff;
 use crate::client::{Client, Session};
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::GroupEvents;
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
@@ -84,8 +84,8 @@ pub(super) struct AppState {
     /// The supervised work. `None` once the service stops.
     pub(super) tasks: Mutex<Option<Tasks>>,
     pub(super) watchdog: Arc<Watchdog>,
-    pub(super) elections: Mutex<BTreeMap<String, Arc<KnownElection>>>,
-    pub(super) shards: Mutex<BTreeMap<String, Arc<KnownShards>>>,
+    pub(super) elections: Mutex<HashMap<String, Arc<KnownElection>>>,
+    pub(super) shards: Mutex<HashMap<String, Arc<KnownShards>>>,
     pub(super) configs: Arc<OpenConfigs>,
     session: Mutex<Option<Session>>,
     /// Held while a session is opened, so that all callers share one attempt and one warning.
@@ -179,14 +179,15 @@ impl App {
         }
     }
 
-    #[boxed]
-    async fn until_sessions_are_refused(&self) {
-        self.stopping().await;
-        let is_over = self.0.failure.get().is_some() || *self.0.is_closing.borrow();
-        let drains = !self.0.settings.owns_main && !is_over;
-        if drains || self.is_served() {
-            self.client().sleep(LAST_SESSION_TIME).await;
-        }
+    fn until_sessions_are_refused(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.stopping().await;
+            let is_over = self.0.failure.get().is_some() || *self.0.is_closing.borrow();
+            let drains = !self.0.settings.owns_main && !is_over;
+            if drains || self.is_served() {
+                self.client().sleep(LAST_SESSION_TIME).await;
+            }
+        })
     }
 
     fn is_served(&self) -> bool {
@@ -201,39 +202,40 @@ impl App {
         self.0.session.lock().ignore_poison().take()
     }
 
-    #[boxed]
-    async fn open_session(&self) -> Result<Session> {
-        let mut waiting = self.0.opening.lock().await;
-        if let Some(session) = self.live_session() {
-            return Ok(session);
-        }
-        self.take_session().inspect(revoke_lost);
-        let client = self.when_started(Participant::client).await;
-        let mut time_to_live = self.0.settings.time_to_live;
-        let mut pauses = Backoff::outage();
-        loop {
-            let error = match client.session(time_to_live).await {
-                Ok(session) => {
-                    waiting.ends();
-                    return Ok(self.0.session.lock().ignore_poison().insert(session).clone());
-                }
-                Err(error) => error,
-            };
-            match error.reason() {
-                Reason::TtlTooSmall { floor, .. } if *floor > time_to_live => {
-                    tracing::info!(
-                        ?floor,
-                        "the time to live is raised to the minimum of the group"
-                    );
-                    time_to_live = *floor;
-                }
-                _ if !may_pass(&error) => return Err(error),
-                _ => client.sleep(pauses.next()).await,
+    fn open_session(&self) -> BoxFuture<'_, Result<Session>> {
+        Box::pin(async move {
+            let mut waiting = self.0.opening.lock().await;
+            if let Some(session) = self.live_session() {
+                return Ok(session);
             }
-            if waiting.holds().is_some() {
-                tracing::warn!(%error, "locks and work wait, because no session can be opened");
+            self.take_session().inspect(revoke_lost);
+            let client = self.when_started(Participant::client).await;
+            let mut time_to_live = self.0.settings.time_to_live;
+            let mut pauses = Backoff::outage();
+            loop {
+                let error = match client.session(time_to_live).await {
+                    Ok(session) => {
+                        waiting.ends();
+                        return Ok(self.0.session.lock().ignore_poison().insert(session).clone());
+                    }
+                    Err(error) => error,
+                };
+                match error.reason() {
+                    Reason::TtlTooSmall { floor, .. } if *floor > time_to_live => {
+                        tracing::info!(
+                            ?floor,
+                            "the time to live is raised to the minimum of the group"
+                        );
+                        time_to_live = *floor;
+                    }
+                    _ if !may_pass(&error) => return Err(error),
+                    _ => client.sleep(pauses.next()).await,
+                }
+                if waiting.holds().is_some() {
+                    tracing::warn!(%error, "locks and work wait, because no session can be opened");
+                }
             }
-        }
+        })
     }
 
     /// Waits for the lock with this name, also through an outage of the group. The call has no time
@@ -264,16 +266,18 @@ impl App {
         self.session().await?.try_lock_as(name, self.address()).await
     }
 
-    #[boxed]
-    async fn wait_for_lock(&self, name: &str) -> Result<LockGuard> {
-        let mut pauses = Backoff::outage();
-        loop {
-            match self.session().await?.lock_as(name, self.address()).await {
-                Err(error) if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
-                locked => return locked,
+    fn wait_for_lock<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(async move {
+            let mut pauses = Backoff::outage();
+            loop {
+                match self.session().await?.lock_as(name, self.address()).await {
+                    Err(error)
+                        if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
+                    locked => return locked,
+                }
+                self.client().sleep(pauses.next()).await;
             }
-            self.client().sleep(pauses.next()).await;
-        }
+        })
     }
 
     /// Opens a configuration, as [`Client::config_with`] with

@@ -2,12 +2,12 @@
 
 use crate::backoff::Backoff;
 use crate::client::{Client, ClientBuilder};
-use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::node::{GroupEvents, Node, NodeOptions, Replica, StartMode};
 use crate::recipes::config::SavedKeysReader;
 use crate::types::{Health, Status};
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -28,19 +28,20 @@ pub(super) enum Participant {
 
 impl Participant {
     /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
-    #[boxed]
-    pub(super) async fn start(mode: StartMode, awaited: &Awaited) -> Result<Self> {
-        let node = match mode {
-            StartMode::Replica(options) => {
-                return options.open_replica().await.map(Box::new).map(Self::Replica);
-            }
-            StartMode::TestReplica(open) => return open.await.map(Box::new).map(Self::Replica),
-            StartMode::Remote(builder) => return connect(&builder, awaited).await,
-            StartMode::Solo(options) => options.start().await?,
-            StartMode::Member(options) => start_member(&options, awaited).await?,
-        };
-        let client = node.client();
-        Ok(Self::Node(Box::new(node), client))
+    pub(super) fn start(mode: StartMode, awaited: &Awaited) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let node = match mode {
+                StartMode::Replica(options) => {
+                    return options.open_replica().await.map(Box::new).map(Self::Replica);
+                }
+                StartMode::TestReplica(open) => return open.await.map(Box::new).map(Self::Replica),
+                StartMode::Remote(builder) => return connect(&builder, awaited).await,
+                StartMode::Solo(options) => options.start().await?,
+                StartMode::Member(options) => start_member(&options, awaited).await?,
+            };
+            let client = node.client();
+            Ok(Self::Node(Box::new(node), client))
+        })
     }
 
     pub(super) fn client(&self) -> Client {
@@ -120,38 +121,40 @@ impl Participant {
     }
 
     /// Without `has_patience_limit`, a replica looks for its group for ever.
-    #[boxed]
-    pub(super) async fn failed(&self, has_patience_limit: bool) -> Error {
-        match self {
-            Self::Replica(replica) => match replica.started().await {
-                // A process that has been ready serves requests, so it outlasts its patience.
-                Err(error) if has_patience_limit && !replica.has_been_ready() => error,
-                _ => replica.failed().await,
-            },
-            Self::Node(node, _) => match node.ready().await {
-                Ok(()) => node.failed().await,
-                Err(error) => error,
-            },
-            Self::Remote(client, _) => loop {
-                sleep(GROUP_CHECK_EVERY).await;
-                match client.status().await {
-                    Err(error) if *error.reason() == Reason::GroupMismatch => return error,
-                    _ => {}
-                }
-            },
-        }
+    pub(super) fn failed(&self, has_patience_limit: bool) -> BoxFuture<'_, Error> {
+        Box::pin(async move {
+            match self {
+                Self::Replica(replica) => match replica.started().await {
+                    // A process that has been ready serves requests, so it outlasts its patience.
+                    Err(error) if has_patience_limit && !replica.has_been_ready() => error,
+                    _ => replica.failed().await,
+                },
+                Self::Node(node, _) => match node.ready().await {
+                    Ok(()) => node.failed().await,
+                    Err(error) => error,
+                },
+                Self::Remote(client, _) => loop {
+                    sleep(GROUP_CHECK_EVERY).await;
+                    match client.status().await {
+                        Err(error) if *error.reason() == Reason::GroupMismatch => return error,
+                        _ => {}
+                    }
+                },
+            }
+        })
     }
 
-    #[boxed]
-    pub(super) async fn shutdown(self) -> Result<()> {
-        match self {
-            Self::Replica(replica) => replica.shutdown().await,
-            Self::Node(node, _) => node.shutdown().await,
-            Self::Remote(client, _) => {
-                client.sender().runtime().end_sessions(RELEASE_TIME).await;
-                Ok(())
+    pub(super) fn shutdown(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            match self {
+                Self::Replica(replica) => replica.shutdown().await,
+                Self::Node(node, _) => node.shutdown().await,
+                Self::Remote(client, _) => {
+                    client.sender().runtime().end_sessions(RELEASE_TIME).await;
+                    Ok(())
+                }
             }
-        }
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use super::handle::{App, ServiceStops};
 use super::participant::{Participant, RELEASE_TIME};
 use super::signals::StopSignals;
 use crate::client::Task;
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work, causes, with_causes};
 use crate::logging::Awaited;
 use crate::node::{RelayClient, StartMode};
@@ -159,15 +159,16 @@ impl App {
     }
 }
 
-#[boxed]
-async fn overdue(app: &App) {
-    let limit = app.0.settings.stop_within;
-    app.stopping().await;
-    sleep(limit).await;
-    tracing::warn!(
-        ?limit,
-        "the application is dropped: let it return after `App::stopping`, or raise QUORATE_STOP_WITHIN"
-    );
+fn overdue(app: &App) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let limit = app.0.settings.stop_within;
+        app.stopping().await;
+        sleep(limit).await;
+        tracing::warn!(
+            ?limit,
+            "the application is dropped: let it return after `App::stopping`, or raise QUORATE_STOP_WITHIN"
+        );
+    })
 }
 
 fn note_result(app: &App, result: Result<()>) {
@@ -189,29 +190,30 @@ fn note_result(app: &App, result: Result<()>) {
 
 /// Ends the supervised work when the service stops, and then waits for the call of `shutdown`.
 /// Returns the task of the last save.
-#[boxed]
-async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
-    select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
-    app.stop();
-    if let Some(error) = app.0.failure.get().filter(|_| !app.0.settings.owns_main) {
-        tracing::error!(error = with_causes(error), "all work stops: restart the process");
-    }
-    let saving = app.look(save_in_background).flatten();
-    let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
-    let limit = app.0.settings.stop_within;
-    if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        let work = app.0.work.added_within(Duration::MAX);
-        if !work.is_empty() {
-            tracing::warn!(
-                ?limit,
-                ?work,
-                "supervised work is dropped, because it has not stopped in time"
-            );
+fn serve<'a>(app: &'a App, stops: Vec<BoxFuture<'static, ()>>) -> BoxFuture<'a, Option<Task>> {
+    Box::pin(async move {
+        select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
+        app.stop();
+        if let Some(error) = app.0.failure.get().filter(|_| !app.0.settings.owns_main) {
+            tracing::error!(error = with_causes(error), "all work stops: restart the process");
         }
-        _ = timeout(ABORT_TIME, tasks.shutdown()).await;
-    }
-    app.0.is_closing.subscribe().wait_for(|it| *it).map(drop).await;
-    saving
+        let saving = app.look(save_in_background).flatten();
+        let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
+        let limit = app.0.settings.stop_within;
+        if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
+            let work = app.0.work.added_within(Duration::MAX);
+            if !work.is_empty() {
+                tracing::warn!(
+                    ?limit,
+                    ?work,
+                    "supervised work is dropped, because it has not stopped in time"
+                );
+            }
+            _ = timeout(ABORT_TIME, tasks.shutdown()).await;
+        }
+        app.0.is_closing.subscribe().wait_for(|it| *it).map(drop).await;
+        saving
+    })
 }
 
 /// Starts a save to the anchor now. A busy group delays its saves, and Kubernetes or systemd may
@@ -224,52 +226,54 @@ fn save_in_background(participant: &Participant) -> Option<Task> {
 }
 
 impl RunningApp {
-    #[boxed]
-    async fn open(mut builder: AppBuilder, owns_main: bool) -> Result<Self> {
-        builder.settings.owns_main = owns_main;
-        let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
-            builder.with_overrides();
-        let cannot = |what: &str| Error::new(Reason::BadOption { detail: what.to_owned() });
-        let runtime =
-            Handle::try_current().map_err(|_| cannot("a service needs a tokio runtime"))?;
-        check_runtime()?;
-        let handles_signals = handles_signals && !crate::world::is_simulated();
-        let signals = handles_signals.then(StopSignals::listen).transpose()?;
-        if let Some(address) = settings.address.get()
-            && address
-                .rsplit("//")
-                .next()
-                .and_then(|it| it.parse::<SocketAddr>().ok())
-                .is_some_and(|it| it.ip().is_unspecified())
-        {
-            tracing::warn!(
-                address,
-                "other processes cannot use this `address`: give the host's own"
-            );
-        }
-        let assemble = |app, unstarted, relay| Self {
-            app,
-            stops,
-            unstarted,
-            relay,
-            background: Vec::new(),
-            signals,
-            closed: Err(Reason::Closed.into()),
-            _folder: folder,
-        };
-        let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
-            let relay = RelayClient::new(runtime.clone());
-            let app = App::new(settings, runtime, relay.client.clone(), None);
-            assemble(app, Some(mode), Some(relay))
-        } else {
-            let participant = Participant::start(mode, &Awaited::default()).await?;
-            let app = App::new(settings, runtime, participant.client(), participant.saved_keys());
-            let mut running = assemble(app, None, None);
-            running.adopt(participant);
-            running
-        };
-        opened.get_or_init(|| running.app.clone());
-        Ok(running)
+    fn open(mut builder: AppBuilder, owns_main: bool) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            builder.settings.owns_main = owns_main;
+            let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
+                builder.with_overrides();
+            let cannot = |what: &str| Error::new(Reason::BadOption { detail: what.to_owned() });
+            let runtime =
+                Handle::try_current().map_err(|_| cannot("a service needs a tokio runtime"))?;
+            check_runtime()?;
+            let handles_signals = handles_signals && !crate::world::is_simulated();
+            let signals = handles_signals.then(StopSignals::listen).transpose()?;
+            if let Some(address) = settings.address.get()
+                && address
+                    .rsplit("//")
+                    .next()
+                    .and_then(|it| it.parse::<SocketAddr>().ok())
+                    .is_some_and(|it| it.ip().is_unspecified())
+            {
+                tracing::warn!(
+                    address,
+                    "other processes cannot use this `address`: give the host's own"
+                );
+            }
+            let assemble = |app, unstarted, relay| Self {
+                app,
+                stops,
+                unstarted,
+                relay,
+                background: Vec::new(),
+                signals,
+                closed: Err(Reason::Closed.into()),
+                _folder: folder,
+            };
+            let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
+                let relay = RelayClient::new(runtime.clone());
+                let app = App::new(settings, runtime, relay.client.clone(), None);
+                assemble(app, Some(mode), Some(relay))
+            } else {
+                let participant = Participant::start(mode, &Awaited::default()).await?;
+                let app =
+                    App::new(settings, runtime, participant.client(), participant.saved_keys());
+                let mut running = assemble(app, None, None);
+                running.adopt(participant);
+                running
+            };
+            opened.get_or_init(|| running.app.clone());
+            Ok(running)
+        })
     }
 
     fn adopt(&mut self, participant: Participant) {
@@ -299,55 +303,59 @@ impl RunningApp {
         }
     }
 
-    #[boxed]
-    async fn live(mut self) {
-        let app = self.app.clone();
-        let stops = std::mem::take(&mut self.stops);
-        let _saving = select_biased! {
-            saving = serve(&app, stops).fuse() => saving,
-            never = self.supervise().fuse() => match never {},
-        };
-        self.close().await;
+    fn live(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let app = self.app.clone();
+            let stops = std::mem::take(&mut self.stops);
+            let _saving = select_biased! {
+                saving = serve(&app, stops).fuse() => saving,
+                never = self.supervise().fuse() => match never {},
+            };
+            self.close().await;
+        })
     }
 
     /// Runs the participant, and stops the service if it fails. After `start` this goes on until
     /// the shutdown, because the application still takes locks while it drains.
-    #[boxed]
-    async fn supervise(&mut self) -> Infallible {
-        let app = self.app.clone();
-        if !app.0.settings.owns_main {
-            app.fail(self.failed().await);
-        } else if let Ok(error) = app.unless_stopping(self.failed()).await {
-            app.fail(error);
-        }
-        pending().await
+    fn supervise(&mut self) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            let app = self.app.clone();
+            if !app.0.settings.owns_main {
+                app.fail(self.failed().await);
+            } else if let Ok(error) = app.unless_stopping(self.failed()).await {
+                app.fail(error);
+            }
+            pending().await
+        })
     }
 
     /// Starts the participant if necessary, and waits for its failure.
-    #[boxed]
-    async fn failed(&mut self) -> Error {
-        if let Some(mode) = self.unstarted.take() {
-            let awaited = self.app.0.awaited.clone();
-            match Participant::start(mode, &awaited).await {
-                Ok(participant) => self.adopt(participant),
-                Err(error) => return error,
+    fn failed(&mut self) -> BoxFuture<'_, Error> {
+        Box::pin(async move {
+            if let Some(mode) = self.unstarted.take() {
+                let awaited = self.app.0.awaited.clone();
+                match Participant::start(mode, &awaited).await {
+                    Ok(participant) => self.adopt(participant),
+                    Err(error) => return error,
+                }
             }
-        }
-        let Some(participant) = self.app.0.participant.borrow().clone() else {
-            return pending().await;
-        };
-        participant.failed(self.app.0.settings.owns_main).await
+            let Some(participant) = self.app.0.participant.borrow().clone() else {
+                return pending().await;
+            };
+            participant.failed(self.app.0.settings.owns_main).await
+        })
     }
 
-    #[boxed]
-    async fn close(&mut self) {
-        if let Some(relay) = &self.relay {
-            relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
-        }
-        self.closed = match self.take_participant().and_then(Arc::into_inner) {
-            Some(participant) => participant.shutdown().await,
-            None => Ok(()),
-        };
+    fn close(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(relay) = &self.relay {
+                relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
+            }
+            self.closed = match self.take_participant().and_then(Arc::into_inner) {
+                Some(participant) => participant.shutdown().await,
+                None => Ok(()),
+            };
+        })
     }
 
     fn take_participant(&self) -> Option<Arc<Participant>> {

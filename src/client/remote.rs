@@ -12,11 +12,12 @@ use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::address;
 use crate::api::{Call, Request, Response};
 use crate::backoff::{Backoff, random};
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
 use crate::wire::{ClientLogin, RenewalConnections, RpcClient, Security, check_runtime};
+use futures::future::BoxFuture;
 use futures::stream::StreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -257,84 +258,96 @@ impl ClientBuilder {
 
     /// Connects, and returns the router with the id of its group. Without a `lookup`, the router never forgets the
     /// endpoints of this builder.
-    #[boxed]
-    async fn router(
+    fn router(
         self,
         lookup: Option<Lookup>,
-    ) -> Result<(Router, u128, Option<RenewalConnections>)> {
-        let Self { endpoints, group, timeout, security, credentials, detects_exits, uses_members } =
-            self;
-        security.check()?;
-        let runtime = Handle::try_current().map_err(|error| {
-            let detail = "a client needs a tokio runtime to connect".to_owned();
-            Error::new(Reason::BadOption { detail }).because(error)
-        })?;
-        let endpoints = checked(&endpoints)?;
-        check_runtime()?;
-        if let Some(credentials) = &credentials {
-            crate::wire::read_credentials(credentials).await?;
-        }
-        let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
-        let keeps_endpoints = lookup.is_none();
-        let security = (security, credentials.map(ClientLogin::new).map(Arc::new));
-        let connector = Connector { runtime, group, security, renewals: renewals.clone(), lookup };
-        let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
-        let mut asked: Unordered<'_, _> =
-            endpoints.iter().map(|it| ask(it.clone(), connector.stub(it), timeout)).collect();
-        let (mut tried, mut is_final) = (Vec::new(), None);
-        loop {
-            // Once an endpoint has refused the client permanently, wait only a short time for the other endpoints.
-            let wait = if is_final.is_some() { OTHERS } else { limits::CALL_TIMEOUT_MAX * 2 };
-            let next = tokio::time::timeout(wait, asked.next()).await;
-            let Ok(Some((address, stub, answer))) = next else { break };
-            match answer {
-                Ok(status) => {
-                    drop(asked);
-                    let configured = if keeps_endpoints { endpoints } else { Vec::new() };
-                    let endpoints = Endpoints::new(configured, uses_members);
-                    let routing = Routing::new(random(), endpoints, &address, &status);
-                    let connector = Connector { group: status.group, ..connector };
-                    let router = Router::new(connector, routing, stub);
-                    return Ok((router, status.group, renewals));
+    ) -> BoxFuture<'static, Result<(Router, u128, Option<RenewalConnections>)>> {
+        Box::pin(async move {
+            let Self {
+                endpoints,
+                group,
+                timeout,
+                security,
+                credentials,
+                detects_exits,
+                uses_members,
+            } = self;
+            security.check()?;
+            let runtime = Handle::try_current().map_err(|error| {
+                let detail = "a client needs a tokio runtime to connect".to_owned();
+                Error::new(Reason::BadOption { detail }).because(error)
+            })?;
+            let endpoints = checked(&endpoints)?;
+            check_runtime()?;
+            if let Some(credentials) = &credentials {
+                crate::wire::read_credentials(credentials).await?;
+            }
+            let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
+            let keeps_endpoints = lookup.is_none();
+            let security = (security, credentials.map(ClientLogin::new).map(Arc::new));
+            let connector =
+                Connector { runtime, group, security, renewals: renewals.clone(), lookup };
+            let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
+            let mut asked: Unordered<'_, _> =
+                endpoints.iter().map(|it| ask(it.clone(), connector.stub(it), timeout)).collect();
+            let (mut tried, mut is_final) = (Vec::new(), None);
+            loop {
+                // Once an endpoint has refused the client permanently, wait only a short time for
+                // the other endpoints.
+                let wait = if is_final.is_some() { OTHERS } else { limits::CALL_TIMEOUT_MAX * 2 };
+                let next = tokio::time::timeout(wait, asked.next()).await;
+                let Ok(Some((address, stub, answer))) = next else { break };
+                match answer {
+                    Ok(status) => {
+                        drop(asked);
+                        let configured = if keeps_endpoints { endpoints } else { Vec::new() };
+                        let endpoints = Endpoints::new(configured, uses_members);
+                        let routing = Routing::new(random(), endpoints, &address, &status);
+                        let connector = Connector { group: status.group, ..connector };
+                        let router = Router::new(connector, routing, stub);
+                        return Ok((router, status.group, renewals));
+                    }
+                    Err(error) if error.is_retryable() => tried.push((address, error)),
+                    Err(error) => is_final = Some(error),
                 }
-                Err(error) if error.is_retryable() => tried.push((address, error)),
-                Err(error) => is_final = Some(error),
             }
-        }
-        Err(match (is_final, tried.len()) {
-            (Some(error), _) => error,
-            (None, 0) => {
-                Error::new(Reason::BadOption { detail: "no endpoint was given".to_owned() })
-            }
-            (None, _) => {
-                let failures = tried.iter().map(|(address, error)| (&**address, error)).collect();
-                Error::new(Reason::Unreachable { detail: describe_failures(failures) })
-            }
+            Err(match (is_final, tried.len()) {
+                (Some(error), _) => error,
+                (None, 0) => {
+                    Error::new(Reason::BadOption { detail: "no endpoint was given".to_owned() })
+                }
+                (None, _) => {
+                    let failures =
+                        tried.iter().map(|(address, error)| (&**address, error)).collect();
+                    Error::new(Reason::Unreachable { detail: describe_failures(failures) })
+                }
+            })
         })
     }
 }
 
 /// Connects a replica to the members of `group`. The router forgets `endpoints` once they are not members, because the
 /// addresses of replicas pass to other processes. If no member answers, the router asks `lookup` for addresses.
-#[boxed]
-pub(crate) async fn connect_router(
+pub(crate) fn connect_router(
     endpoints: Vec<String>,
     group: u128,
     security: Security,
     timeout: Duration,
     lookup: Lookup,
-) -> Result<Service> {
-    let builder = ClientBuilder {
-        endpoints,
-        group,
-        timeout,
-        security,
-        credentials: Some(Credentials(CredentialsKind::Replica)),
-        detects_exits: false,
-        uses_members: true,
-    };
-    let (router, ..) = builder.router(Some(lookup)).await?;
-    Ok(router.into_service())
+) -> BoxFuture<'static, Result<Service>> {
+    Box::pin(async move {
+        let builder = ClientBuilder {
+            endpoints,
+            group,
+            timeout,
+            security,
+            credentials: Some(Credentials(CredentialsKind::Replica)),
+            detects_exits: false,
+            uses_members: true,
+        };
+        let (router, ..) = builder.router(Some(lookup)).await?;
+        Ok(router.into_service())
+    })
 }
 
 /// Parses the endpoints, and removes duplicates. Fails if an endpoint is not a valid address, or has port 0.
@@ -360,36 +373,39 @@ fn checked(typed: &[String]) -> Result<Vec<String>> {
 const OTHERS: Duration = Duration::from_secs(1);
 
 /// Asks an endpoint for its status, and retries until the timeout: the endpoint may still be starting.
-#[boxed]
-async fn ask(
+fn ask(
     address: String,
     stub: RpcClient,
     timeout: Duration,
-) -> (String, RpcClient, Result<Arc<Status>>) {
-    let deadline = Instant::now() + timeout;
-    let (mut backoff, mut before) = (Backoff::retry(), None);
-    loop {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let error = match stub.call(Call { request: Request::Status, timeout }).await {
-            // Group id 0 means that the node has no group yet. Such an answer is rejected, because the client needs the
-            // id to recognize endpoints of other groups.
-            Ok(Response::Status(status)) if status.group != 0 => {
-                return (address, stub, Ok(status));
+) -> BoxFuture<'static, (String, RpcClient, Result<Arc<Status>>)> {
+    Box::pin(async move {
+        let deadline = Instant::now() + timeout;
+        let (mut backoff, mut before) = (Backoff::retry(), None);
+        loop {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let error = match stub.call(Call { request: Request::Status, timeout }).await {
+                // Group id 0 means that the node has no group yet. Such an answer is rejected,
+                // because the client needs the id to recognize endpoints of other groups.
+                Ok(Response::Status(status)) if status.group != 0 => {
+                    return (address, stub, Ok(status));
+                }
+                Ok(_) => malformed("status: no group"),
+                Err(error) => error,
+            };
+            let pause = backoff.next();
+            if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause
+            {
+                // If the last attempt has timed out, report the error of the attempt before it. The
+                // earlier error is more useful, because the last attempt may just have had too
+                // little time left. A timeout during the handshake has the kind `Unavailable`, so
+                // the clock decides too.
+                let is_late = error.kind() == ErrorKind::Timeout
+                    || (error.is_retryable() && Instant::now() >= deadline);
+                let error = before.filter(|_| is_late).unwrap_or(error);
+                return (address, stub, Err(error));
             }
-            Ok(_) => malformed("status: no group"),
-            Err(error) => error,
-        };
-        let pause = backoff.next();
-        if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause {
-            // If the last attempt has timed out, report the error of the attempt before it. The earlier error is more
-            // useful, because the last attempt may just have had too little time left.
-            // A timeout during the handshake has the kind `Unavailable`, so the clock decides too.
-            let is_late = error.kind() == ErrorKind::Timeout
-                || (error.is_retryable() && Instant::now() >= deadline);
-            let error = before.filter(|_| is_late).unwrap_or(error);
-            return (address, stub, Err(error));
+            before = Some(error);
+            tokio::time::sleep(pause).await;
         }
-        before = Some(error);
-        tokio::time::sleep(pause).await;
-    }
+    })
 }

@@ -37,7 +37,7 @@
 use super::warnings::LastWarnings;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
 use crate::backoff::random;
-use crate::erased::{Tasks, boxed};
+use crate::erased::{SyncBoxFuture, Tasks};
 use crate::error::{Error, Reason};
 use crate::meters::MetricStore;
 use crate::poison::IgnorePoison;
@@ -360,20 +360,22 @@ impl RuntimeHandle {
 
     /// For a node's shutdown: tells the background tasks to mark all sessions as lost and to revoke their leases.
     /// Completes when the group has confirmed all cleanups, including these, or after `patience` without progress.
-    #[boxed(Sync)]
-    pub(crate) async fn end_sessions(&self, patience: Duration) {
-        self.0.was_shut_down.store(true, Ordering::SeqCst);
-        self.0.sessions.are_over.send_replace(true);
-        let mut alive = self.0.sessions.alive.subscribe();
-        drop(timeout(patience, alive.wait_for(|alive| *alive == 0)).await);
-        self.cleanups_done_or_stalled(patience).await;
+    pub(crate) fn end_sessions(&self, patience: Duration) -> SyncBoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.was_shut_down.store(true, Ordering::SeqCst);
+            self.0.sessions.are_over.send_replace(true);
+            let mut alive = self.0.sessions.alive.subscribe();
+            drop(timeout(patience, alive.wait_for(|alive| *alive == 0)).await);
+            self.cleanups_done_or_stalled(patience).await;
+        })
     }
 
     /// Completes when no cleanup is pending: no lease revocation or key deletion that a destructor has requested.
-    #[boxed(Sync)]
-    pub(crate) async fn cleanups_done(&self) {
-        // Cannot fail: `self` holds the sender.
-        let _ = self.0.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
+    pub(crate) fn cleanups_done(&self) -> SyncBoxFuture<'_, ()> {
+        Box::pin(async move {
+            // Cannot fail: `self` holds the sender.
+            let _ = self.0.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
+        })
     }
 
     /// Completes when no cleanup is pending, or when the number of pending cleanups has not fallen for `patience`.
@@ -438,21 +440,23 @@ impl RuntimeHandle {
     }
 
     /// Sleeps for `duration`, or until the runtime ends.
-    #[boxed(Sync)]
-    pub(crate) async fn sleep(&self, duration: Duration) {
-        if self.has_ended() {
-            return;
-        }
-        self.poll_inside(async { tokio::time::sleep(duration).await }).await;
+    pub(crate) fn sleep(&self, duration: Duration) -> SyncBoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.has_ended() {
+                return;
+            }
+            self.poll_inside(async { tokio::time::sleep(duration).await }).await;
+        })
     }
 
     /// Sleeps until `deadline`, or until the runtime ends.
-    #[boxed(Sync)]
-    pub(crate) async fn sleep_until(&self, deadline: Instant) {
-        if self.has_ended() {
-            return;
-        }
-        self.poll_inside(async { tokio::time::sleep_until(deadline).await }).await;
+    pub(crate) fn sleep_until(&self, deadline: Instant) -> SyncBoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.has_ended() {
+                return;
+            }
+            self.poll_inside(async { tokio::time::sleep_until(deadline).await }).await;
+        })
     }
 }
 

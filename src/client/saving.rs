@@ -4,9 +4,9 @@ use super::Client;
 use super::answers::unexpected;
 use super::sender::request;
 use crate::api::{Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{AnchorStatus, Revision};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -72,38 +72,43 @@ impl Client {
     }
 
     /// Waits until the anchor has all that the group of `revision` has committed.
-    #[boxed]
-    async fn save(&self, revision: Revision, timeout: Option<Duration>) -> Result<()> {
-        let began = Instant::now();
-        let Err(error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
-        self.go_on_saving(of_version_0_1_3(error, revision).unknown_outcome(), began, timeout).await
+    fn save(&self, revision: Revision, timeout: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let Err(error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
+            self.go_on_saving(of_version_0_1_3(error, revision).unknown_outcome(), began, timeout)
+                .await
+        })
     }
 
     /// If `error` says that the store was too slow for one attempt of a request, waits for the
     /// save during the rest of the request's timeout. Returns any other error as it is.
-    #[boxed]
-    pub(super) async fn go_on_saving(
+    pub(super) fn go_on_saving(
         &self,
         error: Error,
         began: Instant,
         timeout: Option<Duration>,
-    ) -> Result<()> {
-        let Reason::NotSaved { revision, is_too_large: false, .. } = *error.reason() else {
-            return Err(error);
-        };
-        let timeout = timeout.unwrap_or(self.sender().timeout());
-        while let Some(left) = timeout.checked_sub(began.elapsed()).filter(|it| *it > ATTEMPT_MIN) {
-            let request = Request::Anchor { save: Some(revision), forwarded: false };
-            match self.sender().call(request, Some(left)).await {
-                Ok(_) => return Ok(()),
-                Err(it) if matches!(it.kind(), ErrorKind::NotSaved | ErrorKind::Conflict) => {
-                    return Err(it.unknown_outcome());
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Reason::NotSaved { revision, is_too_large: false, .. } = *error.reason() else {
+                return Err(error);
+            };
+            let timeout = timeout.unwrap_or(self.sender().timeout());
+            while let Some(left) =
+                timeout.checked_sub(began.elapsed()).filter(|it| *it > ATTEMPT_MIN)
+            {
+                let request = Request::Anchor { save: Some(revision), forwarded: false };
+                match self.sender().call(request, Some(left)).await {
+                    Ok(_) => return Ok(()),
+                    Err(it) if matches!(it.kind(), ErrorKind::NotSaved | ErrorKind::Conflict) => {
+                        return Err(it.unknown_outcome());
+                    }
+                    Err(it) if it.is_retryable() => self.sleep(ATTEMPT_MIN / 2).await,
+                    Err(_) => break,
                 }
-                Err(it) if it.is_retryable() => self.sleep(ATTEMPT_MIN / 2).await,
-                Err(_) => break,
             }
-        }
-        Err(error)
+            Err(error)
+        })
     }
 
     /// Asks the leader to renew the anchor's record now. Version 0.1.3 keeps to its interval.

@@ -26,6 +26,7 @@
 mod batches;
 mod builders;
 mod queries;
+mod registration;
 mod shared_leases;
 
 pub(crate) use crate::wire::Service;
@@ -42,10 +43,10 @@ use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
 use crate::backoff::{Backoff, jitter};
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
 use crate::wire::{BatchLimits, Batcher};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::fmt;
 use std::sync::Arc;
@@ -133,11 +134,12 @@ impl SharedWrites {
     }
 
     /// Stops batching, and waits until all queued writes have reached the service.
-    #[boxed]
-    pub(crate) async fn drain(&self) {
-        if let Some(batcher) = &self.batcher {
-            batcher.drain().await;
-        }
+    pub(crate) fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(batcher) = &self.batcher {
+                batcher.drain().await;
+            }
+        })
     }
 }
 
@@ -387,115 +389,90 @@ impl RequestSender {
     }
 
     /// Sends a write unbatched, and retries until it is answered. `failed` is the error of an earlier batched attempt.
-    #[boxed]
-    async fn propose_alone(
+    fn propose_alone(
         &self,
         write: PendingWrite,
         mut failed: Option<Error>,
-    ) -> Result<Applied> {
-        let PendingWrite { mut proposal, mut id, total, deadline } = write;
-        let mut backoff = Backoff::retry();
-        // Becomes true once a failed attempt may have been applied.
-        let mut is_unknown = false;
-        loop {
-            let origin = id.as_ref().map(|id| id.origin(is_unknown));
-            if origin != proposal.origin() {
-                proposal = proposal.with_origin(origin);
-            }
-            // Without a request id the group cannot detect duplicates, so the client must not resend the write after a
-            // timeout. Such an attempt therefore gets all the remaining time.
-            let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
-            let (error, was_batched) = match failed.take() {
-                Some(error) => (error, true),
-                None => match self.propose_one(proposal.clone(), wait).await {
-                    Ok(Ok(applied)) => return Ok(applied),
-                    // The group stores this result under the request id, so a retry would get the same error.
-                    Ok(Err(error)) if is_result_of_apply(&error) => {
-                        return Err(mark_lost_answer(error));
+    ) -> BoxFuture<'_, Result<Applied>> {
+        Box::pin(async move {
+            let PendingWrite { mut proposal, mut id, total, deadline } = write;
+            let mut backoff = Backoff::retry();
+            // Becomes true once a failed attempt may have been applied.
+            let mut is_unknown = false;
+            loop {
+                let origin = id.as_ref().map(|id| id.origin(is_unknown));
+                if origin != proposal.origin() {
+                    proposal = proposal.with_origin(origin);
+                }
+                // Without a request id the group cannot detect duplicates, so the client must not
+                // resend the write after a timeout. Such an attempt therefore gets all the
+                // remaining time.
+                let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
+                let (error, was_batched) = match failed.take() {
+                    Some(error) => (error, true),
+                    None => match self.propose_one(proposal.clone(), wait).await {
+                        Ok(Ok(applied)) => return Ok(applied),
+                        // The group stores this result under the request id, so a retry would get
+                        // the same error.
+                        Ok(Err(error)) if is_result_of_apply(&error) => {
+                            return Err(mark_lost_answer(error));
+                        }
+                        Ok(Err(error)) | Err(error) => (error, false),
+                    },
+                };
+                is_unknown |= error.may_have_applied();
+                let failure =
+                    |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
+                if *error.reason() == Reason::AlreadyAnswered {
+                    // The group has refused this write, because a later request marked it as no
+                    // longer awaited. The client marks a write in that way only after the write's
+                    // deadline, so report a timeout.
+                    return failure(Error::new(Reason::DeadlinePassed { waited: total }));
+                }
+                if *error.reason() == Reason::ClientForgotten {
+                    // The group no longer knows the client id. Discard it and release the request
+                    // id, so that the next attempt registers the client again.
+                    id.take().iter().for_each(RequestId::forget_client);
+                    if is_unknown {
+                        return failure(error);
                     }
-                    Ok(Err(error)) | Err(error) => (error, false),
-                },
-            };
-            is_unknown |= error.may_have_applied();
-            let failure =
-                |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
-            if *error.reason() == Reason::AlreadyAnswered {
-                // The group has refused this write, because a later request marked it as no longer awaited. The client
-                // marks a write in that way only after the write's deadline, so report a timeout.
-                return failure(Error::new(Reason::DeadlinePassed { waited: total }));
-            }
-            if *error.reason() == Reason::ClientForgotten {
-                // The group no longer knows the client id. Discard it and release the request id, so that the next
-                // attempt registers the client again.
-                id.take().iter().for_each(RequestId::forget_client);
-                if is_unknown {
+                }
+                // The login has ended while the write was on its way. The group keeps that answer
+                // under the request id, so the write needs a new id. The next attempt logs in
+                // again.
+                let logs_in = self.0.is_remote
+                    && !is_unknown
+                    && *error.reason() == LoginRefusal::Ended.into();
+                id.take_if(|_| logs_in);
+                let may_be_sent_again = origin.is_some() || !is_unknown;
+                if !may_be_sent_again || !is_transient(&error) && !logs_in {
                     return failure(error);
                 }
+                // A member in this process rejects a batch at once if it has no leader, but lets a
+                // single write wait for a leader. So a write from a rejected batch is resent
+                // without a pause.
+                let is_returned = was_batched && !self.0.is_remote && !is_unknown;
+                let pause = match is_returned {
+                    true => backoff.next(),
+                    false => self.retry_pause(&mut backoff, deadline),
+                };
+                if !self.has_time_after(pause, deadline) {
+                    return failure(error);
+                }
+                if !is_returned {
+                    self.sleep(pause).await;
+                }
+                if self.has_ended() {
+                    return failure(self.closed());
+                }
+                if time_left(deadline).is_zero() {
+                    return failure(error);
+                }
+                if origin.is_some() && id.is_none() {
+                    id = self.request_id(deadline, total).await?;
+                }
             }
-            // The login has ended while the write was on its way. The group keeps that answer under the request id, so
-            // the write needs a new id. The next attempt logs in again.
-            let logs_in =
-                self.0.is_remote && !is_unknown && *error.reason() == LoginRefusal::Ended.into();
-            id.take_if(|_| logs_in);
-            let may_be_sent_again = origin.is_some() || !is_unknown;
-            if !may_be_sent_again || !is_transient(&error) && !logs_in {
-                return failure(error);
-            }
-            // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for a
-            // leader. So a write from a rejected batch is resent without a pause.
-            let is_returned = was_batched && !self.0.is_remote && !is_unknown;
-            let pause = match is_returned {
-                true => backoff.next(),
-                false => self.retry_pause(&mut backoff, deadline),
-            };
-            if !self.has_time_after(pause, deadline) {
-                return failure(error);
-            }
-            if !is_returned {
-                self.sleep(pause).await;
-            }
-            if self.has_ended() {
-                return failure(self.closed());
-            }
-            if time_left(deadline).is_zero() {
-                return failure(error);
-            }
-            if origin.is_some() && id.is_none() {
-                id = self.request_id(deadline, total).await?;
-            }
-        }
-    }
-
-    /// Waits for an id for a write; `None` if the group refuses to register this client.
-    #[boxed]
-    async fn request_id(&self, deadline: Instant, total: Duration) -> Result<Option<RequestId>> {
-        let (ids, late) = (&self.0.writes.request_ids, Reason::DeadlinePassed { waited: total });
-        let next = ids.next(&self.0.runtime, deadline, || self.without_request_ids().register());
-        select_biased! {
-            id = next.fuse() => id,
-            () = self.sleep_until(deadline).fuse() => Err(match self.has_ended() {
-                true => self.closed(),
-                false => self.final_error(ids.last_error().unwrap_or(late.into()), total),
-            }),
-        }
-    }
-
-    /// Returns a sender for the task that asks the group for a client id.
-    ///
-    /// The new sender gets its own `writes`: `self.0.writes` owns the task, so sharing it would create a reference cycle.
-    /// The sender has no concurrency limit, because writes that wait for the client id may hold all permits.
-    fn without_request_ids(&self) -> Self {
-        self.clone().with(|it| (it.writes, it.permits) = Default::default())
-    }
-
-    /// Asks the group for a client id. If the request is sent twice, the group gives two ids, and later forgets the
-    /// unused one.
-    #[boxed]
-    async fn register(self) -> Result<Applied> {
-        let timeout = ATTEMPT_MIN * ATTEMPT_PART;
-        let registered =
-            self.propose_idempotent(Command::Register.into(), timeout, ATTEMPT_MIN).await;
-        registered.map(|(applied, _)| applied)
+        })
     }
 
     /// Proposes a command that is harmless to apply more than once, and sends it again until it is answered. No attempt
@@ -503,29 +480,30 @@ impl RequestSender {
     ///
     /// Also returns when the answered attempt was sent. If the command grants a lease, the group starts to count the
     /// time to live after that instant.
-    #[boxed]
-    pub(super) async fn propose_idempotent(
+    pub(super) fn propose_idempotent(
         &self,
         proposal: EncodedProposal,
         timeout: Duration,
         longest: Duration,
-    ) -> Result<(Applied, Instant)> {
-        let total = self.timeout_or_default(Some(timeout));
-        let deadline = Instant::now() + total;
-        let mut backoff = Backoff::retry();
-        loop {
-            let sent = Instant::now();
-            let wait = attempt_timeout(deadline, total).min(longest);
-            let answer = self.propose_one(proposal.clone(), wait).await;
-            let pause = backoff.next();
-            match answer.and_then(|outcome| outcome) {
-                Err(error) if is_transient(&error) && self.has_time_after(pause, deadline) => {
-                    self.sleep(pause).await;
+    ) -> BoxFuture<'_, Result<(Applied, Instant)>> {
+        Box::pin(async move {
+            let total = self.timeout_or_default(Some(timeout));
+            let deadline = Instant::now() + total;
+            let mut backoff = Backoff::retry();
+            loop {
+                let sent = Instant::now();
+                let wait = attempt_timeout(deadline, total).min(longest);
+                let answer = self.propose_one(proposal.clone(), wait).await;
+                let pause = backoff.next();
+                match answer.and_then(|outcome| outcome) {
+                    Err(error) if is_transient(&error) && self.has_time_after(pause, deadline) => {
+                        self.sleep(pause).await;
+                    }
+                    Err(error) => return Err(self.final_error(error, total)),
+                    Ok(applied) => return Ok((applied, sent)),
                 }
-                Err(error) => return Err(self.final_error(error, total)),
-                Ok(applied) => return Ok((applied, sent)),
             }
-        }
+        })
     }
 
     /// Sends one proposal once. The outer error means that the call failed; the inner result is the proposal's outcome.
@@ -540,15 +518,16 @@ impl RequestSender {
     }
 
     /// Sends several proposals in one call. Returns their outcomes in the same order.
-    #[boxed]
-    pub(crate) async fn propose_all(
+    pub(crate) fn propose_all(
         &self,
         proposals: Vec<EncodedProposal>,
         timeout: Option<Duration>,
-    ) -> Result<Vec<Result<Applied>>> {
-        let expected = proposals.len();
-        let request = Request::Propose { proposals, forwarded: false };
-        self.outcomes(expected, self.call(request, timeout).await?)
+    ) -> BoxFuture<'_, Result<Vec<Result<Applied>>>> {
+        Box::pin(async move {
+            let expected = proposals.len();
+            let request = Request::Propose { proposals, forwarded: false };
+            self.outcomes(expected, self.call(request, timeout).await?)
+        })
     }
 
     fn outcomes(&self, expected: usize, response: Response) -> Result<Vec<Result<Applied>>> {
@@ -631,15 +610,16 @@ impl RequestSender {
     }
 
     /// Waits for a permit if the number of requests in flight is limited.
-    #[boxed]
-    async fn permit(&self, deadline: Instant) -> Result<Option<OwnedSemaphorePermit>> {
-        let Some(permits) = self.0.permits.clone() else { return Ok(None) };
-        let permit = async { tokio::time::timeout_at(deadline, permits.acquire_owned()).await };
-        match self.0.runtime.poll_inside(permit).await {
-            Some(Ok(permit)) => Ok(permit.ok()),
-            Some(Err(_)) => Err(Error::new(Reason::TooManyRequests)),
-            None => Err(self.closed()),
-        }
+    fn permit(&self, deadline: Instant) -> BoxFuture<'_, Result<Option<OwnedSemaphorePermit>>> {
+        Box::pin(async move {
+            let Some(permits) = self.0.permits.clone() else { return Ok(None) };
+            let permit = async { tokio::time::timeout_at(deadline, permits.acquire_owned()).await };
+            match self.0.runtime.poll_inside(permit).await {
+                Some(Ok(permit)) => Ok(permit.ok()),
+                Some(Err(_)) => Err(Error::new(Reason::TooManyRequests)),
+                None => Err(self.closed()),
+            }
+        })
     }
 
     /// Whether another attempt after `pause` could be answered before the deadline.

@@ -195,7 +195,7 @@ impl Codec {
     #[must_use]
     pub fn unknown_fields<T: Serialize + DeserializeOwned>(self, stored: &[u8]) -> Vec<String> {
         let unread = self.json_text(stored).map(|it| unknown::unread_fields(&it, round_trip::<T>));
-        let listed = BTreeSet::from_iter(unread.iter().flatten());
+        let listed = BTreeSet::from_iter(unread.iter().flatten().cloned());
         let mut paths = self.decode_with_ignored::<T>(b"", stored).map_or(Vec::new(), |it| it.1);
         paths.retain(|it| !listed.contains(it));
         [paths, unread.unwrap_or_default()].concat()
@@ -223,8 +223,9 @@ impl Codec {
         ignored.retain(|_| known.is_ok());
         let known = known.ok().and_then(|it| to_json(&it)).unwrap_or_else(|| text.to_owned());
         let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
+        let address = |text: &str| text.as_ptr().addr() as u64;
         let mut kept = BTreeSet::new();
-        let mut keeps = |name: &str, it: &str| ignored.contains(name) && kept.insert(it.as_ptr());
+        let mut keeps = |name: &str, it: &str| ignored.contains(name) && kept.insert(address(it));
         let merged = unknown::merge([&old, &known, text], &mut keeps);
         // A field can have a meaning in the new value, for example in another variant of an enum.
         let meaning = |json: &str| round_trip::<T>(json).as_deref().map(unknown::unordered);
@@ -233,7 +234,7 @@ impl Codec {
             && meaning(&merged) == meaning(text);
         let mut lost = unknown::lost_fields(&old, &known, "");
         lost.retain(|it| ignored.contains(&it.name) || !it.is_explained);
-        lost.retain(|it| !(is_good && kept.contains(&it.value.as_ptr())));
+        lost.retain(|it| !(is_good && kept.contains(&address(it.value))));
         let dropped = lost.into_iter().map(|it| it.path).collect();
         Ok((if is_good { merged.into() } else { new }, dropped))
     }

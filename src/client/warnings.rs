@@ -2,7 +2,7 @@
 
 use crate::backoff::random;
 use crate::poison::IgnorePoison;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::thread::JoinHandle;
@@ -20,7 +20,7 @@ const SEARCHED_BYTES_MAX: usize = 64 * 1024;
 const SEARCHED_PART: u64 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct LastWarnings(Mutex<BTreeMap<&'static str, RecentLines>>);
+pub(super) struct LastWarnings(Mutex<VecMap<&'static str, RecentLines>>);
 
 /// The lines of one message.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl LastWarnings {
     /// Whether the caller should search a value of `bytes` for a reason to log `message`.
     pub(super) fn may_search(&self, message: &'static str, subject: &[u8], bytes: usize) -> bool {
         let mut all = self.0.lock().ignore_poison();
-        let recent = all.entry(message).or_default();
+        let recent = all.get_or_default(message);
         let read = recent.read.filter(|(since, _)| since.elapsed() < Duration::from_secs(1));
         let (since, before) = read.unwrap_or_else(|| (Instant::now(), 0));
         recent.read = Some((since, before.saturating_add(bytes)));
@@ -56,7 +56,7 @@ impl LastWarnings {
     /// Counts a line if one is due.
     fn admit(&self, message: &'static str, subject: &[u8]) -> bool {
         let mut all = self.0.lock().ignore_poison();
-        let recent = all.entry(message).or_default();
+        let recent = all.get_or_default(message);
         let is_due = recent.is_due(subject);
         recent.subjects.extend(is_due.then(|| (subject.to_vec(), Instant::now())));
         is_due
@@ -89,7 +89,7 @@ impl LastWarnings {
         };
         // If the system refuses the thread, a later retry logs the line.
         let thread = std::thread::Builder::new().name("quorate-warn".to_owned()).spawn(work).ok();
-        self.0.lock().ignore_poison().entry(message).or_default().thread = thread;
+        self.0.lock().ignore_poison().get_or_default(message).thread = thread;
     }
 }
 

@@ -27,13 +27,14 @@ pub(super) mod staleness;
 
 use super::Client;
 use crate::api;
+use crate::erased::sort_by_key;
 use crate::error::{Error, Result};
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use buffer::WatchBuffer;
 use futures::future::{BoxFuture, poll_fn};
 use futures::{FutureExt, Stream, select_biased};
 use messages::{WatchId, WatchPlan};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -190,12 +191,18 @@ impl<'a> IntoFuture for WatchBuilder<'a> {
 }
 
 /// Turns existing entries into put events, grouped by the revision of their last write, the oldest first.
-fn by_revision(entries: Vec<KeyValue>) -> VecDeque<Changes> {
-    let mut revisions = BTreeMap::<Revision, Vec<Event>>::new();
+fn by_revision(mut entries: Vec<KeyValue>) -> VecDeque<Changes> {
+    sort_by_key(&mut entries, |kv| kv.mod_revision);
+    let mut all = Vec::<Changes>::new();
     for kv in entries {
-        revisions.entry(kv.mod_revision).or_default().push(Event::Put { kv, prev: None });
+        let revision = kv.mod_revision;
+        let event = Event::Put { kv, prev: None };
+        match all.last_mut() {
+            Some(changes) if changes.revision == revision => changes.events.push(event),
+            _ => all.push(Changes { revision, events: vec![event] }),
+        }
     }
-    revisions.into_iter().map(|(revision, events)| Changes { revision, events }).collect()
+    all.into()
 }
 
 /// Yields all changes of a range, one revision at a time. Returned by [`Client::watch`].

@@ -10,7 +10,6 @@ use crate::anchor::link::AnchorLink;
 use crate::api::auth::Caller;
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Command, EncodedProposal};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::StateVersion;
@@ -30,6 +29,7 @@ use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, Peer, StoredMembership, ended};
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
@@ -144,39 +144,46 @@ impl LocalMember {
         if has_reached(&self.progress()) { Ok(()) } else { self.wait_for(&has_reached).await }
     }
 
-    #[boxed]
-    async fn wait_for(
-        &self,
-        has_reached: &(dyn Fn(&StateProgress) -> bool + Sync),
-    ) -> Result<(), Error> {
-        let (mut progress, mut failed) = (self.state.progress_changes(), self.failed.clone());
-        let mut waits_ended = self.waits_ended.subscribe();
-        select_biased! {
-            reached = progress.wait_for(has_reached).fuse() => {
-                reached.map(drop).map_err(|_| Reason::Closed.into())
+    fn wait_for<'a>(
+        &'a self,
+        has_reached: &'a (dyn Fn(&StateProgress) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (mut progress, mut failed) = (self.state.progress_changes(), self.failed.clone());
+            let mut waits_ended = self.waits_ended.subscribe();
+            select_biased! {
+                reached = progress.wait_for(has_reached).fuse() => {
+                    reached.map(drop).map_err(|_| Reason::Closed.into())
+                }
+                _ = failed.wait_for(Option::is_some).fuse() => Err(self.stopped()),
+                _ = waits_ended.wait_for(|it| *it).fuse() => Err(self.stopped()),
             }
-            _ = failed.wait_for(Option::is_some).fuse() => Err(self.stopped()),
-            _ = waits_ended.wait_for(|it| *it).fuse() => Err(self.stopped()),
-        }
+        })
     }
 
     /// Confirms the leader with a quorum, and waits until all entries that are committed now are applied here.
-    #[boxed]
-    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        self.applied(self.read_index.confirm().await?.index).await
+    pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.applied(self.read_index.confirm().await?.index).await })
     }
 
     /// Like [`Self::catch_up`], but returns `false` if no quorum confirms a leader soon. Fails if there is a quorum, and
     /// this member has not applied the committed entries by the deadline.
-    #[boxed]
-    pub(crate) async fn catch_up_if_possible(&self, deadline: Instant) -> Result<bool, Error> {
-        let started = Instant::now();
-        let soon = (self.timing.heartbeat * 3).min(deadline.saturating_duration_since(started) / 2);
-        let Ok(Ok(position)) = timeout(soon, self.read_index.confirm()).await else {
-            return Ok(false);
-        };
-        let applied = timeout_at(deadline, self.applied(position.index)).await;
-        applied.map_err(|_| Reason::DeadlinePassed { waited: started.elapsed() })?.map(|()| true)
+    pub(crate) fn catch_up_if_possible(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let soon =
+                (self.timing.heartbeat * 3).min(deadline.saturating_duration_since(started) / 2);
+            let Ok(Ok(position)) = timeout(soon, self.read_index.confirm()).await else {
+                return Ok(false);
+            };
+            let applied = timeout_at(deadline, self.applied(position.index)).await;
+            applied
+                .map_err(|_| Reason::DeadlinePassed { waited: started.elapsed() })?
+                .map(|()| true)
+        })
     }
 
     /// The newest version of the state, for a request.
@@ -185,13 +192,14 @@ impl LocalMember {
     }
 
     /// Proposes a command for a background task of the leader. Errors are ignored, because the task checks again later.
-    #[boxed]
-    pub(crate) async fn propose(&self, command: Command) {
-        let mut proposal = EncodedProposal::from(command);
-        let names_caller = self.state.version().is_ok_and(|it| it.policy().is_enabled());
-        proposal.caller = names_caller.then_some(Caller::Member);
-        let proposed = calls::client_write(&self.raft, proposal.into());
-        let _ = timeout(self.timing.patience(), proposed).await;
+    pub(crate) fn propose(&self, command: Command) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut proposal = EncodedProposal::from(command);
+            let names_caller = self.state.version().is_ok_and(|it| it.policy().is_enabled());
+            proposal.caller = names_caller.then_some(Caller::Member);
+            let proposed = calls::client_write(&self.raft, proposal.into());
+            let _ = timeout(self.timing.patience(), proposed).await;
+        })
     }
 
     /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.

@@ -17,16 +17,17 @@ use super::elections::hand_over::StallGuard;
 use super::local_member::LocalMember;
 use super::space::log_limits::DiskSpeed;
 use crate::anchor::link::AnchorLink;
-use crate::erased::{Gather, Tasks, boxed};
+use crate::erased::Tasks;
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
 use crate::raft::state::hash_checkpoints::Verdict;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::{Count, Gauged, Labelled};
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
+use crate::vec_map::{VecMap, VecSet};
 use crate::wire::Traffic;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -49,7 +50,7 @@ pub(crate) struct Monitor {
     /// The last term for which the metric `LeaderChanges` was incremented.
     counted_term: u64,
     /// For each member, whether it is a voter, and its address. Empty until this member has learned a membership.
-    members: BTreeMap<u64, (bool, String)>,
+    members: VecMap<u64, (bool, String)>,
     has_failed: bool,
     was_ready: bool,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
@@ -66,7 +67,7 @@ impl Monitor {
             traffic,
             leader: None,
             counted_term: 0,
-            members: BTreeMap::new(),
+            members: VecMap::new(),
             has_failed: false,
             was_ready: false,
             confirmation: Tasks::default(),
@@ -75,19 +76,20 @@ impl Monitor {
         }
     }
 
-    #[boxed]
-    pub(crate) async fn run(mut self) {
-        let mut leadership = self.context.leader.changes();
-        let mut stall_guard = StallGuard::default();
-        loop {
-            self.look();
-            stall_guard.check(&self.context).await;
-            let next = self.context.cadence.next_at(self.context.timing.heartbeat);
-            while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
-                self.report_members();
-                self.report_leader();
+    pub(crate) fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut leadership = self.context.leader.changes();
+            let mut stall_guard = StallGuard::default();
+            loop {
+                self.look();
+                stall_guard.check(&self.context).await;
+                let next = self.context.cadence.next_at(self.context.timing.heartbeat);
+                while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
+                    self.report_members();
+                    self.report_leader();
+                }
             }
-        }
+        })
     }
 
     fn report(&self, event: GroupEvent) {
@@ -173,7 +175,7 @@ impl Monitor {
             [] => false,
         };
         let now = membership.nodes().map(|(id, peer)| (*id, (is_voter(id), peer.address.clone())));
-        let before = std::mem::replace(&mut self.members, now.gather());
+        let before = std::mem::replace(&mut self.members, now.collect());
         // Report nothing while this member catches up after its start: the changes that it replays are old.
         if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
             return;
@@ -206,7 +208,11 @@ impl Monitor {
         let before = self.context.observation.events.alarms();
         let now = self.alarms(&before);
         let (context, meters) = (&self.context, &self.context.state.meters);
-        for alarm in before.symmetric_difference(&now).copied() {
+        let all: VecSet<Alarm> = before.iter().chain(now.iter()).copied().collect();
+        for alarm in all {
+            if before.contains(&alarm) == now.contains(&alarm) {
+                continue;
+            }
             self.report(match now.contains(&alarm) {
                 true => GroupEvent::AlarmRaised { alarm },
                 false => GroupEvent::AlarmCleared { alarm },
@@ -225,7 +231,7 @@ impl Monitor {
     }
 
     /// The alarms whose conditions hold now. `before` is the result of the previous call.
-    fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
+    fn alarms(&mut self, before: &VecSet<Alarm>) -> VecSet<Alarm> {
         let context = &self.context;
         let (roster, leads) = (context.roster.as_ref(), context.leader.current().is_me);
         let has_auth = context.state.version().is_ok_and(|it| it.policy().is_enabled());
@@ -250,7 +256,7 @@ impl Monitor {
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),
             (Alarm::SlowDisk, self.disk_speed.check(context, &self.log)),
         ];
-        let mut alarms: BTreeSet<Alarm> =
+        let mut alarms: VecSet<Alarm> =
             flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
         alarms.extend(roster.iter().flat_map(|it| it.alarms(leads)));
         for percent in QUOTA_MARKS {

@@ -7,10 +7,10 @@
 use super::local_member::LocalMember;
 use crate::api::Command;
 use crate::api::level::Level;
-use crate::erased::boxed;
 use crate::error::phrases::LEVEL_TOO_LOW;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -18,69 +18,85 @@ use tokio::time::{Instant, timeout_at};
 /// How often the leader compares the levels of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-#[boxed]
-pub(crate) async fn raise_level(local: Arc<LocalMember>) {
-    let (own, fresh) = (local.identity.node, local.timing.election_min());
-    loop {
-        local.cadence.next(CHECK_EVERY).await;
-        let can_rise =
-            local.leader.current().is_me && local.level.current() < local.level.highest();
-        // Apply all committed entries first, because an entry of an earlier leader may have raised the level already.
-        if !can_rise || local.catch_up().await.is_err() {
-            continue;
+pub(crate) fn raise_level(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (own, fresh) = (local.identity.node, local.timing.election_min());
+        loop {
+            local.cadence.next(CHECK_EVERY).await;
+            let can_rise =
+                local.leader.current().is_me && local.level.current() < local.level.highest();
+            // Apply all committed entries first, because an entry of an earlier leader may have
+            // raised the level already.
+            if !can_rise || local.catch_up().await.is_err() {
+                continue;
+            }
+            // Do not await between here and the proposal, or the levels that the members have
+            // reported could be outdated.
+            let members = local.membership();
+            let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != own);
+            let next = match bug(Bug::LevelRaisedTooEarly) {
+                true => local.level.next(std::iter::empty(), fresh),
+                false => local.level.next(others, fresh),
+            };
+            let Some(level) = next else { continue };
+            point(Point::LevelRaised);
+            tracing::debug!(node = own, %level, "all members support a higher level of formats, which the group uses now");
+            local.propose(Command::RaiseLevel { level }).await;
         }
-        // Do not await between here and the proposal, or the levels that the members have reported could be outdated.
-        let members = local.membership();
-        let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != own);
-        let next = match bug(Bug::LevelRaisedTooEarly) {
-            true => local.level.next(std::iter::empty(), fresh),
-            false => local.level.next(others, fresh),
-        };
-        let Some(level) = next else { continue };
-        point(Point::LevelRaised);
-        tracing::debug!(node = own, %level, "all members support a higher level of formats, which the group uses now");
-        local.propose(Command::RaiseLevel { level }).await;
-    }
+    })
 }
 
 /// Fails if a value of `bytes` bytes exceeds the size limit at the group's level, because members that support only
 /// that level could not apply it. In a new group, or on a member that has just joined, the level may be about to rise.
 /// So this function waits up to three times `CHECK_EVERY` for a higher level before it fails.
-#[boxed]
-pub(crate) async fn wait_for_large_values(
+pub(crate) fn wait_for_large_values(
     local: &LocalMember,
     bytes: usize,
     deadline: Instant,
-) -> Result<(), Error> {
-    let refusal = |level: Level| {
-        let (actual, limit) = (bytes as u64, level.value_bytes_max() as u64);
-        (actual > limit).then_some(Reason::ValueTooLarge { actual, limit })
-    };
-    wait_for_level(local, deadline, Instant::now, refusal).await
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let refusal = |level: Level| {
+            let (actual, limit) = (bytes as u64, level.value_bytes_max() as u64);
+            (actual > limit).then_some(Reason::ValueTooLarge { actual, limit })
+        };
+        wait_for_level(local, deadline, Instant::now, refusal).await
+    })
 }
 
 /// Like [`wait_for_large_values`], for a write that compares the number of keys in a range. The wait counts from the
 /// last change of the leader. So a group that stays at a lower level refuses at once, and the client can use other
 /// comparisons without a delay for each write.
-#[boxed]
-pub(crate) async fn wait_for_counts(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
-    let refusal = |level| too_low("comparisons of counts", Level::COUNTS, level);
-    wait_for_level(local, deadline, || local.leader.changed_at(), refusal).await
+pub(crate) fn wait_for_counts(
+    local: &LocalMember,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let refusal = |level| too_low("comparisons of counts", Level::COUNTS, level);
+        wait_for_level(local, deadline, || local.leader.changed_at(), refusal).await
+    })
 }
 
 /// Like [`wait_for_large_values`], for the commands about users and roles.
-#[boxed]
-pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
-    let refusal = |level| too_low("users and roles", Level::AUTH, level);
-    wait_for_level(local, deadline, Instant::now, refusal).await
+pub(crate) fn wait_for_auth(
+    local: &LocalMember,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let refusal = |level| too_low("users and roles", Level::AUTH, level);
+        wait_for_level(local, deadline, Instant::now, refusal).await
+    })
 }
 
 /// Like [`wait_for_large_values`], for the commands that level 4 adds.
-#[boxed]
-pub(crate) async fn wait_for_level_4(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
-    let refusal =
-        |level| too_low("initial policies and long nested transactions", Level::FOURTH, level);
-    wait_for_level(local, deadline, Instant::now, refusal).await
+pub(crate) fn wait_for_level_4(
+    local: &LocalMember,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let refusal =
+            |level| too_low("initial policies and long nested transactions", Level::FOURTH, level);
+        wait_for_level(local, deadline, Instant::now, refusal).await
+    })
 }
 
 fn too_low(what: &str, needed: Level, level: Level) -> Option<Reason> {

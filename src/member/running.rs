@@ -41,7 +41,7 @@ use super::space::full_leader::hand_over_when_full;
 use super::space::history::{compact_history, forget_clients};
 use super::space::log_limits::bound_log;
 use super::space::quota::{Space, compact_for_space, watch_space};
-use crate::erased::{Gather, Tasks, boxed};
+use crate::erased::{Gather, Tasks};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::raft::cadence::Cadence;
@@ -66,6 +66,7 @@ use crate::raft::state::full_scan::scan_periodically;
 use crate::raft::state::state_machine::{Raft, StateMachine};
 use crate::types::MemberProfile;
 use crate::wire::{ClientSlots, Security, Traffic};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -131,159 +132,174 @@ impl RaftMember {
     }
 
     /// Starts the member on the current runtime.
-    #[boxed]
-    pub(crate) async fn start(parts: MemberParts) -> Result<Self, Error> {
-        let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
-        let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
-            parts;
-        let MemberParts {
-            traffic, slow_request, log_dir, profile, addresses, seeds, roster, ..
-        } = parts;
-        let name = Some(roster.as_ref().map_or_else(|| bootstrap.name(), |it| it.name.clone()))
-            .filter(|name| !name.is_empty());
-        let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
-        state.meters.register(&name, identity.node);
-        log.measure_with(state.meters.clone());
-        let level = GroupLevel::new(Arc::clone(&state), level);
-        let last = log.ends().1.map(|last| last.index);
-        let refusals = Refusals::default();
-        let rate_limiter = RateLimiter::new(snapshot_rate);
-        let source =
-            SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
-        let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
-        let panic = Panic::default();
-        let observers = (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
-        let network = Network::new(
-            identity,
-            timing,
-            (security.clone(), addresses.clone()),
-            observers,
-            source,
-        );
-        let group_commit = network.group_commit();
-        let reversions = network.reversions.clone();
-        let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
-        let config = Arc::new(config(timing, retention));
-        let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
-        let raft = quietly(Library::Openraft, panic.noted(raft)).await;
-        let raft = raft.map_err(|error| {
-            let refused = match error {
-                RaftError::APIError(config) => Some(Fault::assertion(config.to_string())),
-                RaftError::Fatal(fatal) => crate::raft::refused_to_start(&fatal, &panic),
+    pub(crate) fn start(parts: MemberParts) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } =
+                parts;
+            let MemberParts {
+                log, state, bootstrap, security, level, detects_exits, exits, ..
+            } = parts;
+            let MemberParts {
+                traffic,
+                slow_request,
+                log_dir,
+                profile,
+                addresses,
+                seeds,
+                roster,
+                ..
+            } = parts;
+            let name = Some(roster.as_ref().map_or_else(|| bootstrap.name(), |it| it.name.clone()))
+                .filter(|name| !name.is_empty());
+            let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
+            state.meters.register(&name, identity.node);
+            log.measure_with(state.meters.clone());
+            let level = GroupLevel::new(Arc::clone(&state), level);
+            let last = log.ends().1.map(|last| last.index);
+            let refusals = Refusals::default();
+            let rate_limiter = RateLimiter::new(snapshot_rate);
+            let source =
+                SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
+            let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
+            let panic = Panic::default();
+            let observers =
+                (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
+            let network = Network::new(
+                identity,
+                timing,
+                (security.clone(), addresses.clone()),
+                observers,
+                source,
+            );
+            let group_commit = network.group_commit();
+            let reversions = network.reversions.clone();
+            let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
+            let config = Arc::new(config(timing, retention));
+            let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
+            let raft = quietly(Library::Openraft, panic.noted(raft)).await;
+            let raft = raft.map_err(|error| {
+                let refused = match error {
+                    RaftError::APIError(config) => Some(Fault::assertion(config.to_string())),
+                    RaftError::Fatal(fatal) => crate::raft::refused_to_start(&fatal, &panic),
+                };
+                refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
+            })?;
+            // Hold elections back until the check below has shown that this member's folder is not
+            // a copy. Wait for one answer of openraft, after which its metrics have the membership.
+            raft.runtime_config().elect(false);
+            reversions.follow(raft.server_metrics());
+            let _ = calls::current_vote(&raft).await;
+            let (read_index, waiting) = ReadIndexQueue::new();
+            let leader =
+                Arc::new(LeaderTracker::new(identity, timing, security.clone(), addresses.clone()));
+            let (failed, failures) = watch::channel(None);
+            let profiles =
+                Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
+            let local = Arc::new(LocalMember {
+                identity,
+                process: roster.as_ref().map_or_else(random_u64, |roster| roster.process),
+                bootstrap,
+                addresses,
+                roster,
+                timing,
+                cadence: Cadence::new(),
+                level,
+                security,
+                raft,
+                disk: log.health(),
+                state,
+                leader,
+                read_index,
+                failed: failures,
+                waits_ended: watch::Sender::new(false),
+                panic,
+            });
+            let mut announcer = Announcer::new(Arc::clone(&local), seeds);
+            if let Err(error) = announcer.check_start().await {
+                calls::shutdown(&local.raft).await;
+                return Err(error);
+            }
+            local.raft.runtime_config().elect(true);
+            let context = Arc::new(MemberContext {
+                local: Arc::clone(&local),
+                renewals: Default::default(),
+                admission: Admission::new(),
+                group_commit,
+                long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+                refusals: refusals.clone(),
+                rate_limiter,
+                exits: exits.clone(),
+                client_exits: ClientExits::new(random_u64()),
+                space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
+                comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
+                client_backups: ClientBackups::default(),
+                auth: AuthContext::new(parts.auth, parts.listens && local.security.allows_plain()),
+                observation: Observation {
+                    vitals: Vitals::new(),
+                    loads: Arc::new(Loads::new(parts.client_slots)),
+                    events: EventLog::new(),
+                    slow_requests: SlowRequests::new(slow_request),
+                    connection_log: connection_log.clone(),
+                    profiles: Arc::clone(&profiles),
+                },
+            });
+            let mut tasks = Tasks::default();
+            let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
+            let stopped = Box::new(move || local.stopped());
+            let read_index_context = ReadIndexContext {
+                timing,
+                leader: Arc::clone(&leader),
+                raft: raft.clone(),
+                stopped,
             };
-            refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
-        })?;
-        // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
-        // answer of openraft, after which its metrics have the membership.
-        raft.runtime_config().elect(false);
-        reversions.follow(raft.server_metrics());
-        let _ = calls::current_vote(&raft).await;
-        let (read_index, waiting) = ReadIndexQueue::new();
-        let leader =
-            Arc::new(LeaderTracker::new(identity, timing, security.clone(), addresses.clone()));
-        let (failed, failures) = watch::channel(None);
-        let profiles =
-            Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
-        let local = Arc::new(LocalMember {
-            identity,
-            process: roster.as_ref().map_or_else(random_u64, |roster| roster.process),
-            bootstrap,
-            addresses,
-            roster,
-            timing,
-            cadence: Cadence::new(),
-            level,
-            security,
-            raft,
-            disk: log.health(),
-            state,
-            leader,
-            read_index,
-            failed: failures,
-            waits_ended: watch::Sender::new(false),
-            panic,
-        });
-        let mut announcer = Announcer::new(Arc::clone(&local), seeds);
-        if let Err(error) = announcer.check_start().await {
-            calls::shutdown(&local.raft).await;
-            return Err(error);
-        }
-        local.raft.runtime_config().elect(true);
-        let context = Arc::new(MemberContext {
-            local: Arc::clone(&local),
-            renewals: Default::default(),
-            admission: Admission::new(),
-            group_commit,
-            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
-            refusals: refusals.clone(),
-            rate_limiter,
-            exits: exits.clone(),
-            client_exits: ClientExits::new(random_u64()),
-            space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
-            comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
-            client_backups: ClientBackups::default(),
-            auth: AuthContext::new(parts.auth, parts.listens && local.security.allows_plain()),
-            observation: Observation {
-                vitals: Vitals::new(),
-                loads: Arc::new(Loads::new(parts.client_slots)),
-                events: EventLog::new(),
-                slow_requests: SlowRequests::new(slow_request),
-                connection_log: connection_log.clone(),
-                profiles: Arc::clone(&profiles),
-            },
-        });
-        let mut tasks = Tasks::default();
-        let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
-        let stopped = Box::new(move || local.stopped());
-        let read_index_context =
-            ReadIndexContext { timing, leader: Arc::clone(&leader), raft: raft.clone(), stopped };
-        let local = || Arc::clone(&context.local);
-        let (state, space) = (|| Arc::clone(&context.state), || Arc::clone(&context.space));
-        tasks.spawn(answer_read_index(read_index_context, waiting));
-        tasks.spawn(context.group_commit.clone().run(raft.clone()));
-        tasks.spawn(follow_leadership(leader, raft));
-        if detects_exits {
-            tasks.spawn(member_sessions::watch_exits(local(), exits.clone()));
-            tasks.spawn(member_sessions::end_sessions(local(), exits.clone()));
-        } else {
-            context.client_exits.turn_off();
-        }
-        if !profiles.own.is_empty() {
-            tasks.spawn(introductions::introduce(local(), profiles));
-        }
-        tasks.spawn(Arc::clone(&context.observation.loads).ask_others(local()));
-        tasks.spawn(early_elections::elect_early(local(), exits));
-        tasks.spawn(expiry::manage_leases(local()));
-        tasks.spawn(expiry::expire(local()));
-        tasks.spawn(flushes::flush_in_time(space()));
-        let starting = state();
-        tasks.spawn(async move { starting.started(last).await });
-        tasks.spawn(compact_in_steps(state()));
-        tasks.spawn(defragment_when_needed(state(), context.cadence));
-        tasks.spawn(compact_history(local(), history));
-        tasks.spawn(forget_clients(local()));
-        tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
-        if context.roster.is_some() || context.auth.options.is_required {
-            tasks.spawn(keep_protected(Arc::clone(&context)));
-        }
-        tasks.spawn(watch_space(space()));
-        tasks.spawn(hand_over_when_full(space()));
-        tasks.spawn(compact_for_space(space(), history));
-        tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
-        tasks.spawn(scan_periodically(state(), identity.node));
-        tasks.spawn(raise_level::raise_level(local()));
-        tasks.spawn(reconcile(local(), refusals.clone()));
-        tasks.spawn(announcer.run());
-        tasks.spawn(record_addresses(local()));
-        if let Some(roster) = &context.roster {
-            tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
-        }
-        tasks.spawn(leave(local(), refusals));
-        tasks.spawn(watch_health(local(), failed));
-        tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));
-        tasks.spawn(bound_log(space(), log.clone(), retention));
-        tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
-        Ok(Self { context, log, tasks })
+            let local = || Arc::clone(&context.local);
+            let (state, space) = (|| Arc::clone(&context.state), || Arc::clone(&context.space));
+            tasks.spawn(answer_read_index(read_index_context, waiting));
+            tasks.spawn(context.group_commit.clone().run(raft.clone()));
+            tasks.spawn(follow_leadership(leader, raft));
+            if detects_exits {
+                tasks.spawn(member_sessions::watch_exits(local(), exits.clone()));
+                tasks.spawn(member_sessions::end_sessions(local(), exits.clone()));
+            } else {
+                context.client_exits.turn_off();
+            }
+            if !profiles.own.is_empty() {
+                tasks.spawn(introductions::introduce(local(), profiles));
+            }
+            tasks.spawn(Arc::clone(&context.observation.loads).ask_others(local()));
+            tasks.spawn(early_elections::elect_early(local(), exits));
+            tasks.spawn(expiry::manage_leases(local()));
+            tasks.spawn(expiry::expire(local()));
+            tasks.spawn(flushes::flush_in_time(space()));
+            let starting = state();
+            tasks.spawn(async move { starting.started(last).await });
+            tasks.spawn(compact_in_steps(state()));
+            tasks.spawn(defragment_when_needed(state(), context.cadence));
+            tasks.spawn(compact_history(local(), history));
+            tasks.spawn(forget_clients(local()));
+            tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
+            if context.roster.is_some() || context.auth.options.is_required {
+                tasks.spawn(keep_protected(Arc::clone(&context)));
+            }
+            tasks.spawn(watch_space(space()));
+            tasks.spawn(hand_over_when_full(space()));
+            tasks.spawn(compact_for_space(space(), history));
+            tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
+            tasks.spawn(scan_periodically(state(), identity.node));
+            tasks.spawn(raise_level::raise_level(local()));
+            tasks.spawn(reconcile(local(), refusals.clone()));
+            tasks.spawn(announcer.run());
+            tasks.spawn(record_addresses(local()));
+            if let Some(roster) = &context.roster {
+                tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
+            }
+            tasks.spawn(leave(local(), refusals));
+            tasks.spawn(watch_health(local(), failed));
+            tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));
+            tasks.spawn(bound_log(space(), log.clone(), retention));
+            tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
+            Ok(Self { context, log, tasks })
+        })
     }
 
     /// Initializes Raft with the founders of the group as its first members. Repeated calls have no effect, and all
@@ -302,14 +318,15 @@ impl RaftMember {
     }
 
     /// Waits until this member leads. Use this only in a group of one member, where no other member can be elected.
-    #[boxed]
-    pub(crate) async fn leads(&self) -> Result<(), Error> {
-        let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
-        let leads = select_biased! {
-            leads = leadership.wait_for(|leadership| leadership.is_me).fuse() => leads.is_ok(),
-            _ = failed.wait_for(Option::is_some).fuse() => false,
-        };
-        if leads { Ok(()) } else { Err(self.context.stopped()) }
+    pub(crate) fn leads(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
+            let leads = select_biased! {
+                leads = leadership.wait_for(|leadership| leadership.is_me).fuse() => leads.is_ok(),
+                _ = failed.wait_for(Option::is_some).fuse() => false,
+            };
+            if leads { Ok(()) } else { Err(self.context.stopped()) }
+        })
     }
 
     /// A watch channel that holds `None` while the member works, and the error once the member has failed.
@@ -319,16 +336,17 @@ impl RaftMember {
 
     /// Ends openraft and all tasks. The data files stay open until their last reader is dropped. This function waits at
     /// most `grace` for each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
-    #[boxed]
-    pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
-        self.log.begin_closing();
-        let _ = timeout(grace, calls::shutdown(&self.context.raft)).await;
-        self.tasks.shutdown().await;
-        // Sync the log and flush the state, so that the next start need not apply the latest entries again. Ignore
-        // errors: a fault of the disk was already reported.
-        let _ = timeout(grace, self.log.flush()).await;
-        let _ = timeout(grace, self.context.state.flush()).await;
-        (self.log.clone(), Arc::clone(&self.context.state))
+    pub(crate) fn stop(mut self, grace: Duration) -> BoxFuture<'static, (LogStore, Arc<State>)> {
+        Box::pin(async move {
+            self.log.begin_closing();
+            let _ = timeout(grace, calls::shutdown(&self.context.raft)).await;
+            self.tasks.shutdown().await;
+            // Sync the log and flush the state, so that the next start need not apply the latest
+            // entries again. Ignore errors: a fault of the disk was already reported.
+            let _ = timeout(grace, self.log.flush()).await;
+            let _ = timeout(grace, self.context.state.flush()).await;
+            (self.log.clone(), Arc::clone(&self.context.state))
+        })
     }
 }
 

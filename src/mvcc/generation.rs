@@ -29,7 +29,7 @@ use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb;
 use crate::poison::IgnorePoison;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 /// The highest state number that this process has used in each data folder. A new node must not reuse a number while a
 /// stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so it
 /// never removes an entry from this map. The entries are small.
-static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
+static GIVEN: Mutex<VecMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(VecMap::new());
 
 /// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
 /// at least `found`, the highest number among the states that are in the folder now.
@@ -63,7 +63,7 @@ fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
     let cannot = lmdb::cannot("open", folder);
     let real = folder.canonicalize().map_err(cannot)?;
     let mut given = GIVEN.lock().ignore_poison();
-    let highest = given.entry(real).or_default();
+    let highest = given.get_or_default(real);
     highest.fetch_max(found, Ordering::SeqCst);
     Ok(Arc::clone(highest))
 }

@@ -4,9 +4,10 @@ use super::policy::{PolicyRow, PolicyState, StoredUser};
 use crate::api::auth::{PasswordHash, PolicyChange};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, sort_by};
+use crate::erased::sort_by;
 use crate::error::{LoginRefusal, PolicyRefusal, Reason};
 use crate::types::{AccessRole, Permission, Policy, ROOT, User, limits};
+use crate::vec_map::VecMap;
 use std::collections::BTreeMap;
 
 /// The policy after a change that has passed `check_command`. `None` if the change has no effect.
@@ -163,7 +164,7 @@ impl PolicyRow {
         self.issuers.clone_from(&policy.issuers);
         sort_by(&mut self.issuers, |one, other| one.name.cmp(&other.name));
         let old = std::mem::take(&mut self.users);
-        let old: BTreeMap<_, _> = old.iter().map(|it| (&it.user.name, it)).gather();
+        let old: VecMap<_, _> = old.iter().map(|it| (&it.user.name, it)).collect();
         for user in &policy.users {
             let stored = self.stored(user, old.get(&user.name).copied())?;
             self.users.push(stored);

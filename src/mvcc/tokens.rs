@@ -8,16 +8,15 @@ use super::head::Head;
 use super::records::{COUNT_MAX, HASHED_TOKEN, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, TOKEN_TICKS, TokenDigest};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
-use crate::erased::Gather;
 use crate::types::limits;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 
 /// The row with all tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TokenRow {
     /// The number of `TokenTick` commands so far.
     ticks: u64,
-    all: BTreeMap<TokenDigest, Token>,
+    all: VecMap<TokenDigest, Token>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +40,11 @@ impl Layout for TokenRow {
         let is_possible = ticks <= COUNT_MAX
             && all.is_sorted_by(|one, next| one.0 < next.0)
             && all.iter().all(|(_, token)| token.used_tick <= ticks);
-        if is_possible { Ok(Self { ticks, all: all.into_iter().gather() }) } else { Err(Malformed) }
+        if is_possible {
+            Ok(Self { ticks, all: all.into_iter().collect() })
+        } else {
+            Err(Malformed)
+        }
     }
 }
 
@@ -104,8 +107,8 @@ impl TokenRow {
 
     /// Chooses the token that makes room. A user that logs in again and again thus replaces only its own tokens.
     fn oldest_of_largest_user(&self) -> Option<TokenDigest> {
-        let mut counts = BTreeMap::<u64, usize>::new();
-        self.all.values().for_each(|token| *counts.entry(token.user()).or_default() += 1);
+        let mut counts = VecMap::<u64, usize>::new();
+        self.all.values().for_each(|token| *counts.get_or_default(token.user()) += 1);
         let (user, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
         let own = self.all.iter().filter(|(_, token)| token.user() == user);
         own.min_by_key(|(_, token)| token.used_index).map(|(digest, _)| *digest)

@@ -43,7 +43,7 @@ pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Tak
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
-use crate::erased::{Tasks, boxed, run_as_task};
+use crate::erased::{Tasks, run_as_task};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::member::context::MemberContext;
@@ -420,64 +420,71 @@ impl Drop for ReleaseState {
 }
 
 impl RunningNode {
-    #[boxed]
-    async fn shutdown(self) -> Result<()> {
-        let Self { member, server, handler, lock, session_tasks } = self;
-        // Without a leader, no write or hand-over can succeed. A replica waits for neither, because
-        // it has to found a successor group before its sessions end.
-        let is_leaderless =
-            member.context.roster.as_ref().is_some_and(|it| it.own().leaderless_since.is_some());
-        match is_leaderless {
-            true => member.context.admission.end(Duration::ZERO).await,
-            false => hand_over::before_shutdown(&member.context, &member.context.admission).await,
-        }
-        drop(session_tasks);
-        handler.close();
-        member.context.end_waits();
-        member.context.client_exits.turn_off();
-        // End the watches first. Otherwise remote watches would wait for events, and delay the server's shutdown by
-        // `GRACE`.
-        member.context.state.watches.close();
-        if let Some(server) = server {
-            let context = &member.context;
-            // Any member may be gone for good. The leader stops replicating to a member that it
-            // removes, and an operator can also replace a member after its shutdown.
-            server.refer_clients_to(&context.other_addresses());
-            server
-                .shutdown(if is_leaderless { context.timing.heartbeat / 10 } else { GRACE })
-                .await;
-        }
-        let (log, state) = member.stop(GRACE).await;
-        state.have_calls_ended.send_replace(is_leaderless);
-        #[cfg(feature = "testing")]
-        let pause = Duration::from_millis(if is_leaderless { 50 } else { 1000 });
-        #[cfg(feature = "testing")]
-        for _ in 0..GRACE.as_millis() / pause.as_millis() {
-            crate::world::let_others_end(pause).await;
-            // This function and the state have one each. A task of openraft keeps its handle until
-            // its call to a silent member has timed out.
-            if log.handles() <= 2 {
-                break;
+    fn shutdown(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let Self { member, server, handler, lock, session_tasks } = self;
+            // Without a leader, no write or hand-over can succeed. A replica waits for neither,
+            // because it has to found a successor group before its sessions end.
+            let is_leaderless = member
+                .context
+                .roster
+                .as_ref()
+                .is_some_and(|it| it.own().leaderless_since.is_some());
+            match is_leaderless {
+                true => member.context.admission.end(Duration::ZERO).await,
+                false => {
+                    hand_over::before_shutdown(&member.context, &member.context.admission).await
+                }
             }
-        }
-        let closed = run_blocking(move || {
-            // No other thread of a simulation runs during a wait. A stalled log can hold the state.
-            #[cfg(feature = "sim")]
-            if crate::sim::world().is_some() && !state.close(Duration::ZERO) {
-                return false;
+            drop(session_tasks);
+            handler.close();
+            member.context.end_waits();
+            member.context.client_exits.turn_off();
+            // End the watches first. Otherwise remote watches would wait for events, and delay the
+            // server's shutdown by `GRACE`.
+            member.context.state.watches.close();
+            if let Some(server) = server {
+                let context = &member.context;
+                // Any member may be gone for good. The leader stops replicating to a member that it
+                // removes, and an operator can also replace a member after its shutdown.
+                server.refer_clients_to(&context.other_addresses());
+                server
+                    .shutdown(if is_leaderless { context.timing.heartbeat / 10 } else { GRACE })
+                    .await;
             }
-            // Close the log even if closing the state fails.
-            let closed = [state.close(GRACE), log.close(GRACE)];
-            drop(lock);
-            closed.into_iter().all(|closed| closed)
-        });
-        match timeout(GRACE * 3, closed).await {
-            Ok(Ok(true)) => Ok(()),
-            Ok(Ok(false) | Err(_)) | Err(_) => {
-                Err(Fault::assertion("the data folder is still being read after the shutdown")
-                    .into())
+            let (log, state) = member.stop(GRACE).await;
+            state.have_calls_ended.send_replace(is_leaderless);
+            #[cfg(feature = "testing")]
+            let pause = Duration::from_millis(if is_leaderless { 50 } else { 1000 });
+            #[cfg(feature = "testing")]
+            for _ in 0..GRACE.as_millis() / pause.as_millis() {
+                crate::world::let_others_end(pause).await;
+                // This function and the state have one each. A task of openraft keeps its handle
+                // until its call to a silent member has timed out.
+                if log.handles() <= 2 {
+                    break;
+                }
             }
-        }
+            let closed = run_blocking(move || {
+                // No other thread of a simulation runs during a wait. A stalled log can hold the
+                // state.
+                #[cfg(feature = "sim")]
+                if crate::sim::world().is_some() && !state.close(Duration::ZERO) {
+                    return false;
+                }
+                // Close the log even if closing the state fails.
+                let closed = [state.close(GRACE), log.close(GRACE)];
+                drop(lock);
+                closed.into_iter().all(|closed| closed)
+            });
+            match timeout(GRACE * 3, closed).await {
+                Ok(Ok(true)) => Ok(()),
+                Ok(Ok(false) | Err(_)) | Err(_) => {
+                    Err(Fault::assertion("the data folder is still being read after the shutdown")
+                        .into())
+                }
+            }
+        })
     }
 }
 

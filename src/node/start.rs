@@ -9,7 +9,7 @@ use crate::api::{Join, address};
 use crate::client::SharedWrites;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::Service;
-use crate::erased::{Gather, Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
@@ -26,9 +26,10 @@ use crate::raft::log::LogStore;
 use crate::raft::rate_limit::RATE_MIN;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::State;
+use crate::vec_map::VecMap;
 use crate::wire::limits::{CLIENT_CONNECTIONS_MIN, ServerLimits};
 use crate::wire::{self, ClientSlots, Endpoint, Listener, RpcClient};
-use std::collections::BTreeMap;
+use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
@@ -78,39 +79,43 @@ impl NodeBuilder {
         self.checked_snapshot_rate().map(drop)
     }
 
-    #[boxed]
-    pub(super) async fn open(mut self, start: Start) -> Result<Opened<Node>> {
-        self.check()?;
-        let mut runtime = PrivateRuntime::start()?;
-        let awaited = Awaited::default();
-        awaited.set(self.own_files());
-        let reporter = StartReporter::start(awaited.clone(), std::time::Duration::ZERO);
-        let started = runtime.run(self.clone().run(start, awaited)).await;
-        drop(reporter);
-        match started {
-            Ok(Opened::Vacant(restored)) => {
-                runtime.end().await;
-                Ok(Opened::Vacant(restored))
+    pub(super) fn open(mut self, start: Start) -> BoxFuture<'static, Result<Opened<Node>>> {
+        Box::pin(async move {
+            self.check()?;
+            let mut runtime = PrivateRuntime::start()?;
+            let awaited = Awaited::default();
+            awaited.set(self.own_files());
+            let reporter = StartReporter::start(awaited.clone(), std::time::Duration::ZERO);
+            let started = runtime.run(self.clone().run(start, awaited)).await;
+            drop(reporter);
+            match started {
+                Ok(Opened::Vacant(restored)) => {
+                    runtime.end().await;
+                    Ok(Opened::Vacant(restored))
+                }
+                Ok(Opened::Member(running)) => {
+                    let Identity { group, node, .. } = running.member.context.identity;
+                    let leases = MemberLeases::new(group, node);
+                    let client_runtime =
+                        RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits)
+                            .with_timer(runtime.timer());
+                    client_runtime
+                        .metric_store()
+                        .include(running.member.context.state.meters.store());
+                    let batches = Gateway::for_batches(Arc::clone(&running.member.context));
+                    let writes =
+                        SharedWrites::batching(Service::new(batches), &client_runtime, false);
+                    let mut node = Node { running: Some(running), client_runtime, writes, runtime };
+                    node.start_session_tasks();
+                    Ok(Opened::Member(node))
+                }
+                Err(error) => {
+                    // Release the port and the folder before the caller gets the error.
+                    runtime.end().await;
+                    Err(error)
+                }
             }
-            Ok(Opened::Member(running)) => {
-                let Identity { group, node, .. } = running.member.context.identity;
-                let leases = MemberLeases::new(group, node);
-                let client_runtime =
-                    RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits)
-                        .with_timer(runtime.timer());
-                client_runtime.metric_store().include(running.member.context.state.meters.store());
-                let batches = Gateway::for_batches(Arc::clone(&running.member.context));
-                let writes = SharedWrites::batching(Service::new(batches), &client_runtime, false);
-                let mut node = Node { running: Some(running), client_runtime, writes, runtime };
-                node.start_session_tasks();
-                Ok(Opened::Member(node))
-            }
-            Err(error) => {
-                // Release the port and the folder before the caller gets the error.
-                runtime.end().await;
-                Err(error)
-            }
-        }
+        })
     }
 
     fn checked_snapshot_rate(&self) -> Result<NonZeroU64> {
@@ -134,192 +139,201 @@ impl NodeBuilder {
     }
 
     /// Starts the node after its options were checked. Runs on the node's own runtime.
-    #[boxed]
-    async fn run(mut self, start: Start, awaited: Awaited) -> Result<Opened<RunningNode>> {
-        // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
-        // before any connection is answered.
-        let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
-        // Check that the data folder and the log folder belong together before locking. Locking creates a missing
-        // folder, and a refused start must change nothing.
-        folders.check()?;
-        let lock = Arc::new(lock_folder(&self.folder).await?);
-        point(Point::StartLocked);
-        member::backup::running_member::check_restored(&self.folder)?;
-        // Make the path absolute, because the application may change its working directory while the node runs.
-        self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
-        let listener = self.bind(&awaited).await?;
-        awaited.set(self.own_files());
-        let map_bytes = map_size::to_reserve(self.map_bytes);
-        let log = self.open_log(&folders, &lock, map_bytes).await?;
-        point(Point::StartLogOpen);
-        if let Start::Replica(replica) = &start {
-            store_entrance(replica, &log).await?;
-        }
-        let found = Records::find(&log)?;
-        self.set_first_revision(found.as_ref(), &log, map_bytes)?;
-        // Several founders need the same state, so only a single one can move a restored state.
-        let founds_alone =
-            matches!(start, Start::Solo) && found.is_none_or(|it| it.founding.is_none());
-        if founds_alone && self.starts_at_clock {
-            member::backup::in_place::begin_at_clock(&self.folder, map_bytes, wall_clock())?;
-        }
-        // Do not open a state that is marked as damaged or diverged. The repair below replaces it with the state of
-        // another member, once this member knows its id.
-        let repair = StateRepair::find(&self.folder, map_bytes)?;
-        let open = || self.open_state(map_bytes, &log);
-        let mut state = match repair {
-            Some(_) => None,
-            None => match open() {
-                Ok(state) => Some(state),
-                Err(fault) => {
-                    return Err(distrust_damaged(&self.folder, map_bytes, &log, fault).await);
-                }
-            },
-        };
-        let mut records = Records::open(&log).await?;
-        let base = state.as_ref().and_then(|state| state.base());
-        if state.as_ref().is_some_and(|state| state.progress().applied.is_none()) {
-            records.check_base(base)?;
-        }
-        let handler = NodeHandler::new(records.incarnation);
-        let rpc_connections = usize::try_from(self.max_client_connections).unwrap_or(usize::MAX);
-        let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
-        let server = listener.map(|it| wire::serve_with(it, Arc::new(handler.clone()), limits));
-        let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
-        let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
-        // With port 0 the system has chosen the port.
-        let bound = server.as_ref().map(|server| server.local_address().to_string());
-        addresses.set_own(
-            self.own_address().ok().or(bound.filter(|it| address::check_reachable(it).is_ok())),
-        );
-        let founders = match start {
-            Start::Solo => Founders::alone(&self.name),
-            Start::Form(founders) => {
-                seeds.clone_from(&founders.addresses);
-                founders
+    fn run(
+        mut self,
+        start: Start,
+        awaited: Awaited,
+    ) -> BoxFuture<'static, Result<Opened<RunningNode>>> {
+        Box::pin(async move {
+            // The order matters. Lock the folder before anything in it is changed, and read the
+            // identity of the member before any connection is answered.
+            let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
+            // Check that the data folder and the log folder belong together before locking. Locking
+            // creates a missing folder, and a refused start must change nothing.
+            folders.check()?;
+            let lock = Arc::new(lock_folder(&self.folder).await?);
+            point(Point::StartLocked);
+            member::backup::running_member::check_restored(&self.folder)?;
+            // Make the path absolute, because the application may change its working directory
+            // while the node runs.
+            self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
+            let listener = self.bind(&awaited).await?;
+            awaited.set(self.own_files());
+            let map_bytes = map_size::to_reserve(self.map_bytes);
+            let log = self.open_log(&folders, &lock, map_bytes).await?;
+            point(Point::StartLogOpen);
+            if let Start::Replica(replica) = &start {
+                store_entrance(replica, &log).await?;
             }
-            Start::Replica(replica) => {
-                let own = replica.roster.presence();
-                if let (Entrance::Join(leader), None) = (replica.entrance, &records.founding) {
-                    // The leader has answered under this replica's group name. The group itself may have none.
-                    let unnamed = Self { name: String::new(), ..self.clone() };
-                    let group = own.group.map(|group| group.id);
-                    unnamed
-                        .request_join(
-                            &mut records,
-                            &log,
-                            base,
-                            (&[leader], group),
-                            &own.address,
-                            &awaited,
-                        )
-                        .await?;
-                }
-                let Some(founding) = &records.founding else {
-                    if let Some(state) = &state {
-                        state.close(GRACE);
+            let found = Records::find(&log)?;
+            self.set_first_revision(found.as_ref(), &log, map_bytes)?;
+            // Several founders need the same state, so only a single one can move a restored state.
+            let founds_alone =
+                matches!(start, Start::Solo) && found.is_none_or(|it| it.founding.is_none());
+            if founds_alone && self.starts_at_clock {
+                member::backup::in_place::begin_at_clock(&self.folder, map_bytes, wall_clock())?;
+            }
+            // Do not open a state that is marked as damaged or diverged. The repair below replaces
+            // it with the state of another member, once this member knows its id.
+            let repair = StateRepair::find(&self.folder, map_bytes)?;
+            let open = || self.open_state(map_bytes, &log);
+            let mut state = match repair {
+                Some(_) => None,
+                None => match open() {
+                    Ok(state) => Some(state),
+                    Err(fault) => {
+                        return Err(distrust_damaged(&self.folder, map_bytes, &log, fault).await);
                     }
-                    log.close(GRACE);
-                    return Ok(Opened::Vacant(base));
-                };
-                if !founding.name.is_empty() {
-                    founding.check_name(&self.name)?;
-                }
-                addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
-                (seeds, roster) = (replica.seeds, Some(replica.roster));
-                Founders::of(founding, own.address)
-            }
-            Start::Join { seeds: given, own } => {
-                if records.founding.is_none() {
-                    self.request_join(&mut records, &log, base, (&given, None), &own, &awaited)
-                        .await?;
-                }
-                let founding = records.founding.as_ref();
-                let unknown = || Fault::assertion("a member that has joined knows the group");
-                seeds = given;
-                self.founders_of(founding.ok_or_else(unknown)?, own)?
-            }
-        };
-        let at_clock = self.starts_at_clock || (self.prefers_clock && founders.is_first());
-        let bootstrap = BootstrapState::new(founders.on(base, at_clock), records);
-        handler.begin_bootstrap(bootstrap.clone());
-        let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
-            Some(identity) => identity,
-            None => self.identify(&bootstrap, &log, solo, &awaited).await?,
-        };
-        let records = bootstrap.records();
-        if let Some(open) = state
-            .take_if(|_| base.is_none() && log.is_pristine() && records.first_revision().is_some())
-        {
-            // The group has just been founded. Only a closed state can be given its first revision.
-            open.close(GRACE);
-            self.set_first_revision(Some(&records), &log, map_bytes)?;
-        }
-        point(Point::StartFounded);
-        if let Some(repair) = repair {
-            let (timing, security) = (self.timing, self.security.clone());
-            let requester = RepairClient {
-                identity,
-                timing,
-                security,
-                seeds: seeds.clone(),
-                awaited: awaited.clone(),
+                },
             };
-            repair.run(&log, &requester, bootstrap.members(), self.patience).await?;
-        }
-        awaited.set(self.own_files());
-        let state = match state {
-            Some(state) => state,
-            None => open()?,
-        };
-        state.hold(Arc::clone(&lock));
-        let parts = MemberParts {
-            identity,
-            timing: self.timing,
-            quota: self.quota.within(state.map_bytes()?)?,
-            history: self.history,
-            retention: self.retention,
-            client_slots: server.as_ref().map_or(ClientSlots::new(0), |it| it.clients.clone()),
-            snapshot_rate: self.checked_snapshot_rate()?,
-            log,
-            state,
-            bootstrap: bootstrap.clone(),
-            addresses,
-            seeds,
-            roster,
-            security: self.security.clone(),
-            auth: self.auth.clone(),
-            listens: self.listen.is_some(),
-            level: self.level,
-            detects_exits: self.detects_exits,
-            exits: handler.exits.clone(),
-            traffic: handler.traffic.clone(),
-            log_dir: folders.log_dir().map(Path::to_owned),
-            slow_request: self.slow_request,
-            profile: self.profile.clone(),
-        };
-        let member = RaftMember::start(parts).await?;
-        handler.begin_serving(Arc::clone(&member.context));
-        point(Point::StartServes);
-        if bootstrap.initializes() {
-            member.initialize(bootstrap.members()).await?;
-        }
-        let members = member.context.membership();
-        if forms && members.nodes().count() == 1 {
-            bootstrap.check_alone()?;
-        }
-        if solo {
-            if members.nodes().nth(1).is_some() && server.is_none() {
-                let detail = "other members have joined this group, and must reach this one: start it with listen()";
-                return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());
+            let mut records = Records::open(&log).await?;
+            let base = state.as_ref().and_then(|state| state.base());
+            if state.as_ref().is_some_and(|state| state.progress().applied.is_none()) {
+                records.check_base(base)?;
             }
-            if members.voter_ids().all(|voter| voter == identity.node) {
-                member.leads().await?;
+            let handler = NodeHandler::new(records.incarnation);
+            let rpc_connections =
+                usize::try_from(self.max_client_connections).unwrap_or(usize::MAX);
+            let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
+            let server = listener.map(|it| wire::serve_with(it, Arc::new(handler.clone()), limits));
+            let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
+            let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
+            // With port 0 the system has chosen the port.
+            let bound = server.as_ref().map(|server| server.local_address().to_string());
+            addresses.set_own(
+                self.own_address().ok().or(bound.filter(|it| address::check_reachable(it).is_ok())),
+            );
+            let founders = match start {
+                Start::Solo => Founders::alone(&self.name),
+                Start::Form(founders) => {
+                    seeds.clone_from(&founders.addresses);
+                    founders
+                }
+                Start::Replica(replica) => {
+                    let own = replica.roster.presence();
+                    if let (Entrance::Join(leader), None) = (replica.entrance, &records.founding) {
+                        // The leader has answered under this replica's group name. The group itself
+                        // may have none.
+                        let unnamed = Self { name: String::new(), ..self.clone() };
+                        let group = own.group.map(|group| group.id);
+                        unnamed
+                            .request_join(
+                                &mut records,
+                                &log,
+                                base,
+                                (&[leader], group),
+                                &own.address,
+                                &awaited,
+                            )
+                            .await?;
+                    }
+                    let Some(founding) = &records.founding else {
+                        if let Some(state) = &state {
+                            state.close(GRACE);
+                        }
+                        log.close(GRACE);
+                        return Ok(Opened::Vacant(base));
+                    };
+                    if !founding.name.is_empty() {
+                        founding.check_name(&self.name)?;
+                    }
+                    addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
+                    (seeds, roster) = (replica.seeds, Some(replica.roster));
+                    Founders::of(founding, own.address)
+                }
+                Start::Join { seeds: given, own } => {
+                    if records.founding.is_none() {
+                        self.request_join(&mut records, &log, base, (&given, None), &own, &awaited)
+                            .await?;
+                    }
+                    let founding = records.founding.as_ref();
+                    let unknown = || Fault::assertion("a member that has joined knows the group");
+                    seeds = given;
+                    self.founders_of(founding.ok_or_else(unknown)?, own)?
+                }
+            };
+            let at_clock = self.starts_at_clock || (self.prefers_clock && founders.is_first());
+            let bootstrap = BootstrapState::new(founders.on(base, at_clock), records);
+            handler.begin_bootstrap(bootstrap.clone());
+            let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
+                Some(identity) => identity,
+                None => self.identify(&bootstrap, &log, solo, &awaited).await?,
+            };
+            let records = bootstrap.records();
+            if let Some(open) = state.take_if(|_| {
+                base.is_none() && log.is_pristine() && records.first_revision().is_some()
+            }) {
+                // The group has just been founded. Only a closed state can be given its first
+                // revision.
+                open.close(GRACE);
+                self.set_first_revision(Some(&records), &log, map_bytes)?;
             }
-        }
-        let mut session_tasks = Tasks::default();
-        session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
-        Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))
+            point(Point::StartFounded);
+            if let Some(repair) = repair {
+                let (timing, security) = (self.timing, self.security.clone());
+                let requester = RepairClient {
+                    identity,
+                    timing,
+                    security,
+                    seeds: seeds.clone(),
+                    awaited: awaited.clone(),
+                };
+                repair.run(&log, &requester, bootstrap.members(), self.patience).await?;
+            }
+            awaited.set(self.own_files());
+            let state = match state {
+                Some(state) => state,
+                None => open()?,
+            };
+            state.hold(Arc::clone(&lock));
+            let parts = MemberParts {
+                identity,
+                timing: self.timing,
+                quota: self.quota.within(state.map_bytes()?)?,
+                history: self.history,
+                retention: self.retention,
+                client_slots: server.as_ref().map_or(ClientSlots::new(0), |it| it.clients.clone()),
+                snapshot_rate: self.checked_snapshot_rate()?,
+                log,
+                state,
+                bootstrap: bootstrap.clone(),
+                addresses,
+                seeds,
+                roster,
+                security: self.security.clone(),
+                auth: self.auth.clone(),
+                listens: self.listen.is_some(),
+                level: self.level,
+                detects_exits: self.detects_exits,
+                exits: handler.exits.clone(),
+                traffic: handler.traffic.clone(),
+                log_dir: folders.log_dir().map(Path::to_owned),
+                slow_request: self.slow_request,
+                profile: self.profile.clone(),
+            };
+            let member = RaftMember::start(parts).await?;
+            handler.begin_serving(Arc::clone(&member.context));
+            point(Point::StartServes);
+            if bootstrap.initializes() {
+                member.initialize(bootstrap.members()).await?;
+            }
+            let members = member.context.membership();
+            if forms && members.nodes().count() == 1 {
+                bootstrap.check_alone()?;
+            }
+            if solo {
+                if members.nodes().nth(1).is_some() && server.is_none() {
+                    let detail = "other members have joined this group, and must reach this one: start it with listen()";
+                    return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());
+                }
+                if members.voter_ids().all(|voter| voter == identity.node) {
+                    member.leads().await?;
+                }
+            }
+            let mut session_tasks = Tasks::default();
+            session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
+            Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))
+        })
     }
 
     /// Gives the closed state of a founder its first revision, if the group begins with an empty state at a later one
@@ -389,33 +403,34 @@ impl NodeBuilder {
 
     /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id. Fails
     /// if the group does not have the id `group`, if one is given.
-    #[boxed]
-    async fn request_join(
-        &self,
-        records: &mut Records,
-        log: &LogStore,
+    fn request_join<'a>(
+        &'a self,
+        records: &'a mut Records,
+        log: &'a LogStore,
         base: Option<Base>,
-        (seeds, group): (&[String], Option<u128>),
-        own: &str,
-        awaited: &Awaited,
-    ) -> Result<()> {
-        if base.is_some() || !log.is_pristine() {
-            let folder = self.folder.display();
-            let detail =
-                format!("{folder} has a state of its own: a node joins with an empty folder");
-            return Err(Reason::BadMembers { detail }.into());
-        }
-        let join = Join {
-            address: own.to_owned(),
-            incarnation: records.incarnation,
-            name: self.name.clone(),
-            heartbeat: self.timing.heartbeat,
-        };
-        let joined = join::ask(seeds, &join, &self.security, self.patience, awaited).await?;
-        if group.is_some_and(|group| group != joined.founding.group) {
-            return Err(Reason::GroupMismatch.into());
-        }
-        Ok(records.join(log, joined).await?)
+        (seeds, group): (&'a [String], Option<u128>),
+        own: &'a str,
+        awaited: &'a Awaited,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if base.is_some() || !log.is_pristine() {
+                let folder = self.folder.display();
+                let detail =
+                    format!("{folder} has a state of its own: a node joins with an empty folder");
+                return Err(Reason::BadMembers { detail }.into());
+            }
+            let join = Join {
+                address: own.to_owned(),
+                incarnation: records.incarnation,
+                name: self.name.clone(),
+                heartbeat: self.timing.heartbeat,
+            };
+            let joined = join::ask(seeds, &join, &self.security, self.patience, awaited).await?;
+            if group.is_some_and(|group| group != joined.founding.group) {
+                return Err(Reason::GroupMismatch.into());
+            }
+            Ok(records.join(log, joined).await?)
+        })
     }
 
     /// The group's founders as recorded in the data folder, for a node that was started with `join`. Fails if the
@@ -429,65 +444,75 @@ impl NodeBuilder {
     }
 
     /// Returns this member's identity. Reads it from the data folder, or founds the group if that has not happened yet.
-    #[boxed]
-    async fn identify(
-        &self,
-        bootstrap: &BootstrapState,
-        log: &LogStore,
+    fn identify<'a>(
+        &'a self,
+        bootstrap: &'a BootstrapState,
+        log: &'a LogStore,
         solo: bool,
-        awaited: &Awaited,
-    ) -> Result<Identity> {
-        if let Some(identity) = bootstrap.known(log)? {
-            return Ok(identity);
-        }
-        let log_founded =
-            |_: &Identity| bootstrap.founding().iter().for_each(BootstrapRecord::log_founded);
-        if solo {
-            return bootstrap.found_alone(log).await.inspect(log_founded);
-        }
-        let unknown = Endpoint::client();
-        let client = |address: &String| {
-            let client =
-                RpcClient::new(address.clone(), unknown, self.security.clone(), Handle::current());
-            (address.clone(), client)
-        };
-        let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).gather();
-        bootstrap.found(log, clients, self.patience, awaited).await.inspect(log_founded)
+        awaited: &'a Awaited,
+    ) -> BoxFuture<'a, Result<Identity>> {
+        Box::pin(async move {
+            if let Some(identity) = bootstrap.known(log)? {
+                return Ok(identity);
+            }
+            let log_founded =
+                |_: &Identity| bootstrap.founding().iter().for_each(BootstrapRecord::log_founded);
+            if solo {
+                return bootstrap.found_alone(log).await.inspect(log_founded);
+            }
+            let unknown = Endpoint::client();
+            let client = |address: &String| {
+                let client = RpcClient::new(
+                    address.clone(),
+                    unknown,
+                    self.security.clone(),
+                    Handle::current(),
+                );
+                (address.clone(), client)
+            };
+            let clients: VecMap<String, RpcClient> = bootstrap.others().map(client).collect();
+            bootstrap.found(log, clients, self.patience, awaited).await.inspect(log_founded)
+        })
     }
 }
 
 /// Stores the incarnation with which a replica founds or joins its group, and the founding record of a founder.
-#[boxed]
-async fn store_entrance(replica: &ReplicaStart, log: &LogStore) -> Result<(), Fault> {
-    if matches!(replica.entrance, Entrance::Resume) {
-        return Ok(());
-    }
-    let mut records = Records::open(log).await?;
-    // An earlier attempt to join may have failed after it had stored the member's id.
-    if records.founding.is_none() {
-        records.set_incarnation(log, replica.roster.presence().incarnation).await?;
-        if let Entrance::Found(record) = &replica.entrance {
-            records.found(log, record.clone()).await?;
-            point(Point::FoundingStored);
+fn store_entrance<'a>(
+    replica: &'a ReplicaStart,
+    log: &'a LogStore,
+) -> BoxFuture<'a, Result<(), Fault>> {
+    Box::pin(async move {
+        if matches!(replica.entrance, Entrance::Resume) {
+            return Ok(());
         }
-    }
-    Ok(())
+        let mut records = Records::open(log).await?;
+        // An earlier attempt to join may have failed after it had stored the member's id.
+        if records.founding.is_none() {
+            records.set_incarnation(log, replica.roster.presence().incarnation).await?;
+            if let Entrance::Found(record) = &replica.entrance {
+                records.found(log, record.clone()).await?;
+                point(Point::FoundingStored);
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
-#[boxed]
-pub(super) async fn lock_folder(folder: &Path) -> Result<FolderLock> {
-    let until = Instant::now() + LOCK_PATIENCE;
-    loop {
-        let error = match FolderLock::take(folder) {
-            Ok(lock) => return Ok(lock),
-            Err(fault) => Error::from(fault),
-        };
-        if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {
-            return Err(advise_other_folder(error));
+pub(super) fn lock_folder(folder: &Path) -> BoxFuture<'_, Result<FolderLock>> {
+    Box::pin(async move {
+        let until = Instant::now() + LOCK_PATIENCE;
+        loop {
+            let error = match FolderLock::take(folder) {
+                Ok(lock) => return Ok(lock),
+                Err(fault) => Error::from(fault),
+            };
+            if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {
+                return Err(advise_other_folder(error));
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    })
 }
 
 /// Names the setting if the process may not write the data folder.

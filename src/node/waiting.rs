@@ -7,9 +7,9 @@
 //!
 //! `StartReporter` needs a thread: a start blocks the node's runtime while it reads files, so a timer might not fire.
 
-use crate::erased::boxed;
 use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
 use crate::member::context::MemberContext;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -45,31 +45,36 @@ impl StartReporter {
 
 /// Logs what a started member is waiting for, until it has caught up with a leader for the first time. Later outages
 /// are logged elsewhere, with a rate limit.
-#[boxed]
-pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
-    let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
-    loop {
-        tokio::time::sleep(pause).await;
-        waited += std::mem::replace(&mut pause, REMIND_EVERY);
-        let health = context.health();
-        if context.observation.vitals.has_caught_up() || context.failure().is_some() {
-            return;
+pub(super) fn report_until_ready(context: Arc<MemberContext>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
+        loop {
+            tokio::time::sleep(pause).await;
+            waited += std::mem::replace(&mut pause, REMIND_EVERY);
+            let health = context.health();
+            if context.observation.vitals.has_caught_up() || context.failure().is_some() {
+                return;
+            }
+            let what = match context.known_leader() {
+                Some((leader, _)) => format!(
+                    "the data of the leader, member {leader}, which the member fetches by itself ({health}). The voters are {}",
+                    voters(&context)
+                ),
+                None => format!(
+                    "a leader, which a majority of the voters elects, in about {:?} once they run: {}. {}",
+                    context.timing.patience(),
+                    voters(&context),
+                    // A replica logs its own advice, which depends on the other replicas.
+                    if context.roster.is_some() {
+                        "Start those that are down"
+                    } else {
+                        IF_NO_MAJORITY
+                    }
+                ),
+            };
+            tracing::warn!(node = context.identity.node, ?waited, "the start waits for {what}");
         }
-        let what = match context.known_leader() {
-            Some((leader, _)) => format!(
-                "the data of the leader, member {leader}, which the member fetches by itself ({health}). The voters are {}",
-                voters(&context)
-            ),
-            None => format!(
-                "a leader, which a majority of the voters elects, in about {:?} once they run: {}. {}",
-                context.timing.patience(),
-                voters(&context),
-                // A replica logs its own advice, which depends on the other replicas.
-                if context.roster.is_some() { "Start those that are down" } else { IF_NO_MAJORITY }
-            ),
-        };
-        tracing::warn!(node = context.identity.node, ?waited, "the start waits for {what}");
-    }
+    })
 }
 
 /// Lists the voters and their addresses for a log message, or the founders if no membership has arrived yet.

@@ -10,8 +10,8 @@ use crate::api::level::{Level, Levels};
 use crate::error::Fault;
 use crate::poison::IgnorePoison;
 use crate::raft::state::State;
+use crate::vec_map::VecMap;
 use crate::wire::{Endpoint, HOLDS_LEVEL};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub(crate) struct GroupLevel {
     own: LevelOption,
     /// By member id: the level agreed on the connection to that member, and when that member last answered. A failed
     /// call removes the entry.
-    members: Arc<Mutex<BTreeMap<u64, (Level, Instant)>>>,
+    members: Arc<Mutex<VecMap<u64, (Level, Instant)>>>,
 }
 
 impl GroupLevel {

@@ -15,13 +15,13 @@
 use crate::api::address;
 use crate::api::locate::GroupOrigin;
 use crate::codec;
-use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::hash_at_first_revision;
 use crate::raft::log::{LogStore, Meta};
 use crate::raft::{Membership, Peer};
 use crate::types::NodeId;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
 
@@ -230,30 +230,32 @@ pub(crate) struct Records {
 
 impl Records {
     /// Reads the records. If the folder is new, first draws a random incarnation and stores it.
-    #[boxed]
-    pub(crate) async fn open(log: &LogStore) -> Result<Self, Fault> {
-        let incarnation = match read::<u64>(log, Meta::Identity)? {
-            Some(incarnation) => incarnation,
-            None => {
-                let drawn = random_incarnation();
-                log.write_meta(Meta::Identity, codec::encode(&drawn).into()).await?;
-                drawn
-            }
-        };
-        Self::read_with(log, incarnation)
+    pub(crate) fn open(log: &LogStore) -> BoxFuture<'_, Result<Self, Fault>> {
+        Box::pin(async move {
+            let incarnation = match read::<u64>(log, Meta::Identity)? {
+                Some(incarnation) => incarnation,
+                None => {
+                    let drawn = random_incarnation();
+                    log.write_meta(Meta::Identity, codec::encode(&drawn).into()).await?;
+                    drawn
+                }
+            };
+            Self::read_with(log, incarnation)
+        })
     }
 
     /// Gives the folder another incarnation. Call this only while the folder belongs to no group.
-    #[boxed]
-    pub(crate) async fn set_incarnation(
-        &mut self,
-        log: &LogStore,
+    pub(crate) fn set_incarnation<'a>(
+        &'a mut self,
+        log: &'a LogStore,
         incarnation: u64,
-    ) -> Result<(), Fault> {
-        assert!(self.founding.is_none(), "a member keeps its incarnation");
-        log.write_meta(Meta::Identity, codec::encode(&incarnation).into()).await?;
-        self.incarnation = incarnation;
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            assert!(self.founding.is_none(), "a member keeps its incarnation");
+            log.write_meta(Meta::Identity, codec::encode(&incarnation).into()).await?;
+            self.incarnation = incarnation;
+            Ok(())
+        })
     }
 
     /// The revision at which this member's empty state has to begin, if it is a founder of such a group.
@@ -287,12 +289,17 @@ impl Records {
     }
 
     /// Stores the id and the founding record that this member got when it joined. Call this before Raft starts.
-    #[boxed]
-    pub(crate) async fn join(&mut self, log: &LogStore, joined: Joined) -> Result<(), Fault> {
-        assert!(self.founding.is_none(), "a folder belongs to one group");
-        log.write_meta(Meta::Joined, codec::encode(&joined).into()).await?;
-        self.remember(joined);
-        Ok(())
+    pub(crate) fn join<'a>(
+        &'a mut self,
+        log: &'a LogStore,
+        joined: Joined,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            assert!(self.founding.is_none(), "a folder belongs to one group");
+            log.write_meta(Meta::Joined, codec::encode(&joined).into()).await?;
+            self.remember(joined);
+            Ok(())
+        })
     }
 
     /// Fails if the state, identified by `base`, is not the initial state that this member must have. Call this only if
@@ -311,16 +318,17 @@ impl Records {
     }
 
     /// Stores the founding record on disk. Call this before sending the record to any other founder.
-    #[boxed]
-    pub(crate) async fn found(
-        &mut self,
-        log: &LogStore,
+    pub(crate) fn found<'a>(
+        &'a mut self,
+        log: &'a LogStore,
         founding: BootstrapRecord,
-    ) -> Result<(), Fault> {
-        assert!(self.founding.is_none(), "a folder founds one group");
-        log.write_meta(Meta::Founding, codec::encode(&founding).into()).await?;
-        self.founding = Some(founding);
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            assert!(self.founding.is_none(), "a folder founds one group");
+            log.write_meta(Meta::Founding, codec::encode(&founding).into()).await?;
+            self.founding = Some(founding);
+            Ok(())
+        })
     }
 }
 

@@ -13,9 +13,9 @@
 //! If a transfer was cancelled because the file grew, the next attempt can run longer: LMDB first reuses the pages that
 //! the cancellation has freed, and only then grows the file.
 
-use crate::erased::boxed;
 use crate::error::Reason;
 use crate::poison::IgnorePoison;
+use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -58,10 +58,11 @@ impl RateLimiter {
     ///
     /// # Cancel safety
     /// If this is dropped, the chunk still counts towards the rate.
-    #[boxed]
-    pub(crate) async fn after(&self, bytes: usize) {
-        let due = self.next(bytes);
-        sleep_until(due).await;
+    pub(crate) fn after(&self, bytes: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let due = self.next(bytes);
+            sleep_until(due).await;
+        })
     }
 
     fn next(&self, bytes: usize) -> Instant {

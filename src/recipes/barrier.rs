@@ -32,6 +32,7 @@ use super::retry::until_answered;
 use super::session_key::SessionKey;
 use super::sized_queue::SizedQueue;
 use crate::client::Session;
+use crate::erased::sort_by_key;
 use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, recipe_prefix};
 use std::collections::BTreeSet;
@@ -133,7 +134,7 @@ impl Barrier {
             }
             let mut waiting: Vec<_> =
                 copy.below(prefix).filter(|kv| kv.create_revision.get() > released).collect();
-            waiting.sort_unstable_by_key(|kv| kv.create_revision);
+            sort_by_key(&mut waiting, |kv| kv.create_revision);
             let mut names = BTreeSet::new();
             waiting.retain(|kv| names.insert(kv.value.clone()));
             let Some(last) = waiting.get(*size as usize - 1).map(|kv| kv.create_revision) else {

@@ -47,6 +47,7 @@ use super::retry::{report_retry, until_answered};
 use super::session_key::SessionKey;
 use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
+use crate::erased::Gather;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::{
@@ -263,7 +264,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         loop {
             let listed =
                 page.entries.iter().filter_map(|kv| Some((keys.id("task", kv)?, kv.mod_revision)));
-            let listed: BTreeMap<_, _> = listed.collect();
+            let listed: BTreeMap<_, _> = listed.gather();
             let last = listed.keys().next_back().copied().filter(|last| page.more && *last >= from);
             let end = last.map_or(u64::MAX, |last| last.saturating_add(1));
             let mut free = self.without_undecodable(&listed, from..end);

@@ -2,7 +2,7 @@
 
 use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use crate::poison::IgnorePoison;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub enum AnchorFault {
 
 #[derive(Debug, Default)]
 struct MemoryStore {
-    objects: BTreeMap<AnchorSlot, StoredObject>,
+    objects: VecMap<AnchorSlot, StoredObject>,
     fault: Option<AnchorFault>,
     writes: u64,
     bytes_written: usize,

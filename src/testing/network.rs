@@ -7,11 +7,12 @@
 
 use super::clock::WallClock;
 use crate::poison::IgnorePoison;
+use crate::vec_map::VecMap;
 use crate::world::network::{Io, Port, World};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -37,11 +38,11 @@ pub(super) struct TestNetwork(Arc<Mutex<Links>>);
 #[derive(Debug, Default)]
 struct Links {
     /// For each address that was ever bound: its process, and the queue of its port. The queue closes with the port.
-    ports: BTreeMap<SocketAddr, (usize, mpsc::UnboundedSender<SimulatedStream>)>,
+    ports: VecMap<SocketAddr, (usize, mpsc::UnboundedSender<SimulatedStream>)>,
     requests: Vec<ConnectionRequest>,
     pipes: Vec<SharedPipe>,
     /// The side of each process that was cut off. All other processes are on one side.
-    sides: BTreeMap<usize, usize>,
+    sides: VecMap<usize, usize>,
     partitions: usize,
 }
 

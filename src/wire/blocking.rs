@@ -4,9 +4,10 @@ use super::preamble::Endpoint;
 use super::rpc::RpcClient;
 use super::security::Security;
 use crate::api::{Call, Request, Response};
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::error::{Error, Reason};
 use crate::wire::login::ClientLogin;
+use futures::future::BoxFuture;
 use futures::future::ready;
 use futures::stream::StreamExt;
 use std::sync::Arc;
@@ -46,16 +47,18 @@ pub(crate) fn propose_blocking(
 }
 
 /// Sends the requests to one member, one after the other. Returns `false` as soon as a request fails.
-#[boxed]
-async fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> bool {
-    // `LeaseNotFound` is not a failure: the lease was already revoked through another address, or has expired.
-    let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });
-    for request in requests {
-        match client.call(Call { request: request.clone(), timeout }).await {
-            Ok(Response::Propose(outcomes))
-                if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(has_failed)) => {}
-            _ => return false,
+fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        // `LeaseNotFound` is not a failure: the lease was already revoked through another address,
+        // or has expired.
+        let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });
+        for request in requests {
+            match client.call(Call { request: request.clone(), timeout }).await {
+                Ok(Response::Propose(outcomes))
+                    if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(has_failed)) => {}
+                _ => return false,
+            }
         }
-    }
-    true
+        true
+    })
 }

@@ -11,8 +11,8 @@ use super::security::Security;
 use super::socket::Socket;
 use super::tcp;
 use crate::api::level::Levels;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
+use futures::future::BoxFuture;
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,27 +30,28 @@ impl Dialer {
     ///
     /// # Cancel safety
     /// Dropping the future closes the socket.
-    #[boxed]
-    pub(super) async fn open(
+    pub(super) fn open(
         &self,
         kind: ConnectionKind,
         caller: Endpoint,
         expected: u64,
-    ) -> Result<(Socket, Endpoint), Error> {
-        let mut candidates = tcp::candidates(&self.address, &self.security).await?;
-        if caller.node == 0 {
-            begin_at_random(&mut candidates);
-        }
-        let (socket, reply) = self.find_member(candidates, kind, caller).await?;
-        reply.status.check(&self.address, caller, expected, reply.callee)?;
-        if caller.levels.common(reply.callee.levels).is_none() {
-            let level = reply.callee.levels.highest;
-            return Err(no_common_level(&self.address, caller.levels, level).into());
-        }
-        if caller.group != 0 && reply.callee.group != caller.group {
-            return Err(Reason::GroupMismatch.into());
-        }
-        Ok((socket, reply.callee))
+    ) -> BoxFuture<'_, Result<(Socket, Endpoint), Error>> {
+        Box::pin(async move {
+            let mut candidates = tcp::candidates(&self.address, &self.security).await?;
+            if caller.node == 0 {
+                begin_at_random(&mut candidates);
+            }
+            let (socket, reply) = self.find_member(candidates, kind, caller).await?;
+            reply.status.check(&self.address, caller, expected, reply.callee)?;
+            if caller.levels.common(reply.callee.levels).is_none() {
+                let level = reply.callee.levels.highest;
+                return Err(no_common_level(&self.address, caller.levels, level).into());
+            }
+            if caller.group != 0 && reply.callee.group != caller.group {
+                return Err(Reason::GroupMismatch.into());
+            }
+            Ok((socket, reply.callee))
+        })
     }
 
     /// Makes the handshake with the first of the `candidates` that answers. Most replicas behind a name are not
@@ -131,22 +132,23 @@ pub(crate) async fn show_life(
 ///
 /// # Cancel safety
 /// Dropping the future closes the socket.
-#[boxed]
-pub(crate) async fn identify(
-    address: &str,
-    security: &Security,
+pub(crate) fn identify<'a>(
+    address: &'a str,
+    security: &'a Security,
     levels: Levels,
-) -> Result<(PreambleStatus, Endpoint), Error> {
-    let mut socket = tcp::connect(address, security).await?;
-    let caller = Endpoint { levels, ..Endpoint::client() };
-    let preamble = Preamble::new(ConnectionKind::Rpc, caller);
-    let reply = exchange_preambles(&mut socket, &preamble).await;
-    let reply = reply.map_err(|error| tcp::unreachable(address, &error))?;
-    let PreambleReply { status, callee, .. } = PreambleReply::decode(&reply)?;
-    if status == PreambleStatus::NoCommonLevel {
-        return Err(no_common_level(address, levels, callee.levels.highest).into());
-    }
-    Ok((status, callee))
+) -> BoxFuture<'a, Result<(PreambleStatus, Endpoint), Error>> {
+    Box::pin(async move {
+        let mut socket = tcp::connect(address, security).await?;
+        let caller = Endpoint { levels, ..Endpoint::client() };
+        let preamble = Preamble::new(ConnectionKind::Rpc, caller);
+        let reply = exchange_preambles(&mut socket, &preamble).await;
+        let reply = reply.map_err(|error| tcp::unreachable(address, &error))?;
+        let PreambleReply { status, callee, .. } = PreambleReply::decode(&reply)?;
+        if status == PreambleStatus::NoCommonLevel {
+            return Err(no_common_level(address, levels, callee.levels.highest).into());
+        }
+        Ok((status, callee))
+    })
 }
 
 /// The first bytes of a TLS alert. If a member that uses TLS receives an unencrypted preamble, it sends an alert and

@@ -4,7 +4,6 @@ use super::preamble::{Endpoint, Hello, PeerKind, Preamble, PreambleStatus};
 use super::shown::Shown;
 use crate::api::level::Level;
 use crate::api::{Call, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -127,23 +126,26 @@ impl ShutdownSignal {
     }
 
     /// Waits until the server stops accepting new requests.
-    #[boxed]
-    pub(super) async fn draining(self) {
-        self.reached(ShutdownPhase::Draining).await;
+    pub(super) fn draining(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.reached(ShutdownPhase::Draining).await;
+        })
     }
 
     /// Like [`Self::draining`], and returns the payload of the goodbye for a client at `level`.
-    #[boxed]
-    pub(super) async fn goodbye(self, level: Level) -> Bytes {
-        let goodbye = Arc::clone(&self.goodbye);
-        self.reached(ShutdownPhase::Draining).await;
-        goodbye.get().filter(|_| level >= Level::GOODBYE_ADDRESSES).cloned().unwrap_or_default()
+    pub(super) fn goodbye(self, level: Level) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let goodbye = Arc::clone(&self.goodbye);
+            self.reached(ShutdownPhase::Draining).await;
+            goodbye.get().filter(|_| level >= Level::GOODBYE_ADDRESSES).cloned().unwrap_or_default()
+        })
     }
 
     /// Waits until the grace period of the shutdown is over. The calling task must then end at once.
-    #[boxed]
-    pub(super) async fn stopping(self) {
-        self.reached(ShutdownPhase::Stopping).await;
+    pub(super) fn stopping(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.reached(ShutdownPhase::Stopping).await;
+        })
     }
 
     async fn reached(mut self, phase: ShutdownPhase) {

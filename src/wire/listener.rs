@@ -42,10 +42,11 @@ use super::tcp::{self, BoundPort};
 use super::turns::Turns;
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::Layout;
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -73,13 +74,14 @@ pub(crate) struct Listener {
 }
 
 /// Listens on `address`. If its port is 0, the operating system chooses a free port.
-#[boxed]
-pub(crate) async fn bind(address: &str, security: Security) -> Result<Listener, Error> {
-    let port = tcp::bind(address, &security).await?;
-    let local_address = port.local_address().map_err(|error| Reason::BadAddress {
-        detail: format!("cannot listen on {address}: {error}"),
-    })?;
-    Ok(Listener { port, security, local_address })
+pub(crate) fn bind(address: &str, security: Security) -> BoxFuture<'_, Result<Listener, Error>> {
+    Box::pin(async move {
+        let port = tcp::bind(address, &security).await?;
+        let local_address = port.local_address().map_err(|error| Reason::BadAddress {
+            detail: format!("cannot listen on {address}: {error}"),
+        })?;
+        Ok(Listener { port, security, local_address })
+    })
 }
 
 #[cfg(test)]
@@ -178,13 +180,14 @@ impl Server {
     ///
     /// # Cancel safety
     /// Dropping the future drops the server, which aborts all its tasks at once.
-    #[boxed]
-    pub(crate) async fn shutdown(mut self, grace: Duration) {
-        self.phase.send_replace(ShutdownPhase::Draining);
-        if timeout(grace, self.tasks.join_next()).await.is_err() {
-            self.phase.send_replace(ShutdownPhase::Stopping);
-            self.tasks.join_next().await;
-        }
+    pub(crate) fn shutdown(mut self, grace: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.phase.send_replace(ShutdownPhase::Draining);
+            if timeout(grace, self.tasks.join_next()).await.is_err() {
+                self.phase.send_replace(ShutdownPhase::Stopping);
+                self.tasks.join_next().await;
+            }
+        })
     }
 }
 
@@ -286,53 +289,60 @@ struct Admitted {
 }
 
 /// Serves one connection: performs the handshake, and then handles calls until the connection ends.
-#[boxed]
-async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
-    let is_scarce = slots.scarce.is_some();
-    let handshake = handshake(socket, is_scarce, context);
-    let answered = select_biased! {
-        answered = timeout(context.limits.handshake, handshake).fuse() => answered,
-        () = context.shutdown.clone().stopping().fuse() => return,
-    };
-    let admitted = match answered {
-        Ok(Ok(Some(admitted))) => admitted,
-        Ok(Ok(None)) | Err(_) => return,
-        Ok(Err(error)) => return log_end(&error),
-    };
-    drop(slots);
-    let Admitted { mut connection, kind, level, caller, shown, _slot } = admitted;
-    let shutdown = context.shutdown.clone();
-    let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
-    match kind {
-        ConnectionKind::Rpc => {
-            let end = SilentEnd::default();
-            let service = context.handler.service(caller, shown, end.clone());
-            let handler = (service, end, context.handler.traffic());
-            connection.memory = (caller == 0).then(|| context.client_memory.part());
-            // Only clients wait for turns. One call of a member can renew thousands of sessions.
-            let turns =
-                if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
-            let queue = (caller == 0).then(|| Arc::clone(&context.new_clients));
-            let served = pin!(serve_rpc(
-                connection,
-                level,
-                handler,
-                &context.limits,
-                &turns,
-                queue,
-                shutdown
-            ));
-            turns.clone().run(served).await;
-        }
-        ConnectionKind::Peer(kind) => {
-            let stopping = shutdown.clone().stopping();
-            let served = serve_peer(connection, kind, caller, context.handler.clone(), shutdown);
-            select_biased! {
-                served = served.fuse() => served.unwrap_or_else(|error| log_end(&error)),
-                () = stopping.fuse() => {}
+fn serve_connection(
+    socket: Stream,
+    slots: HandshakeSlots,
+    context: &ServerContext,
+) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let is_scarce = slots.scarce.is_some();
+        let handshake = handshake(socket, is_scarce, context);
+        let answered = select_biased! {
+            answered = timeout(context.limits.handshake, handshake).fuse() => answered,
+            () = context.shutdown.clone().stopping().fuse() => return,
+        };
+        let admitted = match answered {
+            Ok(Ok(Some(admitted))) => admitted,
+            Ok(Ok(None)) | Err(_) => return,
+            Ok(Err(error)) => return log_end(&error),
+        };
+        drop(slots);
+        let Admitted { mut connection, kind, level, caller, shown, _slot } = admitted;
+        let shutdown = context.shutdown.clone();
+        let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
+        match kind {
+            ConnectionKind::Rpc => {
+                let end = SilentEnd::default();
+                let service = context.handler.service(caller, shown, end.clone());
+                let handler = (service, end, context.handler.traffic());
+                connection.memory = (caller == 0).then(|| context.client_memory.part());
+                // Only clients wait for turns. One call of a member can renew thousands of
+                // sessions.
+                let turns =
+                    if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
+                let queue = (caller == 0).then(|| Arc::clone(&context.new_clients));
+                let served = pin!(serve_rpc(
+                    connection,
+                    level,
+                    handler,
+                    &context.limits,
+                    &turns,
+                    queue,
+                    shutdown
+                ));
+                turns.clone().run(served).await;
+            }
+            ConnectionKind::Peer(kind) => {
+                let stopping = shutdown.clone().stopping();
+                let served =
+                    serve_peer(connection, kind, caller, context.handler.clone(), shutdown);
+                select_biased! {
+                    served = served.fuse() => served.unwrap_or_else(|error| log_end(&error)),
+                    () = stopping.fuse() => {}
+                }
             }
         }
-    }
+    })
 }
 
 /// A guard for the connection of a member. It calls `Handler::connected` when created, and `disconnected` when dropped.
@@ -359,41 +369,44 @@ fn log_end(error: &ConnectionError) {
 }
 
 /// Carries out the server's side of the handshake. Returns `None` if the server has sent the caller a refusal.
-#[boxed]
-async fn handshake(
+fn handshake(
     stream: Stream,
     is_scarce: bool,
     context: &ServerContext,
-) -> Result<Option<Admitted>, ConnectionError> {
-    let (mut socket, shown) = context.security.accept(stream).await.map_err(ConnectionError::Io)?;
-    let mut bytes = [0; PREAMBLE_BYTES];
-    socket.read_exact(&mut bytes).await.map_err(ConnectionError::Io)?;
-    let Ok(preamble) = Preamble::decode(&bytes) else {
-        return Err(ConnectionError::Io(std::io::ErrorKind::InvalidData.into()));
-    };
-    let Preamble { kind, caller, .. } = preamble;
-    let slot = context.slot(kind, caller.node != 0, is_scarce);
-    let welcome = context.handler.welcome(&preamble);
-    let status = context.status(&preamble, shown.may_be_member(), slot.is_some(), &welcome);
-    let accepted = welcome.callee.levels;
-    let level = accepted.common(caller.levels).unwrap_or(accepted.nearest_to(caller.levels));
-    let callee = Endpoint { levels: Levels::only(level), ..welcome.callee };
-    let reply = PreambleReply { status, callee };
-    socket.write_all(&reply.encode()).await.map_err(ConnectionError::Io)?;
-    socket.flush().await.map_err(ConnectionError::Io)?;
-    let (PreambleStatus::Ok, Some(_slot)) = (status, slot) else { return Ok(None) };
-    let connection = match kind {
-        ConnectionKind::Rpc => {
-            let frames = FrameLimits { payload_max: RPC_REQUEST_BYTES_MAX, crc_required: false };
-            let ServerLimits { stall, rpc_idle: idle, .. } = context.limits;
-            Some(Connection::new(socket, frames, ConnectionTimeouts { stall, idle }))
-        }
-        ConnectionKind::Peer(kind) => {
-            receive_hello(socket, kind, caller.node, &*context.handler, &context.limits).await?
-        }
-    };
-    let caller = caller.node;
-    Ok(connection.map(|connection| Admitted { connection, kind, level, caller, shown, _slot }))
+) -> BoxFuture<'_, Result<Option<Admitted>, ConnectionError>> {
+    Box::pin(async move {
+        let (mut socket, shown) =
+            context.security.accept(stream).await.map_err(ConnectionError::Io)?;
+        let mut bytes = [0; PREAMBLE_BYTES];
+        socket.read_exact(&mut bytes).await.map_err(ConnectionError::Io)?;
+        let Ok(preamble) = Preamble::decode(&bytes) else {
+            return Err(ConnectionError::Io(std::io::ErrorKind::InvalidData.into()));
+        };
+        let Preamble { kind, caller, .. } = preamble;
+        let slot = context.slot(kind, caller.node != 0, is_scarce);
+        let welcome = context.handler.welcome(&preamble);
+        let status = context.status(&preamble, shown.may_be_member(), slot.is_some(), &welcome);
+        let accepted = welcome.callee.levels;
+        let level = accepted.common(caller.levels).unwrap_or(accepted.nearest_to(caller.levels));
+        let callee = Endpoint { levels: Levels::only(level), ..welcome.callee };
+        let reply = PreambleReply { status, callee };
+        socket.write_all(&reply.encode()).await.map_err(ConnectionError::Io)?;
+        socket.flush().await.map_err(ConnectionError::Io)?;
+        let (PreambleStatus::Ok, Some(_slot)) = (status, slot) else { return Ok(None) };
+        let connection = match kind {
+            ConnectionKind::Rpc => {
+                let frames =
+                    FrameLimits { payload_max: RPC_REQUEST_BYTES_MAX, crc_required: false };
+                let ServerLimits { stall, rpc_idle: idle, .. } = context.limits;
+                Some(Connection::new(socket, frames, ConnectionTimeouts { stall, idle }))
+            }
+            ConnectionKind::Peer(kind) => {
+                receive_hello(socket, kind, caller.node, &*context.handler, &context.limits).await?
+            }
+        };
+        let caller = caller.node;
+        Ok(connection.map(|connection| Admitted { connection, kind, level, caller, shown, _slot }))
+    })
 }
 
 impl ServerContext {

@@ -5,7 +5,6 @@
 
 use super::shortage::spawn_blocking;
 use crate::api::auth::LoginRequest;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{Credentials, CredentialsKind, Secret, SecretSource, limits};
@@ -76,21 +75,24 @@ impl ClientLogin {
 }
 
 /// The request with which a client logs in. Reads the file of the secret, if there is one.
-#[boxed]
-pub(crate) async fn read_credentials(credentials: &Credentials) -> Result<LoginRequest, Error> {
-    Ok(match &credentials.0 {
-        CredentialsKind::Password { user, password } => {
-            LoginRequest::Password { user: user.clone(), password: read(password).await? }
-        }
-        CredentialsKind::Token(token) => {
-            let Secret(token) = read(token).await?;
-            let token = match token.trim().split_once(' ') {
-                Some((scheme, rest)) if scheme.eq_ignore_ascii_case("bearer") => rest,
-                _ => &token,
-            };
-            LoginRequest::Token(Secret(token.trim().to_owned()))
-        }
-        CredentialsKind::Replica => LoginRequest::Replica,
+pub(crate) fn read_credentials(
+    credentials: &Credentials,
+) -> BoxFuture<'_, Result<LoginRequest, Error>> {
+    Box::pin(async move {
+        Ok(match &credentials.0 {
+            CredentialsKind::Password { user, password } => {
+                LoginRequest::Password { user: user.clone(), password: read(password).await? }
+            }
+            CredentialsKind::Token(token) => {
+                let Secret(token) = read(token).await?;
+                let token = match token.trim().split_once(' ') {
+                    Some((scheme, rest)) if scheme.eq_ignore_ascii_case("bearer") => rest,
+                    _ => &token,
+                };
+                LoginRequest::Token(Secret(token.trim().to_owned()))
+            }
+            CredentialsKind::Replica => LoginRequest::Replica,
+        })
     })
 }
 

@@ -11,9 +11,9 @@
 //! The handshakes of a crowd alone can overload the server. So each accept waits for a turn too,
 //! and the crowd stays in the kernel's queue. New connections of members wait there as well.
 
-use crate::erased::boxed;
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
+use futures::future::BoxFuture;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
@@ -50,32 +50,33 @@ impl NewClients {
     }
 
     /// Waits until the server is not overloaded. The calling task must be one that waits for turns.
-    #[boxed]
-    pub(super) async fn admit(&self) {
-        // Declared first, so that it is dropped after the permit.
-        let _wake_next = WakeNext(self);
-        let _permit = loop {
-            match self.measuring.try_acquire() {
-                Ok(permit) => break permit,
-                Err(_) => self.permit_is_free.notified().await,
+    pub(super) fn admit(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // Declared first, so that it is dropped after the permit.
+            let _wake_next = WakeNext(self);
+            let _permit = loop {
+                match self.measuring.try_acquire() {
+                    Ok(permit) => break permit,
+                    Err(_) => self.permit_is_free.notified().await,
+                }
+            };
+            // The server moves a waiting handler into a new task, whose first poll needs no turn.
+            yield_now().await;
+            let began = Instant::now();
+            while turn_delay().await > TURN_DELAY_MAX {
+                if began.elapsed() < LONE_WAIT_MAX {
+                    continue;
+                }
+                if self.overloaded.lock().ignore_poison().holds().is_some() {
+                    tracing::warn!(
+                        "the member is overloaded, so new clients wait: give it more processor time"
+                    );
+                }
+                if self.measuring() == 1 {
+                    return;
+                }
             }
-        };
-        // The server moves a waiting handler into a new task, whose first poll needs no turn.
-        yield_now().await;
-        let began = Instant::now();
-        while turn_delay().await > TURN_DELAY_MAX {
-            if began.elapsed() < LONE_WAIT_MAX {
-                continue;
-            }
-            if self.overloaded.lock().ignore_poison().holds().is_some() {
-                tracing::warn!(
-                    "the member is overloaded, so new clients wait: give it more processor time"
-                );
-            }
-            if self.measuring() == 1 {
-                return;
-            }
-        }
+        })
     }
 }
 

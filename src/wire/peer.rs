@@ -39,7 +39,6 @@ use super::security::Security;
 use super::socket::Socket;
 use crate::api::level::Level;
 use crate::codec::layout::{Input, Layout, Malformed};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
@@ -185,9 +184,10 @@ impl PeerClient {
     }
 
     /// Connects before the first call. If connecting fails or is cancelled, the next call connects instead.
-    #[boxed]
-    pub(crate) async fn connect_ahead(&mut self) {
-        self.connection = self.connect().await.ok();
+    pub(crate) fn connect_ahead(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.connection = self.connect().await.ok();
+        })
     }
 
     /// Closes the connection if the callee does not support this format level. The next call then makes a new
@@ -209,49 +209,53 @@ impl PeerClient {
     ///
     /// # Cancel safety
     /// The future can be dropped at any time. The peer may have handled the request, or may still do so.
-    #[boxed]
-    pub(crate) async fn call(
+    pub(crate) fn call(
         &mut self,
         method: u16,
         body: Bytes,
         time: Duration,
-    ) -> Result<Bytes, Error> {
-        let started = Instant::now();
-        let deadline = started + time.min(CALL_TIMEOUT_MAX);
-        if body.len() > self.kind.payload_max() {
-            let (actual, limit) = (body.len() as u64, self.kind.payload_max() as u64);
-            return Err(Reason::RequestTooLarge { actual, limit }.into());
-        }
-        let mut connection = match self.take_open() {
-            Some(connection) => connection,
-            None => match timeout_at(deadline, self.connect()).await {
-                Ok(connection) => {
-                    self.unanswered.answered(self.next_id - 1);
-                    connection?
-                }
-                Err(_) => return Err(self.dialer.timed_out()),
-            },
-        };
-        let id = self.next_id;
-        self.next_id += 1;
-        let request = Frame { frame_type: FrameType::Request, method, id, payload: body };
-        let late = || Error::from(Reason::DeadlinePassed { waited: started.elapsed() });
-        let lost = |error: ConnectionError| {
-            tracing::debug!(address = self.dialer.address, %error, "peer connection lost");
-            Error::from(Reason::ConnectionLost)
-        };
-        // Keep the connection only if the whole request was sent. After a partial frame, the peer could not decode any
-        // later frame.
-        timeout_at(deadline, connection.send(&request)).await.map_err(|_| late())?.map_err(lost)?;
-        self.unanswered.silent_until.get_or_insert(deadline);
-        let connection = self.connection.insert(connection);
-        let answer =
-            timeout_at(deadline, receive_response(connection, &request, &mut self.unanswered))
-                .await;
-        if !matches!(answer, Ok(Ok(_))) {
-            self.connection = None;
-        }
-        answer.map_err(|_| late())?.map_err(lost)?
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let deadline = started + time.min(CALL_TIMEOUT_MAX);
+            if body.len() > self.kind.payload_max() {
+                let (actual, limit) = (body.len() as u64, self.kind.payload_max() as u64);
+                return Err(Reason::RequestTooLarge { actual, limit }.into());
+            }
+            let mut connection = match self.take_open() {
+                Some(connection) => connection,
+                None => match timeout_at(deadline, self.connect()).await {
+                    Ok(connection) => {
+                        self.unanswered.answered(self.next_id - 1);
+                        connection?
+                    }
+                    Err(_) => return Err(self.dialer.timed_out()),
+                },
+            };
+            let id = self.next_id;
+            self.next_id += 1;
+            let request = Frame { frame_type: FrameType::Request, method, id, payload: body };
+            let late = || Error::from(Reason::DeadlinePassed { waited: started.elapsed() });
+            let lost = |error: ConnectionError| {
+                tracing::debug!(address = self.dialer.address, %error, "peer connection lost");
+                Error::from(Reason::ConnectionLost)
+            };
+            // Keep the connection only if the whole request was sent. After a partial frame, the
+            // peer could not decode any later frame.
+            timeout_at(deadline, connection.send(&request))
+                .await
+                .map_err(|_| late())?
+                .map_err(lost)?;
+            self.unanswered.silent_until.get_or_insert(deadline);
+            let connection = self.connection.insert(connection);
+            let answer =
+                timeout_at(deadline, receive_response(connection, &request, &mut self.unanswered))
+                    .await;
+            if !matches!(answer, Ok(Ok(_))) {
+                self.connection = None;
+            }
+            answer.map_err(|_| late())?.map_err(lost)?
+        })
     }
 
     /// Takes the open connection. Closes it and returns `None` if the peer has closed it, has announced a shutdown, has
@@ -286,27 +290,29 @@ impl PeerClient {
 }
 
 /// Connects to a member, and exchanges preambles and hellos with it.
-#[boxed]
-async fn connect_and_greet(
+fn connect_and_greet(
     kind: PeerKind,
     dialer: Dialer,
     (caller, hello): (Endpoint, Hello),
-) -> Result<(Connection<Socket>, Endpoint), Error> {
-    let (socket, callee) = dialer.open(ConnectionKind::Peer(kind), caller, hello.to).await?;
-    let check = |status: PreambleStatus| status.check(&dialer.address, caller, hello.to, callee);
-    if callee.node != hello.to {
-        check(PreambleStatus::WrongTarget)?;
-    }
-    let mut connection = Connection::new(socket, HELLO_LIMITS, TIMEOUTS);
-    let payload = hello.to_payload();
-    let hello_answered = async {
-        connection.send(&Frame { payload, ..Frame::bare(FrameType::Hello) }).await?;
-        expect(FrameType::Hello, connection.next().await?)
-    };
-    let answer = hello_answered.await.map_err(|error| dialer.unreachable(&error))?;
-    check(PreambleStatus::from_payload(answer.payload)?)?;
-    connection.set_limits(kind.frame_limits(), TIMEOUTS);
-    Ok((connection, callee))
+) -> BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Error>> {
+    Box::pin(async move {
+        let (socket, callee) = dialer.open(ConnectionKind::Peer(kind), caller, hello.to).await?;
+        let check =
+            |status: PreambleStatus| status.check(&dialer.address, caller, hello.to, callee);
+        if callee.node != hello.to {
+            check(PreambleStatus::WrongTarget)?;
+        }
+        let mut connection = Connection::new(socket, HELLO_LIMITS, TIMEOUTS);
+        let payload = hello.to_payload();
+        let hello_answered = async {
+            connection.send(&Frame { payload, ..Frame::bare(FrameType::Hello) }).await?;
+            expect(FrameType::Hello, connection.next().await?)
+        };
+        let answer = hello_answered.await.map_err(|error| dialer.unreachable(&error))?;
+        check(PreambleStatus::from_payload(answer.payload)?)?;
+        connection.set_limits(kind.frame_limits(), TIMEOUTS);
+        Ok((connection, callee))
+    })
 }
 
 /// Waits for the answer to `request`. The outer error means that the connection is broken; the inner error comes from

@@ -39,7 +39,6 @@ use super::preamble::Endpoint;
 use super::security::Security;
 use crate::api::{Call, PushSink, Response};
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::wire::login::ClientLogin;
 use futures::future::BoxFuture;
@@ -126,18 +125,19 @@ impl RpcClient {
         self.send(call, Box::pin(cancelled))
     }
 
-    #[boxed]
-    async fn send<'a>(
+    fn send<'a>(
         &'a self,
         call: Call,
         mut cancelled: BoxFuture<'a, Reason>,
-    ) -> Result<Response, Error> {
-        let Inner { sender, batches } = &*self.0;
-        let answer = match batches.kind(&call.request) {
-            Some(kind) => batches.call(sender, kind, call, &mut cancelled).await,
-            None => Arc::clone(sender).send_until(&call, &mut cancelled).await,
-        };
-        answer.inspect(|response| self.observe(response))
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let Inner { sender, batches } = &*self.0;
+            let answer = match batches.kind(&call.request) {
+                Some(kind) => batches.call(sender, kind, call, &mut cancelled).await,
+                None => Arc::clone(sender).send_until(&call, &mut cancelled).await,
+            };
+            answer.inspect(|response| self.observe(response))
+        })
     }
 
     /// Records that the server has, or is about to have, the revision of `response`. Reads that need at most this

@@ -12,10 +12,10 @@ use super::shown::Shown;
 use super::socket::{Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls::Tls;
-use crate::erased::boxed;
 use crate::error::Error;
 #[cfg(feature = "tls")]
 use crate::error::Reason;
+use futures::future::BoxFuture;
 
 /// How connections are protected, on both sides.
 #[derive(Clone, Debug, Default)]
@@ -80,23 +80,29 @@ impl Security {
     }
 
     /// Makes the TLS handshake of an outgoing connection, if TLS is set up. The peer must show a member's certificate.
-    #[boxed]
-    pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket, Error> {
-        let _ = address;
-        match self {
-            Self::Loopback | Self::Plaintext => Ok(Socket::Plain(stream)),
-            #[cfg(feature = "tls")]
-            Self::Tls(tls) | Self::Both(tls) => tls.connect(stream, address).await,
-        }
+    pub(super) fn connect<'a>(
+        &'a self,
+        stream: Stream,
+        address: &'a str,
+    ) -> BoxFuture<'a, Result<Socket, Error>> {
+        Box::pin(async move {
+            let _ = address;
+            match self {
+                Self::Loopback | Self::Plaintext => Ok(Socket::Plain(stream)),
+                #[cfg(feature = "tls")]
+                Self::Tls(tls) | Self::Both(tls) => tls.connect(stream, address).await,
+            }
+        })
     }
 
     /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns what the caller has shown.
-    #[boxed]
-    pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, Shown)> {
-        match self {
-            Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), Shown::Plain)),
-            #[cfg(feature = "tls")]
-            Self::Tls(tls) | Self::Both(tls) => tls.accept(stream).await,
-        }
+    pub(super) fn accept(&self, stream: Stream) -> BoxFuture<'_, std::io::Result<(Socket, Shown)>> {
+        Box::pin(async move {
+            match self {
+                Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), Shown::Plain)),
+                #[cfg(feature = "tls")]
+                Self::Tls(tls) | Self::Both(tls) => tls.accept(stream).await,
+            }
+        })
     }
 }

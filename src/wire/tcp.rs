@@ -13,13 +13,14 @@ use super::socket::{Listener, Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::api::address::{self, Host};
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::error::{Error, Reason};
+use crate::vec_map::VecSet;
+use futures::future::BoxFuture;
 use futures::future::select_all;
 use futures::stream::StreamExt;
 use futures::{FutureExt, TryFutureExt};
 use socket2::{SockRef, TcpKeepalive};
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::process;
@@ -58,41 +59,48 @@ pub(super) struct BoundPort {
 ///
 /// # Cancel safety
 /// Dropping the future closes all sockets that it has opened.
-#[boxed]
-pub(super) async fn connect(address: &str, security: &Security) -> Result<Socket, Error> {
-    connect_next(address, &mut candidates(address, security).await?, security).await
+pub(super) fn connect<'a>(
+    address: &'a str,
+    security: &'a Security,
+) -> BoxFuture<'a, Result<Socket, Error>> {
+    Box::pin(async move {
+        connect_next(address, &mut candidates(address, security).await?, security).await
+    })
 }
 
 /// Resolves `address` to the IP addresses that [`connect_next`] may try.
-#[boxed]
-pub(super) async fn candidates(
-    address: &str,
-    security: &Security,
-) -> Result<Vec<SocketAddr>, Error> {
-    let resolved = resolve(address).await.map_err(|error| not_connected(address, &error))?;
-    check_resolved(address, &resolved, security)?;
-    Ok(resolved)
+pub(super) fn candidates<'a>(
+    address: &'a str,
+    security: &'a Security,
+) -> BoxFuture<'a, Result<Vec<SocketAddr>, Error>> {
+    Box::pin(async move {
+        let resolved = resolve(address).await.map_err(|error| not_connected(address, &error))?;
+        check_resolved(address, &resolved, security)?;
+        Ok(resolved)
+    })
 }
 
 /// Connects to the first of the `candidates` that answers, and leaves only the later ones in the list.
-#[boxed]
-pub(super) async fn connect_next(
-    address: &str,
-    candidates: &mut Vec<SocketAddr>,
-    security: &Security,
-) -> Result<Socket, Error> {
-    let connected = connect_first(candidates.clone()).await;
-    let (position, stream) = connected.map_err(|error| not_connected(address, &error))?;
-    let peer = candidates[position];
-    candidates.drain(..=position);
-    match security.connect(stream, address).await {
-        // TLS is optional, and the peer has closed the connection instead of answering the handshake.
-        Err(error) if security.allows_plain() && error.is_retryable() => {
-            let connected = connect_first(vec![peer]).await;
-            connected.map(|(_, it)| Socket::Plain(it)).map_err(|it| not_connected(address, &it))
+pub(super) fn connect_next<'a>(
+    address: &'a str,
+    candidates: &'a mut Vec<SocketAddr>,
+    security: &'a Security,
+) -> BoxFuture<'a, Result<Socket, Error>> {
+    Box::pin(async move {
+        let connected = connect_first(candidates.clone()).await;
+        let (position, stream) = connected.map_err(|error| not_connected(address, &error))?;
+        let peer = candidates[position];
+        candidates.drain(..=position);
+        match security.connect(stream, address).await {
+            // TLS is optional, and the peer has closed the connection instead of answering the
+            // handshake.
+            Err(error) if security.allows_plain() && error.is_retryable() => {
+                let connected = connect_first(vec![peer]).await;
+                connected.map(|(_, it)| Socket::Plain(it)).map_err(|it| not_connected(address, &it))
+            }
+            connected => connected,
         }
-        connected => connected,
-    }
+    })
 }
 
 fn not_connected(address: &str, error: &io::Error) -> Error {
@@ -102,43 +110,46 @@ fn not_connected(address: &str, error: &io::Error) -> Error {
     }
 }
 
-#[boxed]
-async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
-    Stream::connect(peer).await.map_err(|error| shortage::cause_of_connect(error, peer))
+fn connect_one(peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
+    Box::pin(async move {
+        Stream::connect(peer).await.map_err(|error| shortage::cause_of_connect(error, peer))
+    })
 }
 
 /// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
 /// next address is tried in parallel. If the attempts ran strictly in turn, an address that drops all packets would use
 /// up the whole timeout of a Raft call. Also returns the position of the address that has answered.
-#[boxed]
-async fn connect_first(candidates: Vec<SocketAddr>) -> io::Result<(usize, Stream)> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    let mut candidates = candidates.into_iter().enumerate().peekable();
-    let mut attempts = Unordered::new();
-    loop {
-        if let Some((position, address)) = candidates.next() {
-            let attempt = connect_one(address).map_ok(move |socket| (position, socket));
-            attempts.push(timeout(CANDIDATE_TIMEOUT, attempt));
-        }
-        let ended = match candidates.peek() {
-            Some(_) => match timeout(CANDIDATE_HEAD_START, attempts.next()).await {
-                Ok(ended) => ended,
-                Err(_) => continue,
-            },
-            None => attempts.next().await,
-        };
-        match ended {
-            Some(Ok(Ok((position, socket)))) => {
-                let _ = socket.set_nodelay(true);
-                return Ok((position, socket));
+fn connect_first(candidates: Vec<SocketAddr>) -> BoxFuture<'static, io::Result<(usize, Stream)>> {
+    Box::pin(async move {
+        let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut candidates = candidates.into_iter().enumerate().peekable();
+        let mut attempts = Unordered::new();
+        loop {
+            if let Some((position, address)) = candidates.next() {
+                let attempt = connect_one(address).map_ok(move |socket| (position, socket));
+                attempts.push(timeout(CANDIDATE_TIMEOUT, attempt));
             }
-            // Keep an earlier out-of-resources error: that address was never really tried, and the peer may be there.
-            Some(_) if shortage::is_shortage(&failure) => {}
-            Some(Ok(Err(error))) => failure = error,
-            Some(Err(_)) => failure = io::ErrorKind::TimedOut.into(),
-            None => return Err(failure),
+            let ended = match candidates.peek() {
+                Some(_) => match timeout(CANDIDATE_HEAD_START, attempts.next()).await {
+                    Ok(ended) => ended,
+                    Err(_) => continue,
+                },
+                None => attempts.next().await,
+            };
+            match ended {
+                Some(Ok(Ok((position, socket)))) => {
+                    let _ = socket.set_nodelay(true);
+                    return Ok((position, socket));
+                }
+                // Keep an earlier out-of-resources error: that address was never really tried, and
+                // the peer may be there.
+                Some(_) if shortage::is_shortage(&failure) => {}
+                Some(Ok(Err(error))) => failure = error,
+                Some(Err(_)) => failure = io::ErrorKind::TimedOut.into(),
+                None => return Err(failure),
+            }
         }
-    }
+    })
 }
 
 /// Whether the port at `address` refuses connections, because no process listens there any more. If a name has several
@@ -150,40 +161,47 @@ async fn connect_first(candidates: Vec<SocketAddr>) -> io::Result<(usize, Stream
 ///
 /// # Cancel safety
 /// Dropping the future closes its socket.
-#[boxed]
-pub(crate) async fn refuses_connections(address: &str, security: &Security) -> bool {
-    let Ok(resolved) = resolve(address).await else { return false };
-    if check_resolved(address, &resolved, security).is_err() {
-        return false;
-    }
-    let (until, mut pause) = (Instant::now() + ENDING, ENDING_PAUSE);
-    loop {
-        let (mut open, mut refused, mut is_reset) = (None, 0, false);
-        for candidate in &resolved {
-            match connect_one(*candidate).await.map_err(|error| error.kind()) {
-                Ok(stream) => open = open.or(Some(stream)),
-                Err(io::ErrorKind::ConnectionRefused) => refused += 1,
-                // The port has accepted the connection, and was closed before `connect` returned.
-                Err(io::ErrorKind::ConnectionReset) => is_reset = true,
-                // Ignore an address that this host cannot use, for example because IPv6 is disabled.
-                Err(io::ErrorKind::AddrNotAvailable) => {}
-                Err(_) => return false,
-            }
-        }
-        let is_ending = match open {
-            // A running member waits for the caller to begin the handshake, so this read times out.
-            Some(mut stream) => {
-                matches!(timeout_at(until, stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
-            }
-            None if is_reset => true,
-            None => return refused > 0,
-        };
-        if !is_ending || Instant::now() >= until {
+pub(crate) fn refuses_connections<'a>(
+    address: &'a str,
+    security: &'a Security,
+) -> BoxFuture<'a, bool> {
+    Box::pin(async move {
+        let Ok(resolved) = resolve(address).await else { return false };
+        if check_resolved(address, &resolved, security).is_err() {
             return false;
         }
-        sleep(pause).await;
-        pause *= 2;
-    }
+        let (until, mut pause) = (Instant::now() + ENDING, ENDING_PAUSE);
+        loop {
+            let (mut open, mut refused, mut is_reset) = (None, 0, false);
+            for candidate in &resolved {
+                match connect_one(*candidate).await.map_err(|error| error.kind()) {
+                    Ok(stream) => open = open.or(Some(stream)),
+                    Err(io::ErrorKind::ConnectionRefused) => refused += 1,
+                    // The port has accepted the connection, and was closed before `connect`
+                    // returned.
+                    Err(io::ErrorKind::ConnectionReset) => is_reset = true,
+                    // Ignore an address that this host cannot use, for example because IPv6 is
+                    // disabled.
+                    Err(io::ErrorKind::AddrNotAvailable) => {}
+                    Err(_) => return false,
+                }
+            }
+            let is_ending = match open {
+                // A running member waits for the caller to begin the handshake, so this read times
+                // out.
+                Some(mut stream) => {
+                    matches!(timeout_at(until, stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
+                }
+                None if is_reset => true,
+                None => return refused > 0,
+            };
+            if !is_ending || Instant::now() >= until {
+                return false;
+            }
+            sleep(pause).await;
+            pause *= 2;
+        }
+    })
 }
 
 /// How a port answers an attempt to connect.
@@ -196,14 +214,22 @@ pub(crate) enum PortState {
 }
 
 /// Tries to connect to `address` for at most `limit`, and sends no data.
-#[boxed]
-pub(crate) async fn port_state(address: &str, security: &Security, limit: Duration) -> PortState {
-    let attempt = async { Some(connect_first(candidates(address, security).await.ok()?).await) };
-    match timeout(limit, attempt).await.ok().flatten() {
-        Some(Ok(_)) => PortState::Accepts,
-        Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PortState::Refuses,
-        _ => PortState::Silent,
-    }
+pub(crate) fn port_state<'a>(
+    address: &'a str,
+    security: &'a Security,
+    limit: Duration,
+) -> BoxFuture<'a, PortState> {
+    Box::pin(async move {
+        let attempt =
+            async { Some(connect_first(candidates(address, security).await.ok()?).await) };
+        match timeout(limit, attempt).await.ok().flatten() {
+            Some(Ok(_)) => PortState::Accepts,
+            Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                PortState::Refuses
+            }
+            _ => PortState::Silent,
+        }
+    })
 }
 
 /// The IP address from which this host sends packets to `peer`. Sends no packet itself.
@@ -219,13 +245,14 @@ pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
 }
 
 /// Whether the two addresses are equal, or resolve to at least one common IP address and port.
-#[boxed]
-pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
-    if one == other {
-        return true;
-    }
-    let (Ok(one), Ok(other)) = (resolve(one).await, resolve(other).await) else { return false };
-    one.iter().any(|address| other.contains(address))
+pub(super) fn is_same_port<'a>(one: &'a str, other: &'a str) -> BoxFuture<'a, bool> {
+    Box::pin(async move {
+        if one == other {
+            return true;
+        }
+        let (Ok(one), Ok(other)) = (resolve(one).await, resolve(other).await) else { return false };
+        one.iter().any(|address| other.contains(address))
+    })
 }
 
 /// Opens a port at `address`. This succeeds even if another server closed the same port a moment ago.
@@ -235,25 +262,31 @@ pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
 ///
 /// # Errors
 /// If the address is not loopback, and connections would be in plain text without the application's consent.
-#[boxed]
-pub(super) async fn bind(address: &str, security: &Security) -> Result<BoundPort, Error> {
-    let bad = |error: &io::Error| {
-        Error::from(Reason::BadAddress { detail: format!("cannot listen on {address}: {error}") })
-    };
-    let resolved = resolve(address).await.map_err(|error| bad(&error))?;
-    check_resolved(address, &resolved, security)?;
-    let (port, failure) = open_all(resolved).map_err(|error| bad(&error))?;
-    if failure.is_some_and(|failure| failure.kind() == io::ErrorKind::AddrInUse) {
-        tracing::warn!("another process listens on one of the addresses of {address}");
-    }
-    Ok(port)
+pub(super) fn bind<'a>(
+    address: &'a str,
+    security: &'a Security,
+) -> BoxFuture<'a, Result<BoundPort, Error>> {
+    Box::pin(async move {
+        let bad = |error: &io::Error| {
+            Error::from(Reason::BadAddress {
+                detail: format!("cannot listen on {address}: {error}"),
+            })
+        };
+        let resolved = resolve(address).await.map_err(|error| bad(&error))?;
+        check_resolved(address, &resolved, security)?;
+        let (port, failure) = open_all(resolved).map_err(|error| bad(&error))?;
+        if failure.is_some_and(|failure| failure.kind() == io::ErrorKind::AddrInUse) {
+            tracing::warn!("another process listens on one of the addresses of {address}");
+        }
+        Ok(port)
+    })
 }
 
 /// Listens on as many of the `candidates` as possible. If their port is 0, the system chooses a port for the first
 /// address, and the others use the same port. If some of the addresses fail, also returns the last of their errors.
 fn open_all(candidates: Vec<SocketAddr>) -> io::Result<(BoundPort, Option<io::Error>)> {
     let mut failure = None;
-    let (mut listeners, mut seen) = (Vec::<Listener>::new(), BTreeSet::new());
+    let (mut listeners, mut seen) = (Vec::<Listener>::new(), VecSet::new());
     for mut candidate in candidates {
         if let Some(first) = listeners.first().filter(|_| candidate.port() == 0) {
             candidate.set_port(first.local_addr()?.port());
@@ -293,20 +326,25 @@ impl BoundPort {
     ///
     /// # Cancel safety
     /// No connection is lost if the future is dropped.
-    #[boxed]
-    pub(super) async fn accept_with(&self, spares: &Spares) -> io::Result<Stream> {
-        loop {
-            match self.accept().await {
-                Err(error) if shortage::is_out_of_descriptors(&error) && spares.release() => {}
-                accepted => return accepted,
+    pub(super) fn accept_with<'a>(
+        &'a self,
+        spares: &'a Spares,
+    ) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            loop {
+                match self.accept().await {
+                    Err(error) if shortage::is_out_of_descriptors(&error) && spares.release() => {}
+                    accepted => return accepted,
+                }
+                // `accept` reports a lack of descriptors even if no connection is pending. So retry
+                // without waiting: during a wait, the application could take the descriptor that
+                // closing the spare has freed.
+                match self.accept().now_or_never() {
+                    Some(accepted) => return accepted,
+                    None => spares.refill(),
+                };
             }
-            // `accept` reports a lack of descriptors even if no connection is pending. So retry without waiting:
-            // during a wait, the application could take the descriptor that closing the spare has freed.
-            match self.accept().now_or_never() {
-                Some(accepted) => return accepted,
-                None => spares.refill(),
-            };
-        }
+        })
     }
 
     /// The first address on which the port is open.
@@ -360,30 +398,34 @@ fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
 }
 
 /// Resolves `host:port` to socket addresses. A plain IP address needs no lookup.
-#[boxed]
-pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    // Strip quotes and schemes first: older versions store addresses as the user typed them.
-    let clean = address::parse_one(address);
-    let clean = clean.as_deref().unwrap_or(address);
-    let (host, port) =
-        address::parse(clean).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
-    match host {
-        // An IPv4-mapped IPv6 address is used as IPv4, so that it works on machines without IPv6.
-        Host::Ip(ip) => Ok(vec![SocketAddr::new(ip.to_canonical(), port)]),
-        Host::Scoped(ip, interface) => look_up(&format!("{ip}%{interface}"), port).await,
-        Host::Name(name) => {
-            // A trailing dot tells the resolver to skip this machine's search domains. DNS understands it, but a name
-            // with the dot matches no entry in `/etc/hosts`. So if the lookup fails, try again without the dot.
-            let (short, has_dot) = name.strip_suffix('.').map_or((name, false), |it| (it, true));
-            let is_local = short.eq_ignore_ascii_case("localhost");
-            match look_up(if is_local { short } else { name }, port).await {
-                Err(error) if has_dot && !shortage::is_shortage(&error) => {
-                    look_up(short, port).await
+pub(crate) fn resolve(address: &str) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>> {
+    Box::pin(async move {
+        // Strip quotes and schemes first: older versions store addresses as the user typed them.
+        let clean = address::parse_one(address);
+        let clean = clean.as_deref().unwrap_or(address);
+        let (host, port) = address::parse(clean)
+            .map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        match host {
+            // An IPv4-mapped IPv6 address is used as IPv4, so that it works on machines without
+            // IPv6.
+            Host::Ip(ip) => Ok(vec![SocketAddr::new(ip.to_canonical(), port)]),
+            Host::Scoped(ip, interface) => look_up(&format!("{ip}%{interface}"), port).await,
+            Host::Name(name) => {
+                // A trailing dot tells the resolver to skip this machine's search domains. DNS
+                // understands it, but a name with the dot matches no entry in `/etc/hosts`. So if
+                // the lookup fails, try again without the dot.
+                let (short, has_dot) =
+                    name.strip_suffix('.').map_or((name, false), |it| (it, true));
+                let is_local = short.eq_ignore_ascii_case("localhost");
+                match look_up(if is_local { short } else { name }, port).await {
+                    Err(error) if has_dot && !shortage::is_shortage(&error) => {
+                        look_up(short, port).await
+                    }
+                    found => found,
                 }
-                found => found,
             }
         }
-    }
+    })
 }
 
 /// Asks the resolver of the system, on a blocking thread.

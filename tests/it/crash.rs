@@ -11,14 +11,13 @@
 //! | `check` | compares the output of the members with the history of the group |
 //! | `outside` | remote clients |
 //! | `pauses` | members that are stopped for a while |
-//! | `points` | a kill and a pause at every named point of the code, with the feature `sim` |
+//! | `points` | a kill and a pause at every named point of the code, which only `make crash` runs |
 //!
 //! `KILLS=300 PAUSES=50 OUTSIDE=600` sets how long the tests run; see `make crash`.
 
 mod check;
 mod outside;
 mod pauses;
-#[cfg(feature = "sim")]
 mod points;
 
 use crate::kit::process::Group;

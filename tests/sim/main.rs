@@ -42,7 +42,7 @@ mod system;
 mod transact;
 mod work;
 
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 /// Runs `SEEDS` seeds from `FROM` on, or only the seed `SEED`, in this process.
 #[test]
@@ -70,19 +70,35 @@ fn number(name: &str) -> Option<u64> {
 /// Cuts the power at each change of the disk that restoring a backup makes.
 #[test]
 fn restoring() {
-    let _disk = DISK.lock();
+    let _disk = take_disk();
     restoring::at_every_change();
 }
 
 /// Makes the disk fail at each change that a node makes.
 #[test]
 fn failing() {
-    let _disk = DISK.lock();
+    let _disk = take_disk();
     failing::at_every_change();
 }
 
-/// A process can only have one simulated disk.
-static DISK: Mutex<()> = Mutex::new(());
+/// Waits for the simulated disk, of which a process can only have one. Also installs a hook without
+/// faults, with which the library flushes often and does not look at the host's disk.
+fn take_disk() -> MutexGuard<'static, ()> {
+    static DISK: Mutex<()> = Mutex::new(());
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| quorate::sim::install_hook(NoFaults));
+    DISK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct NoFaults;
+
+impl quorate::sim::Hook for NoFaults {
+    fn point(&self, _: quorate::sim::Point) {}
+
+    fn bug(&self, _: quorate::sim::Bug) -> bool {
+        false
+    }
+}
 
 /// The seeds that have found the known bugs, as `make bugs` prints them. They make the search short. After a change of
 /// the library another seed may be the first one, and is searched for.

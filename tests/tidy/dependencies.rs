@@ -15,12 +15,11 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ),
     ("crc32c", &["node", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"]),
     ("croner", &["recipes"]),
-    ("async_recursion", &["erased"]),
     (
         "futures",
         &[
-            "app", "erased", "world", "testing", "logging", "wire", "client", "raft", "member",
-            "node", "recipes",
+            "anchor", "app", "erased", "world", "testing", "logging", "wire", "client", "raft",
+            "member", "node", "recipes",
         ],
     ),
     ("getrandom", &["backoff", "wire", "client", "raft", "member", "recipes"]),

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 /// For each module, the modules that it may import. Lower modules come first.
 const MAY_NAME: &[(&str, &[&str])] = &[
-    ("poison", &[]), // every module may import it
-    ("erased", &[]), // likewise
-    ("world", &[]),  // likewise
-    ("meters", &[]), // likewise
+    ("poison", &[]),  // every module may import it
+    ("erased", &[]),  // likewise
+    ("vec_map", &[]), // likewise
+    ("world", &[]),   // likewise
+    ("meters", &[]),  // likewise
     ("types", &[]),
     ("backoff", &[]),
     ("fault", &["sim"]), // with its feature only
@@ -104,7 +105,7 @@ fn modules_import_only_from_lower_layers() {
                 // Unit tests may use the public helpers for tests, as applications do.
                 if named != source.module
                     && !(source.is_test && named == "testing")
-                    && !["poison", "erased", "world", "meters"]
+                    && !["poison", "erased", "vec_map", "world", "meters"]
                         .iter()
                         .chain(*allowed)
                         .any(|it| *it == named)

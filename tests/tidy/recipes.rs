@@ -10,7 +10,7 @@ use crate::{Faults, Source, is_name, read, sources, words};
 use std::collections::BTreeSet;
 
 /// The private modules that recipes may use: fault injection, and helpers that know no client.
-const EXCEPTIONS: &[&str] = &["fault", "poison", "backoff", "meters"];
+const EXCEPTIONS: &[&str] = &["fault", "poison", "backoff", "meters", "erased", "vec_map"];
 /// Private methods that have the name of one of the standard library, so that their calls cannot be told apart.
 const ALSO_IN_STD: &[&str] = &["is_empty"];
 

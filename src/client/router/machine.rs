@@ -15,7 +15,7 @@ use crate::api::{Call, MemberLoad, Request, Response};
 use crate::backoff::{Pacing, SeededRandom};
 use crate::error::{Error, Reason, Result};
 use crate::types::{NodeId, Status};
-use std::collections::BTreeSet;
+use crate::vec_map::VecSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub(crate) struct Routing {
     /// A delay that the sessions survive: half of the timeout of the latest renewal.
     renewal_patience: Option<Duration>,
     /// For each renewal in flight at the current endpoint: when it is late, and its number.
-    renewals: BTreeSet<(Uptime, u64)>,
+    renewals: VecSet<(Uptime, u64)>,
     renewals_sent: u64,
     pub(super) next_reachability: Uptime,
     pub(super) next_ping: Uptime,

@@ -5,10 +5,10 @@ use crate::api::{Query, Request, Response};
 use crate::backoff::Backoff;
 use crate::client::answers::{is_transient, unexpected};
 use crate::client::runtime::yield_now;
-use crate::erased::boxed;
 use crate::error::Result;
 use crate::fault::{Bug, bug};
 use crate::types::{Consistency, Revision, TxnOp, TxnOutcome};
+use futures::future::BoxFuture;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -98,9 +98,10 @@ impl RequestSender {
     }
 
     /// The current revision of the group, confirmed by a quorum.
-    #[boxed]
-    pub(crate) async fn revision(&self, timeout: Option<Duration>) -> Result<Revision> {
-        let outcome = self.query(TxnOp::default(), Freshness::default(), timeout).await?;
-        Ok(outcome.revision)
+    pub(crate) fn revision(&self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Revision>> {
+        Box::pin(async move {
+            let outcome = self.query(TxnOp::default(), Freshness::default(), timeout).await?;
+            Ok(outcome.revision)
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! Splits a JSON text into slices, so that long numbers and the order of fields stay unchanged.
 
+use crate::erased::sort_by_key;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ pub(super) fn parts(json: &str) -> Vec<(String, &str)> {
     let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
     let items = items.into_iter().enumerate().map(|(at, it)| (at.to_string(), it));
     let mut all = Vec::from_iter(items.chain(fields).map(|(name, it)| (name, it.get())));
-    all.sort_by_key(|it| it.1.as_ptr());
+    sort_by_key(&mut all, |it| it.1.as_ptr());
     all
 }
 

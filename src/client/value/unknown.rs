@@ -6,8 +6,10 @@
 //! A *round trip* decodes the JSON as the type, and encodes the result.
 
 use super::parts::{NAME_CHARS_MAX, inner_path, part_at, parts, position};
+use crate::erased::{Gather, sort_by_key};
+use crate::vec_map::VecSet;
 use serde_ignored::Path;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// How often one value is decoded again for a strict check, or for fields with two names.
 pub(super) const DECODINGS_MAX: usize = 64;
@@ -45,7 +47,7 @@ pub(super) fn unread_fields(stored: &str, round_trip: fn(&str) -> Option<String>
     let size = |json: &str| json.bytes().filter(|it| b",[{".contains(it)).count();
     let Some(known) = round_trip(stored) else { return Vec::new() };
     let mut lost = lost_fields(stored, &known, "");
-    let mut answers = BTreeMap::new();
+    let mut answers = HashMap::new();
     lost.retain(|&LostField { ref name, value, is_explained, .. }| {
         let (head, rest) = stored.split_at(position(stored, value) + value.len());
         let repeated = || round_trip(&format!("{head},{}{rest}", entry(name, "", value)));
@@ -77,10 +79,10 @@ pub(super) fn merge(texts: [&str; 3], keeps: &mut dyn FnMut(&str, &str) -> bool)
         }
         return format!("[{}]", merged.join(","));
     }
-    let [known, mut added] = [known, new].map(|it| BTreeMap::from_iter(parts(it)));
+    let [known, mut added] = [known, new].map(parts_by_name);
     // Two names can be those of one field only if their values have the same type in JSON.
     let kind = |it: &str| ["n", "tf", "\"", "[", "{"].iter().position(|all| all.contains(&it[..1]));
-    let [mut unknown, mut aliased] = [BTreeSet::new(), BTreeSet::new()];
+    let [mut unknown, mut aliased] = [VecSet::new(), VecSet::new()];
     for (name, value) in parts(stored) {
         let mark = if stored[..position(stored, value)].ends_with(MARK) { MARK } else { "" };
         if let Some(new) = added.remove(&name) {
@@ -115,6 +117,10 @@ pub(super) fn without_outdated(json: &[u8], error: &serde_json::Error) -> Option
     rest.strip_prefix(':')?.starts_with(MARK).then(|| [head, tail].concat())
 }
 
+fn parts_by_name(json: &str) -> BTreeMap<String, &str> {
+    parts(json).gather()
+}
+
 fn field_path(parent: &str, name: &str) -> String {
     format!("{parent}{}", String::from_iter(name.chars().take(NAME_CHARS_MAX)).escape_debug())
 }
@@ -129,7 +135,7 @@ pub(super) fn lost_fields<'a>(stored: &'a str, known: &str, path: &str) -> Vec<L
     if stored == known || path.matches('.').count() > super::scan::JSON_DEPTH_MAX {
         return found;
     }
-    let (old, known) = (BTreeMap::from_iter(parts(stored)), BTreeMap::from_iter(parts(known)));
+    let (old, known) = (parts_by_name(stored), parts_by_name(known));
     let gained = known.iter().filter(|it| !old.contains_key(it.0)).map(|it| unordered(it.1));
     let gained = BTreeSet::from_iter(gained);
     let is_list = stored.starts_with('[');
@@ -141,7 +147,7 @@ pub(super) fn lost_fields<'a>(stored: &'a str, known: &str, path: &str) -> Vec<L
             found.push(LostField { path: field_path(path, &name), name, value, is_explained });
         }
     }
-    found.sort_by_key(|it| it.value.as_ptr());
+    sort_by_key(&mut found, |it| it.value.as_ptr());
     found
 }
 
@@ -150,7 +156,7 @@ pub(super) fn lost_fields<'a>(stored: &'a str, known: &str, path: &str) -> Vec<L
 fn matching_items(new: &[&str], old: &[&str]) -> Vec<Option<usize>> {
     // Among equal items, prefer the one at the same index.
     let stays = |at: &usize| new.get(*at) == old.get(*at);
-    let mut free = BTreeMap::<_, Vec<_>>::new();
+    let mut free = HashMap::<_, Vec<_>>::new();
     for at in (0..old.len()).rev().filter(|at| !stays(at)) {
         free.entry(unordered(old[at])).or_default().push(at);
     }
@@ -173,7 +179,7 @@ pub(super) fn unordered(json: &str) -> String {
 /// Whether two items agree in their simple fields. The round trip of a set changes the order.
 fn is_same_item(stored: &str, known: &str) -> bool {
     let text = |json| serde_json::from_str::<String>(json).ok();
-    let known = BTreeMap::from_iter(parts(known));
+    let known = parts_by_name(known);
     parts(stored).iter().filter_map(|(step, it)| Some((*it, *known.get(step)?))).all(
         |(one, other)| text(one) == text(other) && one.parse::<f64>().ok() == other.parse().ok(),
     )

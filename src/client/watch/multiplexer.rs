@@ -51,12 +51,13 @@ use crate::backoff::{Backoff, jitter, random};
 use crate::client::answers::unexpected;
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, boxed, sort_by};
+use crate::erased::{Gather, sort_by};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};
 use bytes::Bytes;
 use futures::channel::mpsc::unbounded;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -194,24 +195,25 @@ impl MultiplexerLoop {
         }
     }
 
-    #[boxed]
-    pub(super) async fn run(mut self) {
-        while !self.messages.is_closed() {
-            while let Ok(message) = self.messages.try_recv() {
-                self.handle(message);
+    pub(super) fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while !self.messages.is_closed() {
+                while let Ok(message) = self.messages.try_recv() {
+                    self.handle(message);
+                }
+                if self.is_idle() {
+                    self.answer_prompts(self.latest_prompt);
+                    let Some(message) = self.messages.recv().await else { return };
+                    self.handle(message);
+                    continue;
+                }
+                let call = self.next_call();
+                let Some(answer) = self.send(&call).await else { continue };
+                if let Err(pause) = self.handle_answer(&call, answer) {
+                    tokio::time::sleep(pause).await;
+                }
             }
-            if self.is_idle() {
-                self.answer_prompts(self.latest_prompt);
-                let Some(message) = self.messages.recv().await else { return };
-                self.handle(message);
-                continue;
-            }
-            let call = self.next_call();
-            let Some(answer) = self.send(&call).await else { continue };
-            if let Err(pause) = self.handle_answer(&call, answer) {
-                tokio::time::sleep(pause).await;
-            }
-        }
+        })
     }
 
     fn is_idle(&self) -> bool {

@@ -3,9 +3,9 @@
 use crate::client::Client;
 use crate::client::answers::is_transient;
 use crate::client::sender::FoundLease;
-use crate::erased::boxed;
 use crate::error::{Error, MissingRight, Reason, Result};
 use crate::types::{LeaseId, OpKind, PutOp, TxnOp, limits};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -74,34 +74,39 @@ fn check(client: &Client, put: &PutOp, ttl: Duration) -> Result<()> {
 }
 
 /// Returns a lease that lives at least `time` from now on. `timeout` is that of the put.
-#[boxed]
-async fn find_lease(client: &Client, time: Duration, timeout: Duration) -> Result<LeaseId> {
-    let (sender, mut has_set_floor) = (client.sender(), false);
-    let leases = sender.shared_leases();
-    loop {
-        let mut is_own = false;
-        let found = leases.find(sender.caller(), time, |ttl| {
-            is_own = true;
-            let client = client.clone();
-            async move { Ok(client.lease_grant(ttl).timeout(timeout).await?.id) }
-        });
-        let grant = match found {
-            FoundLease::Granted(id) => return Ok(id),
-            FoundLease::Pending(grant) => grant,
-        };
-        let error = match grant.clone().await {
-            Ok(id) => return Ok(id),
-            Err(error) => error,
-        };
-        leases.forget_grant(&grant);
-        match *error.reason() {
-            Reason::TtlTooSmall { floor } if !has_set_floor => {
-                leases.set_floor(floor);
-                has_set_floor = true;
+fn find_lease(
+    client: &Client,
+    time: Duration,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<LeaseId>> {
+    Box::pin(async move {
+        let (sender, mut has_set_floor) = (client.sender(), false);
+        let leases = sender.shared_leases();
+        loop {
+            let mut is_own = false;
+            let found = leases.find(sender.caller(), time, |ttl| {
+                is_own = true;
+                let client = client.clone();
+                async move { Ok(client.lease_grant(ttl).timeout(timeout).await?.id) }
+            });
+            let grant = match found {
+                FoundLease::Granted(id) => return Ok(id),
+                FoundLease::Pending(grant) => grant,
+            };
+            let error = match grant.clone().await {
+                Ok(id) => return Ok(id),
+                Err(error) => error,
+            };
+            leases.forget_grant(&grant);
+            match *error.reason() {
+                Reason::TtlTooSmall { floor } if !has_set_floor => {
+                    leases.set_floor(floor);
+                    has_set_floor = true;
+                }
+                // The grant had the timeout of another put. This put may have time left.
+                _ if !is_own && is_transient(&error) => {}
+                _ => return Err(error),
             }
-            // The grant had the timeout of another put. This put may have time left.
-            _ if !is_own && is_transient(&error) => {}
-            _ => return Err(error),
         }
-    }
+    })
 }

@@ -2,12 +2,12 @@
 
 use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::config::Timing;
+use crate::vec_map::VecMap;
 use crate::wire::{Endpoint, LOCATES, RpcClient, Security};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -32,13 +32,13 @@ pub(crate) type Asked = (String, Result<Located, Error>);
 pub(crate) struct Locator {
     security: Security,
     timeout: Duration,
-    clients: BTreeMap<String, RpcClient>,
+    clients: VecMap<String, RpcClient>,
 }
 
 impl Locator {
     pub(crate) fn new(security: Security, timing: Timing) -> Self {
         let timeout = (timing.heartbeat * TIMEOUT_HEARTBEATS).max(TIMEOUT_MIN);
-        Self { security, timeout, clients: BTreeMap::new() }
+        Self { security, timeout, clients: VecMap::new() }
     }
 
     /// Returns a locator with half the time limit, for use while a caller waits for the answer to its own `Locate`.
@@ -48,41 +48,42 @@ impl Locator {
 
     /// Sends each request to its address, and returns the results in the order of their arrival. `arrived` sees each
     /// answer at once. If it returns true, the round ends without the outstanding results.
-    #[boxed]
-    pub(crate) async fn ask(
-        &mut self,
+    pub(crate) fn ask<'a>(
+        &'a mut self,
         requests: Vec<(String, Locate)>,
-        arrived: &mut (dyn FnMut(&Located) -> bool + Send),
-    ) -> Vec<Asked> {
-        let mut open = std::mem::take(&mut self.clients);
-        let (security, timeout) = (&self.security, self.timeout);
-        let call = |(address, locate): (String, Locate)| {
-            let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
-            let client = open.remove(&address).unwrap_or_else(|| {
-                RpcClient::new(address.clone(), caller, security.clone(), Handle::current())
-            });
-            async move {
-                let request = Request::Locate(Arc::new(locate));
-                let answer = client.call(Call { request, timeout }).await;
-                (address, client, answer.and_then(read))
+        arrived: &'a mut (dyn FnMut(&Located) -> bool + Send),
+    ) -> BoxFuture<'a, Vec<Asked>> {
+        Box::pin(async move {
+            let mut open = std::mem::take(&mut self.clients);
+            let (security, timeout) = (&self.security, self.timeout);
+            let call = |(address, locate): (String, Locate)| {
+                let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
+                let client = open.remove(&address).unwrap_or_else(|| {
+                    RpcClient::new(address.clone(), caller, security.clone(), Handle::current())
+                });
+                async move {
+                    let request = Request::Locate(Arc::new(locate));
+                    let answer = client.call(Call { request, timeout }).await;
+                    (address, client, answer.and_then(read))
+                }
+            };
+            let calls: Vec<_> = requests.into_iter().map(call).collect();
+            let mut results = Vec::with_capacity(calls.len());
+            let mut calls = stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
+            while let Some((address, client, answer)) = calls.next().await {
+                let is_enough = answer.as_ref().is_ok_and(&mut *arrived);
+                // Drop a client that has failed. It would delay its next attempt, and would refuse
+                // a node of another group that has taken over the address.
+                if answer.is_ok() && self.clients.len() < KEPT_MAX {
+                    self.clients.insert(address.clone(), client);
+                }
+                results.push((address, answer));
+                if is_enough {
+                    break;
+                }
             }
-        };
-        let calls: Vec<_> = requests.into_iter().map(call).collect();
-        let mut results = Vec::with_capacity(calls.len());
-        let mut calls = stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
-        while let Some((address, client, answer)) = calls.next().await {
-            let is_enough = answer.as_ref().is_ok_and(&mut *arrived);
-            // Drop a client that has failed. It would delay its next attempt, and would refuse a node of another group
-            // that has taken over the address.
-            if answer.is_ok() && self.clients.len() < KEPT_MAX {
-                self.clients.insert(address.clone(), client);
-            }
-            results.push((address, answer));
-            if is_enough {
-                break;
-            }
-        }
-        results
+            results
+        })
     }
 }
 

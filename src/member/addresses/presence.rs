@@ -4,12 +4,12 @@ use super::locator::Locator;
 use crate::api::address;
 use crate::api::locate::{GroupOrigin, LastEntry, Locate, Located, MemberPresence, Presence};
 use crate::codec;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
 use crate::raft::Peer;
 use crate::raft::identity::Base;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 
 /// The index of the entry that the first leader of a group appends at its election. Only the first membership is before
@@ -78,20 +78,24 @@ impl LocalMember {
     }
 
     /// Answers `Locate`, without an instruction. Fails if the caller runs on a copy of another member's folder.
-    #[boxed]
-    pub(crate) async fn locate(&self, caller: &Presence) -> Result<Located, Error> {
-        self.check_not_copied(caller).await?;
-        self.note_address(caller);
-        let members = self.membership();
-        let members = members.nodes().map(|(id, peer)| (*id, self.addresses.of(peer)));
-        let founding = self.bootstrap.founding().filter(|founding| {
-            caller.group.is_none() && founding.id_by_incarnation(caller.incarnation).is_some()
-        });
-        Ok(Located {
-            callee: self.presence(),
-            members: members.filter(|(_, address)| !address.is_empty()).collect(),
-            founding: founding.map(|founding| codec::encode(&founding).into()),
-            instruction: None,
+    pub(crate) fn locate<'a>(
+        &'a self,
+        caller: &'a Presence,
+    ) -> BoxFuture<'a, Result<Located, Error>> {
+        Box::pin(async move {
+            self.check_not_copied(caller).await?;
+            self.note_address(caller);
+            let members = self.membership();
+            let members = members.nodes().map(|(id, peer)| (*id, self.addresses.of(peer)));
+            let founding = self.bootstrap.founding().filter(|founding| {
+                caller.group.is_none() && founding.id_by_incarnation(caller.incarnation).is_some()
+            });
+            Ok(Located {
+                callee: self.presence(),
+                members: members.filter(|(_, address)| !address.is_empty()).collect(),
+                founding: founding.map(|founding| codec::encode(&founding).into()),
+                instruction: None,
+            })
         })
     }
 

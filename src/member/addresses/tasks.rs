@@ -3,11 +3,12 @@
 use super::locator::{Asked, Locator};
 use crate::api::address;
 use crate::api::locate::{Locate, Located};
-use crate::erased::{Gather, boxed};
+use crate::erased::Gather;
 use crate::error::{Error, Fault, Reason};
 use crate::member::local_member::LocalMember;
 use crate::member::membership::changes::{self, metrics, settled};
 use crate::raft::{Membership, Peer};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
@@ -40,54 +41,59 @@ impl Announcer {
     ///
     /// # Errors
     /// If the folder is a copy of the folder of a running member, or if the seeds belong to another group.
-    #[boxed]
-    pub(crate) async fn check_start(&mut self) -> Result<(), Error> {
-        // A replica that listens on all addresses does not know its own yet, so it may have moved.
-        let may_have_moved = self.local.roster.is_some() && self.local.addresses.own().is_none();
-        if !may_have_moved && !self.has_moved() {
-            return Ok(());
-        }
-        let results = self.announce().await?;
-        let answers =
-            || results.iter().filter_map(|(at, it)| Some((at, &it.as_ref().ok()?.callee)));
-        let group = self.local.identity.group;
-        // The list of a replica is not the application's choice, and may briefly have addresses of other services.
-        if self.local.roster.is_some() || answers().any(|(_, node)| node.is_in(group)) {
-            return Ok(());
-        }
-        let Some((at, _)) = answers().find(|(at, _)| self.seeds.contains(at)) else {
-            return Ok(());
-        };
-        let detail = format!(
-            "{at} is a member of another group than this data folder: start this node with its own folder, or with the \
-             addresses of the folder's group"
-        );
-        Err(Reason::FoundersDiffer { detail }.into())
+    pub(crate) fn check_start(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            // A replica that listens on all addresses does not know its own yet, so it may have
+            // moved.
+            let may_have_moved =
+                self.local.roster.is_some() && self.local.addresses.own().is_none();
+            if !may_have_moved && !self.has_moved() {
+                return Ok(());
+            }
+            let results = self.announce().await?;
+            let answers =
+                || results.iter().filter_map(|(at, it)| Some((at, &it.as_ref().ok()?.callee)));
+            let group = self.local.identity.group;
+            // The list of a replica is not the application's choice, and may briefly have addresses
+            // of other services.
+            if self.local.roster.is_some() || answers().any(|(_, node)| node.is_in(group)) {
+                return Ok(());
+            }
+            let Some((at, _)) = answers().find(|(at, _)| self.seeds.contains(at)) else {
+                return Ok(());
+            };
+            let detail = format!(
+                "{at} is a member of another group than this data folder: start this node with its own folder, or with the \
+                 addresses of the folder's group"
+            );
+            Err(Reason::FoundersDiffer { detail }.into())
+        })
     }
 
     /// Announces this member until the committed membership has its address. Also announces it while it knows no
     /// leader, because the others may have an address for it that its own log lacks.
-    #[boxed]
-    pub(crate) async fn run(mut self) {
-        let timing = self.local.timing;
-        let mut next_without_leader = Instant::now() + timing.patience();
-        loop {
-            if self.local.leader.current().leader.is_some() {
+    pub(crate) fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let timing = self.local.timing;
+            let mut next_without_leader = Instant::now() + timing.patience();
+            loop {
+                if self.local.leader.current().leader.is_some() {
+                    next_without_leader = Instant::now() + timing.patience();
+                }
+                if !self.has_moved() && Instant::now() < next_without_leader {
+                    // Close the connections.
+                    self.locator.ask(vec![], &mut |_| false).await;
+                    self.local.cadence.next(timing.election_max()).await;
+                    continue;
+                }
+                if let Err(error) = self.announce().await {
+                    self.local.state.end_with(Fault::from_reason(error.reason().clone()));
+                    return;
+                }
                 next_without_leader = Instant::now() + timing.patience();
+                sleep(timing.heartbeat).await;
             }
-            if !self.has_moved() && Instant::now() < next_without_leader {
-                // Close the connections.
-                self.locator.ask(vec![], &mut |_| false).await;
-                self.local.cadence.next(timing.election_max()).await;
-                continue;
-            }
-            if let Err(error) = self.announce().await {
-                self.local.state.end_with(Fault::from_reason(error.reason().clone()));
-                return;
-            }
-            next_without_leader = Instant::now() + timing.patience();
-            sleep(timing.heartbeat).await;
-        }
+        })
     }
 
     /// Whether this member's address differs from the one in its newest or in its committed membership.
@@ -134,26 +140,27 @@ fn own_change(local: &LocalMember, members: &Membership) -> Option<Peer> {
 
 /// Keeps the address table in step with the membership. On the leader, also commits announced addresses, so that
 /// remote clients and restarted members know them.
-#[boxed]
-pub(crate) async fn record_addresses(local: Arc<LocalMember>) {
-    let timing = local.timing;
-    let (mut membership, mut table) = (local.raft.server_metrics(), local.addresses.changes());
-    loop {
-        drop(membership.borrow_and_update());
-        local.addresses.follow(&local.membership(), timing.heartbeat * ANNOUNCED_HEARTBEATS);
-        table.mark_unchanged();
-        let is_pending = local.leader.current().is_me && commit_moves(&local).await;
-        let changed = async {
-            select_biased! {
-                changed = membership.changed().fuse() => changed.is_ok(),
-                _ = table.changed().fuse() => true,
+pub(crate) fn record_addresses(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let timing = local.timing;
+        let (mut membership, mut table) = (local.raft.server_metrics(), local.addresses.changes());
+        loop {
+            drop(membership.borrow_and_update());
+            local.addresses.follow(&local.membership(), timing.heartbeat * ANNOUNCED_HEARTBEATS);
+            table.mark_unchanged();
+            let is_pending = local.leader.current().is_me && commit_moves(&local).await;
+            let changed = async {
+                select_biased! {
+                    changed = membership.changed().fuse() => changed.is_ok(),
+                    _ = table.changed().fuse() => true,
+                }
+            };
+            let pause = if is_pending { timing.heartbeat / 4 } else { timing.election_max() };
+            if timeout_at(local.cadence.next_at(pause), changed).await == Ok(false) {
+                return;
             }
-        };
-        let pause = if is_pending { timing.heartbeat / 4 } else { timing.election_max() };
-        if timeout_at(local.cadence.next_at(pause), changed).await == Ok(false) {
-            return;
         }
-    }
+    })
 }
 
 /// Proposes the new addresses of the members that answer there. Returns whether any member has a new address.

@@ -3,7 +3,6 @@
 use super::plan::{SILENT_HEARTBEATS, Seat, Situation, Step};
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
@@ -16,6 +15,7 @@ use crate::member::roster::place::Place;
 use crate::raft::Types;
 use crate::telemetry::meters::names::Count;
 use crate::types::{AutopilotStatus, GroupEvent};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::BTreeSet;
@@ -27,44 +27,49 @@ use tokio::time::{Instant, sleep, timeout};
 const BUSY_PLANS: u32 = 10;
 
 /// Changes the members while this member leads.
-#[boxed]
-pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Roster>) {
-    let (timing, mut leadership) = (context.timing, context.leader.changes());
-    let mut failing = LoggedCondition::new(timing.patience());
-    while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
-        note_longest_session(&context, &roster);
-        let metrics = metrics(&context.raft);
-        let situation = situation(&context, &roster, &metrics);
-        let is_busy = situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
-        let pause = if is_busy { timing.heartbeat / BUSY_PLANS } else { timing.heartbeat };
-        let Some((step, why)) = situation.next_step() else {
-            failing.ends();
-            select_biased! {
-                () = roster.reported.notified().fuse() => {}
-                () = context.cadence.next(pause).fuse() => {}
-            }
-            continue;
-        };
-        point(Point::AutopilotSteps);
-        let (node, limit) = (context.identity.node, timing.patience() * 2);
-        let taken = timeout(limit, take(&context, &metrics, step.clone())).await;
-        match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {
-            Ok(()) => {
-                note_step(&roster, &situation, &step);
-                let decision = format!("the leader {why}");
-                tracing::info!(node, "{decision}");
-                context.state.meters.count(Count::Decisions, 1);
-                context.observation.events.push(GroupEvent::Decided { decision });
+pub(crate) fn manage_members(
+    context: Arc<MemberContext>,
+    roster: Arc<Roster>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (timing, mut leadership) = (context.timing, context.leader.changes());
+        let mut failing = LoggedCondition::new(timing.patience());
+        while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
+            note_longest_session(&context, &roster);
+            let metrics = metrics(&context.raft);
+            let situation = situation(&context, &roster, &metrics);
+            let is_busy =
+                situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
+            let pause = if is_busy { timing.heartbeat / BUSY_PLANS } else { timing.heartbeat };
+            let Some((step, why)) = situation.next_step() else {
                 failing.ends();
-            }
-            Err(error) => {
-                if failing.holds().is_some() {
-                    tracing::warn!(node, %error, "a change fails, and is tried again: the leader {why}");
+                select_biased! {
+                    () = roster.reported.notified().fuse() => {}
+                    () = context.cadence.next(pause).fuse() => {}
                 }
-                sleep(timing.heartbeat / BUSY_PLANS).await;
+                continue;
+            };
+            point(Point::AutopilotSteps);
+            let (node, limit) = (context.identity.node, timing.patience() * 2);
+            let taken = timeout(limit, take(&context, &metrics, step.clone())).await;
+            match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {
+                Ok(()) => {
+                    note_step(&roster, &situation, &step);
+                    let decision = format!("the leader {why}");
+                    tracing::info!(node, "{decision}");
+                    context.state.meters.count(Count::Decisions, 1);
+                    context.observation.events.push(GroupEvent::Decided { decision });
+                    failing.ends();
+                }
+                Err(error) => {
+                    if failing.holds().is_some() {
+                        tracing::warn!(node, %error, "a change fails, and is tried again: the leader {why}");
+                    }
+                    sleep(timing.heartbeat / BUSY_PLANS).await;
+                }
             }
         }
-    }
+    })
 }
 
 /// With an anchor: remembers a hand-over, and the removal of a lost replica without a replacement.
@@ -176,38 +181,42 @@ pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
 }
 
 /// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
-#[boxed]
-pub(crate) async fn answer_locate(
-    context: &MemberContext,
-    locate: &Locate,
-) -> Result<Response, Error> {
-    let mut located = context.locate(&locate.caller).await?;
-    if let Some(roster) = &context.roster {
-        note_longest_session(context, roster);
-        let nonces = nonces_to_show(context, roster, &locate.caller);
-        let has_read = |nonce| locate.caller.anchor().is_some_and(|it| it.nonces.contains(nonce));
-        let is_same_service = nonces.as_ref().is_none_or(|it| it.iter().any(has_read));
-        // If the policy was never changed, no administrator has switched authentication off.
-        if is_same_service && context.state.version().is_ok_and(|it| it.policy().revision() == 0) {
-            roster.learn_protection(&locate.caller);
-        }
-        located.callee = replica_presence(context);
-        let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
-        if let Some((report, nonces)) = report.zip(nonces) {
-            report.nonces = nonces;
-        }
-        roster.look_for_two_groups(&locate.caller);
-        if located.callee.leads() && located.founding.is_none() {
-            located.instruction = match is_same_service {
-                true => instruct(context, roster, &locate.caller),
-                false => Some(Instruction::Wait),
-            };
-            if let Some(report) = &mut located.callee.replica {
-                report.details.silent = roster.reports().silences().collect();
+pub(crate) fn answer_locate<'a>(
+    context: &'a MemberContext,
+    locate: &'a Locate,
+) -> BoxFuture<'a, Result<Response, Error>> {
+    Box::pin(async move {
+        let mut located = context.locate(&locate.caller).await?;
+        if let Some(roster) = &context.roster {
+            note_longest_session(context, roster);
+            let nonces = nonces_to_show(context, roster, &locate.caller);
+            let has_read =
+                |nonce| locate.caller.anchor().is_some_and(|it| it.nonces.contains(nonce));
+            let is_same_service = nonces.as_ref().is_none_or(|it| it.iter().any(has_read));
+            // If the policy was never changed, no administrator has switched authentication off.
+            if is_same_service
+                && context.state.version().is_ok_and(|it| it.policy().revision() == 0)
+            {
+                roster.learn_protection(&locate.caller);
+            }
+            located.callee = replica_presence(context);
+            let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
+            if let Some((report, nonces)) = report.zip(nonces) {
+                report.nonces = nonces;
+            }
+            roster.look_for_two_groups(&locate.caller);
+            if located.callee.leads() && located.founding.is_none() {
+                located.instruction = match is_same_service {
+                    true => instruct(context, roster, &locate.caller),
+                    false => Some(Instruction::Wait),
+                };
+                if let Some(report) = &mut located.callee.replica {
+                    report.details.silent = roster.reports().silences().collect();
+                }
             }
         }
-    }
-    Ok(Response::Located(Arc::new(located)))
+        Ok(Response::Located(Arc::new(located)))
+    })
 }
 
 /// The nonces with which `caller` can show that it reads this member's anchor, and no copy of it.

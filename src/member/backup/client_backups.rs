@@ -9,7 +9,7 @@
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::raft::state::running_backups::Reading;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ const IDLE_MAX: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 30 });
 
 /// The backups in progress, by the random id that the client has chosen.
 #[derive(Debug, Default)]
-pub(crate) struct ClientBackups(Mutex<BTreeMap<u64, Transfer>>);
+pub(crate) struct ClientBackups(Mutex<VecMap<u64, Transfer>>);
 
 #[derive(Debug)]
 struct Transfer {

@@ -2,7 +2,6 @@
 
 use crate::anchor::objects::AnchorError;
 use crate::api::locate::LastEntry;
-use crate::erased::boxed;
 use crate::error::Error;
 use crate::member::local_member::LocalMember;
 pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
@@ -10,6 +9,7 @@ use crate::mvcc::{BackupVerifier, LogPosition};
 use crate::raft::format::position;
 use crate::raft::{LogId, calls, run_blocking};
 use crate::types::BackupInfo;
+use futures::future::BoxFuture;
 
 impl LocalMember {
     /// The data after all entries that are committed now, and the last of those entries.
@@ -23,31 +23,33 @@ impl LocalMember {
     }
 
     /// The same as a backup of the group `origin`.
-    #[boxed]
-    pub(crate) async fn excerpt_for(
+    pub(crate) fn excerpt_for(
         &self,
         origin: BackupOrigin,
         bytes_max: usize,
         known_digest: Option<u128>,
-    ) -> Result<(LastEntry, Excerpt), Error> {
-        self.catch_up().await?;
-        let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
-        let last = last_entry(view.applied());
-        let sessions = self.sessions();
-        let read = move || {
-            view.excerpt(
-                &origin,
-                &ExcerptOptions { is_session: &sessions, bytes_max, known_digest },
-            )
-        };
-        Ok((last, run_blocking(read).await??))
+    ) -> BoxFuture<'_, Result<(LastEntry, Excerpt), Error>> {
+        Box::pin(async move {
+            self.catch_up().await?;
+            let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
+            let last = last_entry(view.applied());
+            let sessions = self.sessions();
+            let read = move || {
+                view.excerpt(
+                    &origin,
+                    &ExcerptOptions { is_session: &sessions, bytes_max, known_digest },
+                )
+            };
+            Ok((last, run_blocking(read).await??))
+        })
     }
 
     /// Whether this member has `entry`. `None` if the member has failed.
-    #[boxed]
-    pub(crate) async fn has_entry(&self, entry: LastEntry) -> Option<bool> {
-        let in_log = calls::log_id_at(&self.raft, entry.index).await.ok()?;
-        Some(has_entry(entry, in_log, self.state.version().ok()?.applied()))
+    pub(crate) fn has_entry(&self, entry: LastEntry) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async move {
+            let in_log = calls::log_id_at(&self.raft, entry.index).await.ok()?;
+            Some(has_entry(entry, in_log, self.state.version().ok()?.applied()))
+        })
     }
 }
 

@@ -14,7 +14,6 @@
 //! incomplete folder, but the restore can be repeated in it.
 
 use crate::api::founding::REVISION_BUMP;
-use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::member::local_member::LocalMember;
@@ -24,6 +23,7 @@ use crate::mvcc::{
 use crate::raft::state::running_backups::Reading;
 use crate::types::{BackupInfo, Restored};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Take};
 use std::path::Path;
@@ -42,13 +42,14 @@ impl LocalMember {
     ///
     /// # Cancel safety
     /// If the future is dropped, no backup was begun.
-    #[boxed]
-    pub(crate) async fn backup(&self) -> Result<Arc<Reading>, Error> {
-        let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
-        let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
-        let reader = BackupReader::new(view, &origin)?;
-        let file_max = self.state.file_max(&reader.store())?;
-        Ok(self.state.backups.begin(reader, file_max))
+    pub(crate) fn backup(&self) -> BoxFuture<'_, Result<Arc<Reading>, Error>> {
+        Box::pin(async move {
+            let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
+            let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
+            let reader = BackupReader::new(view, &origin)?;
+            let file_max = self.state.file_max(&reader.store())?;
+            Ok(self.state.backups.begin(reader, file_max))
+        })
     }
 
     /// Reads the next chunk of a backup, or its summary after the last chunk. Blocks.

@@ -20,11 +20,11 @@
 
 use crate::api::{Call, Join, Request, Response};
 use crate::codec;
-use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::raft::identity::{BootstrapRecord, FOUNDERS_MAX, Joined};
 use crate::wire::{Endpoint, RpcClient, Security};
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -35,65 +35,69 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
-#[boxed]
-pub(crate) async fn ask(
-    seeds: &[String],
-    join: &Join,
-    security: &Security,
+pub(crate) fn ask<'a>(
+    seeds: &'a [String],
+    join: &'a Join,
+    security: &'a Security,
     limit: Duration,
-    awaited: &Awaited,
-) -> Result<Joined, Error> {
-    let new_client = |seed: &String| {
-        RpcClient::new(seed.clone(), Endpoint::client(), security.clone(), Handle::current())
-    };
-    let mut clients: Vec<RpcClient> = seeds.iter().map(new_client).collect();
-    let started = Instant::now();
-    let mut is_logged = false;
-    let admission = format!("the leader of the group at {} to add this node", seeds.join(", "));
-    awaited.set(format!("{admission}: the seeds have not answered yet. {IF_NO_MAJORITY}"));
-    loop {
-        let (mut unanswered, mut unreached) = (Vec::new(), None);
-        for (seed, client) in seeds.iter().zip(&mut clients) {
-            let request = Request::Join { join: join.clone(), forwarded: false };
-            let answer = client.call(Call { request, timeout: ASK_TIMEOUT }).await;
-            // The seed judges this node's certificate once for each connection, and may learn its name later.
-            if answer.as_ref().is_err_and(|it| matches!(it.reason(), Reason::Untrusted { .. })) {
-                *client = new_client(seed);
-            }
-            match answer.and_then(|answer| read(answer, join)) {
-                Ok(joined) => return Ok(joined),
-                Err(error) if is_refusal(&error) => return Err(error),
-                // The leader cannot connect to this node. Skip the other seeds, which would ask the same leader.
-                Err(error) if is_unreached(&error) => {
-                    unreached = Some(error);
-                    break;
+    awaited: &'a Awaited,
+) -> BoxFuture<'a, Result<Joined, Error>> {
+    Box::pin(async move {
+        let new_client = |seed: &String| {
+            RpcClient::new(seed.clone(), Endpoint::client(), security.clone(), Handle::current())
+        };
+        let mut clients: Vec<RpcClient> = seeds.iter().map(new_client).collect();
+        let started = Instant::now();
+        let mut is_logged = false;
+        let admission = format!("the leader of the group at {} to add this node", seeds.join(", "));
+        awaited.set(format!("{admission}: the seeds have not answered yet. {IF_NO_MAJORITY}"));
+        loop {
+            let (mut unanswered, mut unreached) = (Vec::new(), None);
+            for (seed, client) in seeds.iter().zip(&mut clients) {
+                let request = Request::Join { join: join.clone(), forwarded: false };
+                let answer = client.call(Call { request, timeout: ASK_TIMEOUT }).await;
+                // The seed judges this node's certificate once for each connection, and may learn
+                // its name later.
+                if answer.as_ref().is_err_and(|it| matches!(it.reason(), Reason::Untrusted { .. }))
+                {
+                    *client = new_client(seed);
                 }
-                Err(error) => unanswered.push(match error.reason() {
-                    Reason::Unreachable { detail } => detail.clone(),
-                    _ => format!("{seed}: {error}"),
-                }),
+                match answer.and_then(|answer| read(answer, join)) {
+                    Ok(joined) => return Ok(joined),
+                    Err(error) if is_refusal(&error) => return Err(error),
+                    // The leader cannot connect to this node. Skip the other seeds, which would ask
+                    // the same leader.
+                    Err(error) if is_unreached(&error) => {
+                        unreached = Some(error);
+                        break;
+                    }
+                    Err(error) => unanswered.push(match error.reason() {
+                        Reason::Unreachable { detail } => detail.clone(),
+                        _ => format!("{seed}: {error}"),
+                    }),
+                }
             }
-        }
-        if let Some(error) = &unreached
-            && !is_logged
-        {
-            tracing::warn!(%error, "the group cannot add this node yet; the node keeps asking");
-            is_logged = true;
-        }
-        if started.elapsed() > limit {
-            if let Some(error) = unreached {
-                return Err(error);
+            if let Some(error) = &unreached
+                && !is_logged
+            {
+                tracing::warn!(%error, "the group cannot add this node yet; the node keeps asking");
+                is_logged = true;
             }
-            let detail =
-                format!("no seed has answered the request to join: {}", unanswered.join("; "));
-            return Err(Reason::Unreachable { detail }.into());
+            if started.elapsed() > limit {
+                if let Some(error) = unreached {
+                    return Err(error);
+                }
+                let detail =
+                    format!("no seed has answered the request to join: {}", unanswered.join("; "));
+                return Err(Reason::Unreachable { detail }.into());
+            }
+            awaited.set(match unreached {
+                Some(error) => format!("{admission}: {error}"),
+                None => format!("{admission}: {}. {IF_NO_MAJORITY}", unanswered.join("; ")),
+            });
+            tokio::time::sleep(ASK_EVERY).await;
         }
-        awaited.set(match unreached {
-            Some(error) => format!("{admission}: {error}"),
-            None => format!("{admission}: {}. {IF_NO_MAJORITY}", unanswered.join("; ")),
-        });
-        tokio::time::sleep(ASK_EVERY).await;
-    }
+    })
 }
 
 /// Whether the group has refused this node permanently, so that a retry is useless. An error that concerns only one

@@ -32,7 +32,7 @@ pub(crate) use crate::mvcc::set_first_revision;
 
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
-use crate::erased::{Gather, boxed, join_all};
+use crate::erased::join_all;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
 use crate::poison::IgnorePoison;
@@ -41,10 +41,11 @@ use crate::raft::identity::{
     Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock,
 };
 use crate::raft::log::LogStore;
+use crate::vec_map::VecMap;
 use crate::wire::RpcClient;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -337,12 +338,16 @@ impl BootstrapState {
     }
 
     /// Founds a group of one.
-    #[boxed]
-    pub(crate) async fn found_alone(&self, log: &LogStore) -> Result<Identity, Error> {
-        self.consider(log, &[]).await?;
-        let identity = self.consider(log, &[]).await?;
-        identity.ok_or_else(|| {
-            Fault::assertion("the only founder must complete the bootstrap at once").into()
+    pub(crate) fn found_alone<'a>(
+        &'a self,
+        log: &'a LogStore,
+    ) -> BoxFuture<'a, Result<Identity, Error>> {
+        Box::pin(async move {
+            self.consider(log, &[]).await?;
+            let identity = self.consider(log, &[]).await?;
+            identity.ok_or_else(|| {
+                Fault::assertion("the only founder must complete the bootstrap at once").into()
+            })
         })
     }
 
@@ -386,44 +391,45 @@ impl BootstrapState {
 
     /// Runs the bootstrap: repeats the request to all other founders until this member has its identity. The first
     /// founder continues until all other founders hold the founding record.
-    #[boxed]
-    pub(crate) async fn found(
-        &self,
-        log: &LogStore,
-        clients: BTreeMap<String, RpcClient>,
+    pub(crate) fn found<'a>(
+        &'a self,
+        log: &'a LogStore,
+        clients: VecMap<String, RpcClient>,
         limit: Duration,
-        awaited: &Awaited,
-    ) -> Result<Identity, Error> {
-        let started = Instant::now();
-        self.founders.warn_of_loopback();
-        self.founders.warn_of_even_number();
-        let others = self.others().map(String::as_str).collect::<Vec<_>>().join(", ");
-        let describe = |why: &str| {
-            awaited.set(format!(
-                "the other founders at {others}: {why}. Start each of them, with the same list of founders"
-            ));
-        };
-        describe("they have not answered yet");
-        loop {
-            let answers = self.ask_all(&clients).await;
-            if let Some(identity) = self.consider(log, &answers).await? {
-                return Ok(identity);
+        awaited: &'a Awaited,
+    ) -> BoxFuture<'a, Result<Identity, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            self.founders.warn_of_loopback();
+            self.founders.warn_of_even_number();
+            let others = self.others().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let describe = |why: &str| {
+                awaited.set(format!(
+                    "the other founders at {others}: {why}. Start each of them, with the same list of founders"
+                ));
+            };
+            describe("they have not answered yet");
+            loop {
+                let answers = self.ask_all(&clients).await;
+                if let Some(identity) = self.consider(log, &answers).await? {
+                    return Ok(identity);
+                }
+                if let Some(conflict) = self.conflict.get() {
+                    return Err(conflict.clone());
+                }
+                let detail = self.why_not_founded(&answers);
+                if started.elapsed() > limit {
+                    return Err(Reason::Unreachable { detail }.into());
+                }
+                describe(&detail);
+                tokio::time::sleep(ASK_EVERY).await;
             }
-            if let Some(conflict) = self.conflict.get() {
-                return Err(conflict.clone());
-            }
-            let detail = self.why_not_founded(&answers);
-            if started.elapsed() > limit {
-                return Err(Reason::Unreachable { detail }.into());
-            }
-            describe(&detail);
-            tokio::time::sleep(ASK_EVERY).await;
-        }
+        })
     }
 
     async fn ask_all<'a>(
         &'a self,
-        clients: &'a BTreeMap<String, RpcClient>,
+        clients: &'a VecMap<String, RpcClient>,
     ) -> Vec<(&'a str, Result<BootstrapAnswer, Error>)> {
         let Founders { own, name, addresses, base, .. } = self.founders.clone();
         let ask = BootstrapRequest { own, name, addresses, base };
@@ -447,7 +453,7 @@ impl BootstrapState {
         answers: &[(&str, Result<BootstrapAnswer, Error>)],
     ) -> Result<Option<Identity>, Error> {
         let mut records = self.records();
-        let mut seen: BTreeMap<_, _> = [(records.incarnation, self.founders.own.as_str())].gather();
+        let mut seen = VecMap::from_iter([(records.incarnation, self.founders.own.as_str())]);
         for (address, answer) in answers {
             match answer {
                 Ok(BootstrapAnswer::Empty { name, addresses, incarnation, base }) => {

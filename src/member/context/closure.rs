@@ -2,9 +2,9 @@
 //! `requests::auth::protecting` lists the cases.
 
 use super::MemberContext;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::mvcc::PolicyState;
+use futures::future::BoxFuture;
 use std::sync::atomic::Ordering;
 use tokio::time::{Instant, timeout};
 
@@ -28,13 +28,18 @@ impl MemberContext {
 
     /// Like `catch_up_if_possible`. First waits for a group that is about to switch
     /// authentication on.
-    #[boxed]
-    pub(crate) async fn catch_up_with_policy(&self, deadline: Instant) -> Result<bool, Error> {
-        // Leave half of the time for the request, or for another member.
-        let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        let _ =
-            timeout(half, self.reached(|_| self.present_closure() != Some(Reason::Starting))).await;
-        self.catch_up_if_possible(deadline).await
+    pub(crate) fn catch_up_with_policy(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            // Leave half of the time for the request, or for another member.
+            let half = deadline.saturating_duration_since(Instant::now()) / 2;
+            let _ =
+                timeout(half, self.reached(|_| self.present_closure() != Some(Reason::Starting)))
+                    .await;
+            self.catch_up_if_possible(deadline).await
+        })
     }
 
     /// Whether the group is about to switch authentication on by itself.

@@ -14,9 +14,9 @@ use crate::mvcc::StoredUser;
 use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
 use crate::types::Secret;
+use crate::vec_map::VecMap;
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use ring::hmac;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(crate) struct Passwords {
     /// The key under which passwords are remembered.
     key: OnceLock<hmac::Key>,
     /// By user id; 0 for all unknown names.
-    users: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Attempts>>>>,
+    users: Mutex<VecMap<u64, Arc<tokio::sync::Mutex<Attempts>>>>,
 }
 
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Passwords {
         deadline: Instant,
     ) -> Result<Caller, Error> {
         let id = user.map_or(0, |user| user.id);
-        let attempts = Arc::clone(self.users.lock().ignore_poison().entry(id).or_default());
+        let attempts = Arc::clone(self.users.lock().ignore_poison().get_or_default(id));
         let key = hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()?);
         let key = self.key.get_or_init(|| key);
         let verify = async {

@@ -6,21 +6,21 @@ use crate::error::Error;
 use crate::poison::IgnorePoison;
 #[cfg(feature = "auth")]
 use crate::types::Secret;
+use crate::vec_map::VecSet;
 #[cfg(feature = "auth")]
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 /// The tokens that callers of this member have used since its last report.
 #[derive(Debug, Default)]
-pub(crate) struct UsedTokens(Mutex<BTreeSet<TokenDigest>>);
+pub(crate) struct UsedTokens(Mutex<VecSet<TokenDigest>>);
 
 impl UsedTokens {
     pub(crate) fn note(&self, digest: TokenDigest) {
         self.0.lock().ignore_poison().insert(digest);
     }
 
-    pub(crate) fn take(&self) -> BTreeSet<TokenDigest> {
+    pub(crate) fn take(&self) -> VecSet<TokenDigest> {
         std::mem::take(&mut *self.0.lock().ignore_poison())
     }
 }

@@ -19,7 +19,6 @@
 //! safe on any network: at worst it replaces a running leader, and no data is at risk.
 
 use crate::api::level::Levels;
-use crate::erased::boxed;
 use crate::error::Reason;
 use crate::fault::{Point, point};
 use crate::member::local_member::LocalMember;
@@ -28,6 +27,7 @@ use crate::raft::calls::{self, Trigger};
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::replication::process_exits::ProcessExits;
 use crate::wire::{identify, is_own_shortage};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
@@ -54,24 +54,29 @@ struct LostLeader {
 
 /// The background task that asks for votes after this member's start, and again whenever the leader
 /// is silent or unreachable.
-#[boxed]
-pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
-    let mut last: Option<LostLeader> = None;
-    loop {
-        let campaign = campaign(&local, last.map(|lost| lost.vote));
-        let lost = select_biased! {
-            lost = next_loss(&local, &exits, last).fuse() => lost,
-            never = campaign.then(|_| campaign_after_silences(&local)).fuse() => match never {},
-        };
-        let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
-        local.leader.note_unreachable(lost.vote.leader_id.term);
-        let _ =
-            timeout(local.timing.patience(), calls::disable_lease(&local.raft, lost.vote)).await;
-        point(Point::LeaderEnded);
-        if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
-            tracing::info!(node, member, "the leader is unreachable: this node starts an election");
+pub(crate) fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut last: Option<LostLeader> = None;
+        loop {
+            let campaign = campaign(&local, last.map(|lost| lost.vote));
+            let lost = select_biased! {
+                lost = next_loss(&local, &exits, last).fuse() => lost,
+                never = campaign.then(|_| campaign_after_silences(&local)).fuse() => match never {},
+            };
+            let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
+            local.leader.note_unreachable(lost.vote.leader_id.term);
+            let _ = timeout(local.timing.patience(), calls::disable_lease(&local.raft, lost.vote))
+                .await;
+            point(Point::LeaderEnded);
+            if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
+                tracing::info!(
+                    node,
+                    member,
+                    "the leader is unreachable: this node starts an election"
+                );
+            }
         }
-    }
+    })
 }
 
 /// Campaigns once each time that the leader's Raft lease ends without a message from it.

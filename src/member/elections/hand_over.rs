@@ -10,7 +10,6 @@
 //! successor still needs the votes of a majority.
 
 use crate::api::Response;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::member::admission::Admission;
@@ -18,6 +17,7 @@ use crate::member::local_member::LocalMember;
 use crate::raft::Types;
 use crate::raft::calls::{self, Trigger};
 use crate::types::NodeId;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 use std::collections::BTreeSet;
@@ -67,61 +67,69 @@ pub(crate) async fn begin(local: &LocalMember, successor: u64) -> bool {
 ///
 /// First refuses new writes, and waits for the running ones. An entry that is not committed before the hand-over would
 /// have an unknown outcome.
-#[boxed]
-pub(crate) async fn before_shutdown(local: &LocalMember, admission: &Admission) {
-    let limit = local.timing.patience();
-    admission.end(limit).await;
-    let mut leadership = local.leader.changes();
-    let until = Instant::now() + limit;
-    while local.leader.current().is_me && Instant::now() < until {
-        let metrics = metrics(local);
-        let voters = answering(local, &metrics, limit);
-        match voters.iter().find(|(_, matched)| *matched >= metrics.last_log_index) {
-            Some((successor, _)) => {
-                if begin(local, *successor).await {
-                    let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
+pub(crate) fn before_shutdown<'a>(
+    local: &'a LocalMember,
+    admission: &'a Admission,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let limit = local.timing.patience();
+        admission.end(limit).await;
+        let mut leadership = local.leader.changes();
+        let until = Instant::now() + limit;
+        while local.leader.current().is_me && Instant::now() < until {
+            let metrics = metrics(local);
+            let voters = answering(local, &metrics, limit);
+            match voters.iter().find(|(_, matched)| *matched >= metrics.last_log_index) {
+                Some((successor, _)) => {
+                    if begin(local, *successor).await {
+                        let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
+                    }
+                    return;
                 }
-                return;
+                None if voters.is_empty() => return,
+                None => sleep(local.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
             }
-            None if voters.is_empty() => return,
-            None => sleep(local.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
         }
-    }
+    })
 }
 
 /// Hands the leadership to the member `to`, and waits until that member leads. Call this only on the leader.
-#[boxed]
-pub(crate) async fn move_leader(local: &LocalMember, to: NodeId) -> Result<Response, Error> {
-    let (own, asked, successor) = (local.identity.node, Instant::now(), to.get());
-    if local.read_index.confirm().await?.node != own {
-        return Err(Reason::LeaderChanged.into());
-    }
-    if successor == own {
-        return Ok(Response::MoveLeader);
-    }
-    let members = local.membership();
-    if members.get_node(&successor).is_none() {
-        return Err(Reason::MemberNotFound { node: to }.into());
-    }
-    if members.get_joint_config().len() > 1 {
-        return Err(Reason::MembersAreChanging.into());
-    }
-    if !members.voter_ids().any(|voter| voter == successor) {
-        let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
-        return Err(Reason::BadMembers { detail }.into());
-    }
-    wait_for_successor(local, successor, asked).await?;
-    let mut leadership = local.leader.changes();
-    tracing::info!(node = own, successor, "handing the leadership over on request");
-    if !begin(local, successor).await {
-        return Err(local.stopped());
-    }
-    let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
-    match timeout(local.timing.patience(), replaced).await {
-        Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
-        // This error is retryable, so the request is sent again to the next leader.
-        _ => Err(Reason::LeaderChanged.into()),
-    }
+pub(crate) fn move_leader(
+    local: &LocalMember,
+    to: NodeId,
+) -> BoxFuture<'_, Result<Response, Error>> {
+    Box::pin(async move {
+        let (own, asked, successor) = (local.identity.node, Instant::now(), to.get());
+        if local.read_index.confirm().await?.node != own {
+            return Err(Reason::LeaderChanged.into());
+        }
+        if successor == own {
+            return Ok(Response::MoveLeader);
+        }
+        let members = local.membership();
+        if members.get_node(&successor).is_none() {
+            return Err(Reason::MemberNotFound { node: to }.into());
+        }
+        if members.get_joint_config().len() > 1 {
+            return Err(Reason::MembersAreChanging.into());
+        }
+        if !members.voter_ids().any(|voter| voter == successor) {
+            let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
+            return Err(Reason::BadMembers { detail }.into());
+        }
+        wait_for_successor(local, successor, asked).await?;
+        let mut leadership = local.leader.changes();
+        tracing::info!(node = own, successor, "handing the leadership over on request");
+        if !begin(local, successor).await {
+            return Err(local.stopped());
+        }
+        let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
+        match timeout(local.timing.patience(), replaced).await {
+            Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
+            // This error is retryable, so the request is sent again to the next leader.
+            _ => Err(Reason::LeaderChanged.into()),
+        }
+    })
 }
 
 /// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
@@ -166,41 +174,44 @@ pub(crate) struct StallGuard {
 
 impl StallGuard {
     /// Begins a hand-over if this leader's disk has stalled and a successor is ready. Call this once per heartbeat.
-    #[boxed]
-    pub(crate) async fn check(&mut self, local: &LocalMember) {
-        let heartbeat = local.timing.heartbeat;
-        let pause = heartbeat * DISK_PAUSE_HEARTBEATS;
-        let may_hand_over =
-            local.leader.current().is_me && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
-        let Some(lasted) = local.disk_stall().filter(|_| may_hand_over) else {
-            self.last_index = None;
-            return;
-        };
-        let metrics = metrics(local);
-        self.last_index = self.last_index.or(metrics.last_log_index);
-        let mut voters = answering(local, &metrics, heartbeat * 2);
-        voters.retain(|(_, matched)| *matched >= self.last_index);
-        // This member cannot vote for the successor, because it would have to write the vote to its stalled disk. So
-        // the other working voters must be a majority without it.
-        let has_enough = |all: &BTreeSet<u64>| {
-            voters.iter().filter(|(voter, _)| all.contains(voter)).count() * 2 > all.len()
-        };
-        let members = metrics.membership_config.membership();
-        let successor = voters.iter().max_by_key(|(_, matched)| *matched).map(|(voter, _)| *voter);
-        let Some(successor) =
-            successor.filter(|_| members.get_joint_config().iter().all(has_enough))
-        else {
-            return;
-        };
-        let node = local.identity.node;
-        tracing::warn!(
-            node,
-            successor,
-            ?lasted,
-            "the disk has stalled: handing the leadership over"
-        );
-        self.handed_over = Some(Instant::now());
-        // Limit the wait, so that a full queue in openraft does not block the monitor task, which calls this method.
-        let _ = timeout(heartbeat, begin(local, successor)).await;
+    pub(crate) fn check<'a>(&'a mut self, local: &'a LocalMember) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let heartbeat = local.timing.heartbeat;
+            let pause = heartbeat * DISK_PAUSE_HEARTBEATS;
+            let may_hand_over = local.leader.current().is_me
+                && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
+            let Some(lasted) = local.disk_stall().filter(|_| may_hand_over) else {
+                self.last_index = None;
+                return;
+            };
+            let metrics = metrics(local);
+            self.last_index = self.last_index.or(metrics.last_log_index);
+            let mut voters = answering(local, &metrics, heartbeat * 2);
+            voters.retain(|(_, matched)| *matched >= self.last_index);
+            // This member cannot vote for the successor, because it would have to write the vote to
+            // its stalled disk. So the other working voters must be a majority without it.
+            let has_enough = |all: &BTreeSet<u64>| {
+                voters.iter().filter(|(voter, _)| all.contains(voter)).count() * 2 > all.len()
+            };
+            let members = metrics.membership_config.membership();
+            let successor =
+                voters.iter().max_by_key(|(_, matched)| *matched).map(|(voter, _)| *voter);
+            let Some(successor) =
+                successor.filter(|_| members.get_joint_config().iter().all(has_enough))
+            else {
+                return;
+            };
+            let node = local.identity.node;
+            tracing::warn!(
+                node,
+                successor,
+                ?lasted,
+                "the disk has stalled: handing the leadership over"
+            );
+            self.handed_over = Some(Instant::now());
+            // Limit the wait, so that a full queue in openraft does not block the monitor task,
+            // which calls this method.
+            let _ = timeout(heartbeat, begin(local, successor)).await;
+        })
     }
 }

@@ -10,9 +10,9 @@
 //!        ╌╌╌╌╌ closed ╌╌╌╌╌╌▶        ╌╌ a grace later: EndSessions ╌╌╌╌▶         ends those that are still bound to it
 //! ```
 
-use crate::erased::boxed;
 use crate::poison::IgnorePoison;
 use crate::wire::SilentEnd;
+use futures::future::BoxFuture;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -82,22 +82,23 @@ impl ClientExits {
     ///
     /// # Cancel safety
     /// If the future is dropped, all closed connections stay in the queue.
-    #[boxed]
-    pub(crate) async fn closed_for(&self, grace: Duration, max: usize) -> Vec<u64> {
-        loop {
-            let first = self.closed().front().map(|(at, _)| *at + grace);
-            match first {
-                None => self.0.has_closed.notified().await,
-                Some(due) if due > Instant::now() => sleep_until(due).await,
-                Some(_) => {
-                    let mut closed = self.closed();
-                    let now = Instant::now();
-                    let due = closed.iter().take(max).take_while(|(at, _)| *at + grace <= now);
-                    let due = due.count();
-                    return closed.drain(..due).map(|(_, number)| number).collect();
+    pub(crate) fn closed_for(&self, grace: Duration, max: usize) -> BoxFuture<'_, Vec<u64>> {
+        Box::pin(async move {
+            loop {
+                let first = self.closed().front().map(|(at, _)| *at + grace);
+                match first {
+                    None => self.0.has_closed.notified().await,
+                    Some(due) if due > Instant::now() => sleep_until(due).await,
+                    Some(_) => {
+                        let mut closed = self.closed();
+                        let now = Instant::now();
+                        let due = closed.iter().take(max).take_while(|(at, _)| *at + grace <= now);
+                        let due = due.count();
+                        return closed.drain(..due).map(|(_, number)| number).collect();
+                    }
                 }
             }
-        }
+        })
     }
 }
 

@@ -18,18 +18,18 @@
 //!   local: if the leader's sidecar proxy is down, for example, all other members seem to refuse connections.
 
 use crate::api::member_leases::MemberLeases;
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::local_member::LocalMember;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::lessor::log_early_end;
 use crate::raft::replication::process_exits::ProcessExits;
+use crate::vec_map::VecMap;
 use crate::wire::refuses_connections;
+use futures::future::BoxFuture;
 use futures::future::select;
 use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,36 +39,37 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 const GRACE_HEARTBEATS: u32 = 2;
 
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
-#[boxed]
-pub(crate) async fn watch_exits(local: Arc<LocalMember>, exits: ProcessExits) {
-    let mut checks = Unordered::new();
-    // The members whose ports are being probed. The value is true if the member needs another probe after this one.
-    let mut checked = BTreeMap::<u64, bool>::new();
-    loop {
-        let one_ended = async {
-            match checks.next().await {
-                Some(member) => member,
-                None => pending().await,
-            }
-        };
-        select_biased! {
-            suspects = exits.suspects().fuse() => {
-                for member in suspects {
-                    match checked.entry(member) {
-                        Entry::Occupied(mut again) => drop(again.insert(true)),
-                        Entry::Vacant(first) => {
-                            first.insert(false);
+pub(crate) fn watch_exits(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut checks = Unordered::new();
+        // The members whose ports are being probed. The value is true if the member needs another
+        // probe after this one.
+        let mut checked = VecMap::<u64, bool>::new();
+        loop {
+            let one_ended = async {
+                match checks.next().await {
+                    Some(member) => member,
+                    None => pending().await,
+                }
+            };
+            select_biased! {
+                suspects = exits.suspects().fuse() => {
+                    for member in suspects {
+                        if let Some(again) = checked.get_mut(&member) {
+                            *again = true;
+                        } else {
+                            checked.insert(member, false);
                             checks.push(check(&local, &exits, member));
                         }
                     }
                 }
+                member = one_ended.fuse() => match checked.insert(member, false) {
+                    Some(true) => checks.push(check(&local, &exits, member)),
+                    _ => drop(checked.remove(&member)),
+                },
             }
-            member = one_ended.fuse() => match checked.insert(member, false) {
-                Some(true) => checks.push(check(&local, &exits, member)),
-                _ => drop(checked.remove(&member)),
-            },
         }
-    }
+    })
 }
 
 /// Probes the port of `member` to see whether its process has ended. Returns `member`.
@@ -98,45 +99,47 @@ async fn refuses(local: &LocalMember, member: u64) -> bool {
 }
 
 /// Ends the sessions of processes that have ended, while this member leads.
-#[boxed]
-pub(crate) async fn end_sessions(local: Arc<LocalMember>, exits: ProcessExits) {
-    let (mut ended, mut leadership) = (exits.ended(), local.leader.changes());
-    let heartbeat = local.timing.heartbeat;
-    let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
-    let mut led = LedSince::default();
-    // The members whose sessions were ended in this term, each with the time at which its exit was detected.
-    let mut done = BTreeMap::new();
-    loop {
-        let (leader, all) =
-            (leadership.borrow_and_update().clone(), ended.borrow_and_update().clone());
-        if led.update(&leader) {
-            done.clear();
-        }
-        done.retain(|member, since| all.get(member) == Some(since));
-        let mut next = None;
-        for (member, since) in all {
-            let Some((_, elected)) = led.0 else { break };
-            let due = since.max(elected) + grace;
-            if done.contains_key(&member) {
-                continue;
+pub(crate) fn end_sessions(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut ended, mut leadership) = (exits.ended(), local.leader.changes());
+        let heartbeat = local.timing.heartbeat;
+        let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
+        let mut led = LedSince::default();
+        // The members whose sessions were ended in this term, each with the time at which its exit
+        // was detected.
+        let mut done = VecMap::new();
+        loop {
+            let (leader, all) =
+                (leadership.borrow_and_update().clone(), ended.borrow_and_update().clone());
+            if led.update(&leader) {
+                done.clear();
             }
-            if due <= Instant::now()
-                && end_sessions_of(&local, &exits, leader.term, member, since).await
-            {
-                done.insert(member, since);
-                continue;
+            done.retain(|member, since| all.get(member) == Some(since));
+            let mut next = None;
+            for (member, since) in all {
+                let Some((_, elected)) = led.0 else { break };
+                let due = since.max(elected) + grace;
+                if done.contains_key(&member) {
+                    continue;
+                }
+                if due <= Instant::now()
+                    && end_sessions_of(&local, &exits, leader.term, member, since).await
+                {
+                    done.insert(member, since);
+                    continue;
+                }
+                let again = due.max(Instant::now() + heartbeat / 4);
+                next = Some(next.map_or(again, |next: Instant| next.min(again)));
             }
-            let again = due.max(Instant::now() + heartbeat / 4);
-            next = Some(next.map_or(again, |next: Instant| next.min(again)));
+            let changed = async {
+                let _ = select(pin!(ended.changed()), pin!(leadership.changed())).await;
+            };
+            match next {
+                Some(next) => drop(timeout_at(next, changed).await),
+                None => changed.await,
+            }
         }
-        let changed = async {
-            let _ = select(pin!(ended.changed()), pin!(leadership.changed())).await;
-        };
-        match next {
-            Some(next) => drop(timeout_at(next, changed).await),
-            None => changed.await,
-        }
-    }
+    })
 }
 
 /// Ends the sessions of a member. Returns `false` if that member gives a sign of life, if no majority answers, or if

@@ -25,7 +25,7 @@
 //! - A member that differs fails like any faulty member: it stops applying entries, refuses reads, and leaves Raft.
 
 use super::repair::DistrustReason;
-use crate::erased::{Gather, boxed, join_all};
+use crate::erased::join_all;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
@@ -36,9 +36,11 @@ use crate::raft::replication::refusals::Refusals;
 use crate::raft::state::hash_checkpoints::{HashReport, Verdict, judge};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::telemetry::meters::names::Labelled;
+use crate::vec_map::VecMap;
 use crate::wire::PeerClient;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
@@ -88,49 +90,55 @@ impl Comparison {
 }
 
 /// The background task that compares this member's state with the others.
-#[boxed]
-pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log: ConnectionLog) {
-    let local = &comparison.local;
-    let mut peers = Peers { clients: BTreeMap::new(), refusals, log };
-    let mut quotas = BTreeMap::new();
-    loop {
-        // Sleep for a random time, so that the members do not all ask for hashes at once.
-        let time = local.timing.heartbeat * EVERY_HEARTBEATS;
-        tokio::time::sleep(time / 2 + random_part_of(time)).await;
-        local.state.repair_sources.drop_idle();
-        local.state.backups.drop_too_large();
-        let membership = local.membership();
-        let reports = peers.ask(local, &membership).await;
-        if note_quotas(comparison.quota.0, &reports, &mut quotas) {
-            let (node, quota) = (local.identity.node, comparison.quota.0);
-            tracing::warn!(
-                node,
-                quota,
-                others = ?quotas,
-                "members have different quotas: the quota of the current leader applies"
-            );
+pub(crate) fn compare(
+    comparison: Arc<Comparison>,
+    refusals: Refusals,
+    log: ConnectionLog,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let local = &comparison.local;
+        let mut peers = Peers { clients: VecMap::new(), refusals, log };
+        let mut quotas = VecMap::new();
+        loop {
+            // Sleep for a random time, so that the members do not all ask for hashes at once.
+            let time = local.timing.heartbeat * EVERY_HEARTBEATS;
+            tokio::time::sleep(time / 2 + random_part_of(time)).await;
+            local.state.repair_sources.drop_idle();
+            local.state.backups.drop_too_large();
+            let membership = local.membership();
+            let reports = peers.ask(local, &membership).await;
+            if note_quotas(comparison.quota.0, &reports, &mut quotas) {
+                let (node, quota) = (local.identity.node, comparison.quota.0);
+                tracing::warn!(
+                    node,
+                    quota,
+                    others = ?quotas,
+                    "members have different quotas: the quota of the current leader applies"
+                );
+            }
+            quotas.retain(|node, _| membership.get_node(node).is_some());
+            comparison.quotas_differ.store(!quotas.is_empty(), Ordering::Relaxed);
+            // Take this member's report after the others have answered. This member may have
+            // applied more entries meanwhile, and so has more checkpoint indexes in common with
+            // them.
+            let own = comparison.report();
+            let voters: BTreeSet<u64> = membership.voter_ids().collect();
+            let verdict = judge(local.identity.node, &voters, &own, &reports);
+            if let Verdict::OwnFault { index, own, others } = verdict {
+                isolate(local, &membership, Reason::StateDiffers { index, own, others }).await;
+                return;
+            }
+            tell(&comparison, verdict);
         }
-        quotas.retain(|node, _| membership.get_node(node).is_some());
-        comparison.quotas_differ.store(!quotas.is_empty(), Ordering::Relaxed);
-        // Take this member's report after the others have answered. This member may have applied more entries
-        // meanwhile, and so has more checkpoint indexes in common with them.
-        let own = comparison.report();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let verdict = judge(local.identity.node, &voters, &own, &reports);
-        if let Verdict::OwnFault { index, own, others } = verdict {
-            isolate(local, &membership, Reason::StateDiffers { index, own, others }).await;
-            return;
-        }
-        tell(&comparison, verdict);
-    }
+    })
 }
 
 /// Updates `different`, which holds the storage quota of each member whose quota is not `own`. Returns true if the map
 /// has changed and is not empty. A member that does not answer keeps its entry.
 fn note_quotas(
     own: u64,
-    reports: &BTreeMap<u64, HashReport>,
-    different: &mut BTreeMap<u64, u64>,
+    reports: &VecMap<u64, HashReport>,
+    different: &mut VecMap<u64, u64>,
 ) -> bool {
     let before = different.clone();
     for (node, quota) in reports.iter().filter_map(|(node, report)| Some((*node, report.quota?))) {
@@ -154,15 +162,17 @@ async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
 
 /// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
 /// Returns whether the next start will repair the state.
-#[boxed]
-pub(crate) async fn mark_damaged(local: &LocalMember) -> bool {
-    if !local.state.check().is_err_and(|fault| fault.is_of_tables()) {
-        return false;
-    }
-    let membership = local.membership();
-    // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
-    let is_alone = membership.voter_ids().all(|node| node == local.identity.node);
-    !is_alone && mark(local, DistrustReason::IsDamaged, &membership).await
+pub(crate) fn mark_damaged(local: &LocalMember) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        if !local.state.check().is_err_and(|fault| fault.is_of_tables()) {
+            return false;
+        }
+        let membership = local.membership();
+        // A repair needs another member that has the state. Count only voters, because a learner
+        // may not have it yet.
+        let is_alone = membership.voter_ids().all(|node| node == local.identity.node);
+        !is_alone && mark(local, DistrustReason::IsDamaged, &membership).await
+    })
 }
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
@@ -206,7 +216,7 @@ fn tell(comparison: &Comparison, verdict: Verdict) {
 
 /// The connections to the other members.
 struct Peers {
-    clients: BTreeMap<u64, (Peer, PeerClient)>,
+    clients: VecMap<u64, (Peer, PeerClient)>,
     refusals: Refusals,
     log: ConnectionLog,
 }
@@ -217,7 +227,7 @@ impl Peers {
         &mut self,
         local: &LocalMember,
         membership: &Membership,
-    ) -> BTreeMap<u64, HashReport> {
+    ) -> VecMap<u64, HashReport> {
         self.follow(local, membership);
         let patience = local.timing.election_max();
         let (refusals, log) = (&self.refusals, &self.log);
@@ -236,18 +246,16 @@ impl Peers {
             log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))
         });
-        join_all(asked).await.into_iter().flatten().gather()
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Keeps one connection for each other member in `membership`, and drops all other connections.
     fn follow(&mut self, local: &LocalMember, membership: &Membership) {
         let others = membership.nodes().filter(|(node, _)| **node != local.identity.node);
-        let others: BTreeMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).gather();
+        let others: VecMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).collect();
         self.clients.retain(|node, (peer, _)| others.get(node).is_some_and(|now| *now == peer));
         for (node, peer) in others {
-            self.clients
-                .entry(node)
-                .or_insert_with(|| (peer.clone(), local.peer_client(node, peer)));
+            self.clients.get_or_insert_with(node, || (peer.clone(), local.peer_client(node, peer)));
         }
     }
 }
@@ -258,11 +266,11 @@ mod tests {
 
     #[test]
     fn other_members_with_different_quotas_are_reported_only_when_a_quota_changes() {
-        let said = |quotas: &[(u64, Option<u64>)]| -> BTreeMap<u64, HashReport> {
+        let said = |quotas: &[(u64, Option<u64>)]| -> VecMap<u64, HashReport> {
             let report = |quota| HashReport { format: 1, checkpoints: Vec::new(), quota };
             quotas.iter().map(|(node, quota)| (*node, report(*quota))).collect()
         };
-        let mut different = BTreeMap::new();
+        let mut different = VecMap::new();
         let mut round = |quotas: &[(u64, Option<u64>)]| {
             let is_news = note_quotas(8, &said(quotas), &mut different);
             (is_news, different.len())

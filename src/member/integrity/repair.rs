@@ -52,7 +52,7 @@
 
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, boxed, join_all, sort_by_key};
+use crate::erased::{Gather, join_all, sort_by_key};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::Awaited;
@@ -68,6 +68,7 @@ use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::{EntryPayload, LogId, Membership, Peer, Vote, run_blocking};
 use crate::wire::{Endpoint, PeerClient, PeerKind, RpcClient, Security};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -127,24 +128,25 @@ const CLOSING: Duration = Duration::from_secs(5);
 ///
 /// A repair helps only if the damage is in the tables and the log could be read. A member that has lost its log has
 /// forgotten its vote and the entries that it acknowledged, and must not continue with the state of another member.
-#[boxed]
-pub(crate) async fn distrust_damaged(
-    folder: &Path,
+pub(crate) fn distrust_damaged<'a>(
+    folder: &'a Path,
     map_bytes: usize,
-    log: &LogStore,
+    log: &'a LogStore,
     fault: Fault,
-) -> Error {
-    if !fault.is_of_tables() || log.is_pristine() {
-        return fault.into();
-    }
-    match mark_damaged(folder, map_bytes, log).await {
-        Ok(true) => with_repair_advice(&fault.into()),
-        Ok(false) => fault.into(),
-        Err(unmarked) => {
-            tracing::error!(error = %unmarked, "the state is damaged, and could not be marked for a repair");
-            fault.into()
+) -> BoxFuture<'a, Error> {
+    Box::pin(async move {
+        if !fault.is_of_tables() || log.is_pristine() {
+            return fault.into();
         }
-    }
+        match mark_damaged(folder, map_bytes, log).await {
+            Ok(true) => with_repair_advice(&fault.into()),
+            Ok(false) => fault.into(),
+            Err(unmarked) => {
+                tracing::error!(error = %unmarked, "the state is damaged, and could not be marked for a repair");
+                fault.into()
+            }
+        }
+    })
 }
 
 async fn mark_damaged(folder: &Path, map_bytes: usize, log: &LogStore) -> Result<bool, Fault> {

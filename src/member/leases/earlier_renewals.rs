@@ -18,10 +18,11 @@
 
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
+use futures::future::BoxFuture;
 use futures::stream::StreamExt;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -32,14 +33,15 @@ pub(super) const ELECTION_HEARTBEATS: u32 = 15;
 
 /// Moves the deadlines of sessions earlier, to one time to live after the last moment at which an earlier leader could
 /// have renewed them. Call this only after a quorum has confirmed this member as the leader of `term`.
-#[boxed]
-pub(super) async fn shorten_sessions(local: &LocalMember, term: u64) {
-    let unrenewed_for = match unrenewed_for(local, term).await {
-        _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
-        outage if outage > local.timing.heartbeat * ELECTION_HEARTBEATS => return,
-        election => election,
-    };
-    local.state.lessor.shorten_sessions(term, unrenewed_for, local.sessions());
+pub(super) fn shorten_sessions(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let unrenewed_for = match unrenewed_for(local, term).await {
+            _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
+            outage if outage > local.timing.heartbeat * ELECTION_HEARTBEATS => return,
+            election => election,
+        };
+        local.state.lessor.shorten_sessions(term, unrenewed_for, local.sessions());
+    })
 }
 
 /// Returns for how long no leader of a term before `term` can have renewed a lease. Asks the other voters, and waits

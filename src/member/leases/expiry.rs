@@ -15,10 +15,10 @@
 use super::earlier_renewals::shorten_sessions;
 use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
 use crate::api::{Call, Command, Request};
-use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::local_member::LocalMember;
 use crate::types::LeaseId;
+use futures::future::BoxFuture;
 use futures::future::{join3, select};
 use openraft::async_runtime::WatchReceiver;
 use std::pin::pin;
@@ -28,31 +28,33 @@ use tokio::time::{sleep, timeout};
 
 /// Starts tracking the deadlines of leases when a quorum has confirmed this member as the leader. Drops the deadlines
 /// when this member stops leading.
-#[boxed]
-pub(crate) async fn manage_leases(local: Arc<LocalMember>) {
-    let (mut leadership, mut led) = (local.leader.changes(), None);
-    loop {
-        let now = leadership.borrow_and_update().clone();
-        if now.is_me
-            && (led != Some(now.term) || wait_for_own_ticks(&local, now.term).await)
-            && begin_lease_term(&local, now.term).await
-        {
-            led = Some(now.term);
-            let ended = async { drop(leadership.wait_for(|it| !it.has_lasted_since(&now)).await) };
-            let leads = join3(
-                run_lease_clock(&local, now.term),
-                shorten_sessions(&local, now.term),
-                log_deadlines(&local, now.term),
-            );
-            select(pin!(ended), pin!(leads)).await;
-            local.state.lessor.end();
-            continue;
+pub(crate) fn manage_leases(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut leadership, mut led) = (local.leader.changes(), None);
+        loop {
+            let now = leadership.borrow_and_update().clone();
+            if now.is_me
+                && (led != Some(now.term) || wait_for_own_ticks(&local, now.term).await)
+                && begin_lease_term(&local, now.term).await
+            {
+                led = Some(now.term);
+                let ended =
+                    async { drop(leadership.wait_for(|it| !it.has_lasted_since(&now)).await) };
+                let leads = join3(
+                    run_lease_clock(&local, now.term),
+                    shorten_sessions(&local, now.term),
+                    log_deadlines(&local, now.term),
+                );
+                select(pin!(ended), pin!(leads)).await;
+                local.state.lessor.end();
+                continue;
+            }
+            let pause = if now.is_me { local.timing.heartbeat } else { Duration::from_secs(3600) };
+            if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
+                return;
+            }
         }
-        let pause = if now.is_me { local.timing.heartbeat } else { Duration::from_secs(3600) };
-        if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
-            return;
-        }
-    }
+    })
 }
 
 /// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to `state.lessor`, which
@@ -103,21 +105,22 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
 }
 
 /// The background task that proposes an `Expire` command for the leases whose deadlines have passed.
-#[boxed]
-pub(crate) async fn expire(local: Arc<LocalMember>) {
-    loop {
-        let (deciding_term, leases) = local.state.lessor.due().await;
-        point(Point::LeaseDue);
-        let command = Command::Expire { deciding_term, leases: leases.clone() };
-        let is_done = apply(&local, command).await;
-        point(Point::LeaseExpired);
-        if !is_done && bug(Bug::ExpireOutlivesTerm) {
-            expire_on_next_leader(&local, deciding_term, &leases).await;
+pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            let (deciding_term, leases) = local.state.lessor.due().await;
+            point(Point::LeaseDue);
+            let command = Command::Expire { deciding_term, leases: leases.clone() };
+            let is_done = apply(&local, command).await;
+            point(Point::LeaseExpired);
+            if !is_done && bug(Bug::ExpireOutlivesTerm) {
+                expire_on_next_leader(&local, deciding_term, &leases).await;
+            }
+            // Retry even after success: a lease with many keys needs several commands.
+            let pause = if is_done { Duration::ZERO } else { local.timing.heartbeat };
+            local.state.lessor.retry(deciding_term, &leases, pause);
         }
-        // Retry even after success: a lease with many keys needs several commands.
-        let pause = if is_done { Duration::ZERO } else { local.timing.heartbeat };
-        local.state.lessor.retry(deciding_term, &leases, pause);
-    }
+    })
 }
 
 /// Only for the injected bug [`Bug::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.

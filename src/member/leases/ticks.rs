@@ -3,37 +3,39 @@
 use super::earlier_renewals::ELECTION_HEARTBEATS;
 use crate::api::level::Level;
 use crate::api::{Command, Proposal};
-use crate::erased::boxed;
 use crate::member::local_member::LocalMember;
 use crate::raft::calls;
 use crate::raft::lessor::Interregnum;
+use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 /// Proposes the ticks of the leader of `term`. Returns if this member no longer tracks the leases of that term.
-#[boxed]
-pub(super) async fn log_deadlines(local: &LocalMember, term: u64) {
-    while local.level.current() < Level::LEASE_TICKS {
-        sleep(local.timing.heartbeat).await;
-    }
-    let lessor = &local.state.lessor;
-    while lessor.tick_is_due(term).await {
-        let Some(tick) = lessor.tick(term, local.sessions()) else { continue };
-        let is_applied = apply(local, Command::LeaseTick(tick.clone())).await;
-        lessor.settle(&tick, is_applied);
-        if !is_applied {
+pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        while local.level.current() < Level::LEASE_TICKS {
             sleep(local.timing.heartbeat).await;
         }
-    }
+        let lessor = &local.state.lessor;
+        while lessor.tick_is_due(term).await {
+            let Some(tick) = lessor.tick(term, local.sessions()) else { continue };
+            let is_applied = apply(local, Command::LeaseTick(tick.clone())).await;
+            lessor.settle(&tick, is_applied);
+            if !is_applied {
+                sleep(local.timing.heartbeat).await;
+            }
+        }
+    })
 }
 
 /// Waits until all ticks that this member has proposed in `term` are applied. Returns whether that is certain.
 ///
 /// A leader can lose and regain its majority within a term, and then loads the leases again. If a tick from before took
 /// effect only afterwards, the leader would acknowledge renewals of a lease whose logged deadline it does not know.
-#[boxed]
-pub(super) async fn wait_for_own_ticks(local: &LocalMember, term: u64) -> bool {
-    let nothing = Command::Expire { deciding_term: term, leases: Vec::new() };
-    local.level.current() < Level::LEASE_TICKS || apply(local, nothing).await
+pub(super) fn wait_for_own_ticks(local: &LocalMember, term: u64) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let nothing = Command::Expire { deciding_term: term, leases: Vec::new() };
+        local.level.current() < Level::LEASE_TICKS || apply(local, nothing).await
+    })
 }
 
 /// What this member knows about the time before it became the leader of `term`.
@@ -44,9 +46,10 @@ pub(super) fn interregnum(local: &LocalMember, term: u64) -> Interregnum {
 }
 
 /// Proposes a command as the leader. Returns `true` if it has taken effect, and `false` if it has not or may have.
-#[boxed]
-pub(super) async fn apply(local: &LocalMember, command: Command) -> bool {
-    let proposed = calls::client_write(&local.raft, Proposal::from(command).into());
-    let answer = timeout(local.timing.patience(), proposed).await;
-    matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))))
+pub(super) fn apply(local: &LocalMember, command: Command) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let proposed = calls::client_write(&local.raft, Proposal::from(command).into());
+        let answer = timeout(local.timing.patience(), proposed).await;
+        matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))))
+    })
 }

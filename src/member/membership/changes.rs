@@ -25,7 +25,7 @@
 use super::reachable;
 use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
-use crate::erased::{Gather, boxed};
+use crate::erased::Gather;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
@@ -36,6 +36,7 @@ use crate::raft::identity::{BootstrapRecord, id_after};
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Membership, Peer, StoredMembership};
 use crate::types::{Member, NodeId};
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
@@ -93,29 +94,34 @@ pub(crate) fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembersh
 // ------------------------------------------------------------------------------------------------------------- joining
 
 /// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
-#[boxed]
-pub(crate) async fn admit(local: &LocalMember, join: &Join) -> Result<Response, Error> {
-    let founding = local.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
-    // A node of an older version sends the address as the application passed it, possibly with `http://`.
-    let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
-    check(&founding, local.timing, join)?;
-    // Apply all committed entries first. One of them may raise the group's format level (the version of its log and
-    // message formats), which the joining node has to support.
-    local.applied(confirm(local).await?).await?;
-    let settled = settled(&metrics(&local.raft))?;
-    let node = match known(settled.membership(), join)? {
-        Some(node) => node,
-        None => {
-            check_own_address(local, settled.membership())?;
-            let is_free = check_address(local, settled.membership(), join);
-            let is_reached =
-                reachable::check(local.identity, &local.security, local.level.accepted(), join);
-            let (is_free, is_reached) = futures::join!(is_free, is_reached);
-            is_free.and(is_reached)?;
-            add_learner(local, &settled, join).await?
-        }
-    };
-    Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
+pub(crate) fn admit<'a>(
+    local: &'a LocalMember,
+    join: &'a Join,
+) -> BoxFuture<'a, Result<Response, Error>> {
+    Box::pin(async move {
+        let founding = local.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
+        // A node of an older version sends the address as the application passed it, possibly with
+        // `http://`.
+        let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
+        check(&founding, local.timing, join)?;
+        // Apply all committed entries first. One of them may raise the group's format level (the
+        // version of its log and message formats), which the joining node has to support.
+        local.applied(confirm(local).await?).await?;
+        let settled = settled(&metrics(&local.raft))?;
+        let node = match known(settled.membership(), join)? {
+            Some(node) => node,
+            None => {
+                check_own_address(local, settled.membership())?;
+                let is_free = check_address(local, settled.membership(), join);
+                let is_reached =
+                    reachable::check(local.identity, &local.security, local.level.accepted(), join);
+                let (is_free, is_reached) = futures::join!(is_free, is_reached);
+                is_free.and(is_reached)?;
+                add_learner(local, &settled, join).await?
+            }
+        };
+        Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
+    })
 }
 
 /// Refuses a joining node whose group name or heartbeat differs from the group's.
@@ -224,50 +230,54 @@ async fn add_learner(
 // ------------------------------------------------------------------------------------------------- changing the voters
 
 /// Promotes, removes or replaces a member. Call this only on the leader.
-#[boxed]
-pub(crate) async fn change(
+pub(crate) fn change(
     local: &LocalMember,
     change: MembershipChange,
-) -> Result<Response, Error> {
-    confirm(local).await?;
-    let settled = settled(&metrics(&local.raft))?;
-    let founders = local.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
-    let next = settled.log_id().map_or(0, |at| id_after(at.index));
-    // True for any id that a member has ever had. If such an id is not in the membership, the member was removed.
-    let was_assigned =
-        |node: u64| (1..=founders).contains(&node) || (id_after(0)..next).contains(&node);
-    let change = match plan(settled.membership(), change, was_assigned)? {
-        Plan::Done => return Ok(Response::ChangeMembers),
-        Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
-        Plan::Vote { voters, new } => {
-            if let Some(new) = new {
-                check_caught_up(local, new)?;
+) -> BoxFuture<'_, Result<Response, Error>> {
+    Box::pin(async move {
+        confirm(local).await?;
+        let settled = settled(&metrics(&local.raft))?;
+        let founders =
+            local.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
+        let next = settled.log_id().map_or(0, |at| id_after(at.index));
+        // True for any id that a member has ever had. If such an id is not in the membership, the
+        // member was removed.
+        let was_assigned =
+            |node: u64| (1..=founders).contains(&node) || (id_after(0)..next).contains(&node);
+        let change = match plan(settled.membership(), change, was_assigned)? {
+            Plan::Done => return Ok(Response::ChangeMembers),
+            Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
+            Plan::Vote { voters, new } => {
+                if let Some(new) = new {
+                    check_caught_up(local, new)?;
+                }
+                check_quorum(local, &voters).await?;
+                if voters.len() % 2 == 0 {
+                    tracing::warn!(
+                        voters = voters.len(),
+                        "an even number of voters tolerates no more failures than one voter less"
+                    );
+                }
+                ChangeMembers::ReplaceAllVoters(voters)
             }
-            check_quorum(local, &voters).await?;
-            if voters.len() % 2 == 0 {
-                tracing::warn!(
-                    voters = voters.len(),
-                    "an even number of voters tolerates no more failures than one voter less"
-                );
-            }
-            ChangeMembers::ReplaceAllVoters(voters)
-        }
-    };
-    tracing::info!(?change, "changing the members");
-    propose(local, change, &settled).await?;
-    Ok(Response::ChangeMembers)
+        };
+        tracing::info!(?change, "changing the members");
+        propose(local, change, &settled).await?;
+        Ok(Response::ChangeMembers)
+    })
 }
 
 /// Replaces the voters of `members`, and keeps former voters as learners. Call this only on the leader, and only with
 /// new voters that have caught up.
-#[boxed]
-pub(crate) async fn set_voters(
-    local: &LocalMember,
+pub(crate) fn set_voters<'a>(
+    local: &'a LocalMember,
     voters: BTreeSet<u64>,
-    members: &StoredMembership,
-) -> Result<(), Error> {
-    check_quorum(local, &voters).await?;
-    propose_retaining(local, ChangeMembers::ReplaceAllVoters(voters), true, members).await
+    members: &'a StoredMembership,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        check_quorum(local, &voters).await?;
+        propose_retaining(local, ChangeMembers::ReplaceAllVoters(voters), true, members).await
+    })
 }
 
 /// Decides which steps a change needs with the current membership. `was_assigned` tells whether an id was ever
@@ -406,35 +416,35 @@ async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(),
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
-#[boxed]
-pub(crate) async fn propose(
-    local: &LocalMember,
+pub(crate) fn propose<'a>(
+    local: &'a LocalMember,
     change: ChangeMembers<u64, Peer>,
-    members: &StoredMembership,
-) -> Result<(), Error> {
-    propose_retaining(local, change, false, members).await
+    members: &'a StoredMembership,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move { propose_retaining(local, change, false, members).await })
 }
 
-#[boxed]
-async fn propose_retaining(
-    local: &LocalMember,
+fn propose_retaining<'a>(
+    local: &'a LocalMember,
     change: ChangeMembers<u64, Peer>,
     retains_voters: bool,
-    members: &StoredMembership,
-) -> Result<(), Error> {
-    let after =
-        |last_membership_log_id| Precondition::LastMembershipLogId { last_membership_log_id };
-    let explain = |error| match error {
-        RaftError::APIError(error) => refused(local, &error),
-        RaftError::Fatal(_) => local.stopped().unknown_outcome(),
-    };
-    let mut last = *members.log_id();
-    if let Some(joint) = required_joint(members.membership(), &change) {
-        let appended = calls::append_membership_if(&local.raft, joint, after(last));
-        last = Some(appended.await.map_err(explain)?.log_id);
-    }
-    let changed = calls::change_membership_if(&local.raft, change, retains_voters, after(last));
-    changed.await.map(drop).map_err(explain)
+    members: &'a StoredMembership,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let after =
+            |last_membership_log_id| Precondition::LastMembershipLogId { last_membership_log_id };
+        let explain = |error| match error {
+            RaftError::APIError(error) => refused(local, &error),
+            RaftError::Fatal(_) => local.stopped().unknown_outcome(),
+        };
+        let mut last = *members.log_id();
+        if let Some(joint) = required_joint(members.membership(), &change) {
+            let appended = calls::append_membership_if(&local.raft, joint, after(last));
+            last = Some(appended.await.map_err(explain)?.log_id);
+        }
+        let changed = calls::change_membership_if(&local.raft, change, retains_voters, after(last));
+        changed.await.map(drop).map_err(explain)
+    })
 }
 
 /// The joint membership with which a change of the voters begins.
@@ -476,24 +486,25 @@ fn refused(local: &LocalMember, error: &ClientWriteError<Types>) -> Error {
 // ------------------------------------------------------------------------------------------------- listing the members
 
 /// Lists the members, each with its role, its lag and the time since its last answer. Call this only on the leader.
-#[boxed]
-pub(crate) async fn list(local: &LocalMember) -> Result<Response, Error> {
-    confirm(local).await?;
-    let metrics = metrics(&local.raft);
-    let members = metrics.membership_config.membership();
-    let voters: BTreeSet<u64> = members.voter_ids().collect();
-    let member = |(node, peer): (&u64, &Peer)| {
-        let (behind, silent_for) = lag(local.identity.node, &metrics, *node);
-        Member {
-            id: NodeId::from(*node),
-            address: peer.address.clone(),
-            is_voter: voters.contains(node),
-            is_leader: *node == local.identity.node,
-            behind,
-            silent_for,
-        }
-    };
-    Ok(Response::Members(members.nodes().map(member).collect()))
+pub(crate) fn list(local: &LocalMember) -> BoxFuture<'_, Result<Response, Error>> {
+    Box::pin(async move {
+        confirm(local).await?;
+        let metrics = metrics(&local.raft);
+        let members = metrics.membership_config.membership();
+        let voters: BTreeSet<u64> = members.voter_ids().collect();
+        let member = |(node, peer): (&u64, &Peer)| {
+            let (behind, silent_for) = lag(local.identity.node, &metrics, *node);
+            Member {
+                id: NodeId::from(*node),
+                address: peer.address.clone(),
+                is_voter: voters.contains(node),
+                is_leader: *node == local.identity.node,
+                behind,
+                silent_for,
+            }
+        };
+        Ok(Response::Members(members.nodes().map(member).collect()))
+    })
 }
 
 #[cfg(test)]

@@ -19,10 +19,10 @@
 
 use crate::api::level::Levels;
 use crate::api::{Join, address};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::identity::Identity;
 use crate::wire::{self, Endpoint, PreambleStatus, Security};
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -42,47 +42,49 @@ enum Found {
 
 /// Fails if the leader, whose identity is `own`, does not reach the joining node at its address. Also fails if the node
 /// supports none of `levels`: the versions of the log and message formats that the leader accepts.
-#[boxed]
-pub(crate) async fn check(
+pub(crate) fn check<'a>(
     own: Identity,
-    security: &Security,
+    security: &'a Security,
     levels: Levels,
-    join: &Join,
-) -> Result<(), Error> {
-    let at = &join.address;
-    let deadline = Instant::now() + CONNECT_LIMIT;
-    let mut earlier = None;
-    loop {
-        let answer = timeout_at(deadline, wire::identify(at, security, levels)).await;
-        let why = match answer {
-            Ok(Ok((status, callee))) => match found(own, status, callee, join.incarnation) {
-                Found::TheNode => return Ok(()),
-                Found::Another(which) => return Err(occupied(at, &which)),
-                Found::Busy(status) => format!("{at}: it answers {status:?}"),
-            },
-            Ok(Err(error)) => match error.reason() {
-                Reason::Unreachable { detail } => detail.clone(),
-                Reason::Unrecognized { .. } | Reason::Malformed { .. } => {
-                    return Err(occupied(at, "a process that is not a member"));
+    join: &'a Join,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let at = &join.address;
+        let deadline = Instant::now() + CONNECT_LIMIT;
+        let mut earlier = None;
+        loop {
+            let answer = timeout_at(deadline, wire::identify(at, security, levels)).await;
+            let why = match answer {
+                Ok(Ok((status, callee))) => match found(own, status, callee, join.incarnation) {
+                    Found::TheNode => return Ok(()),
+                    Found::Another(which) => return Err(occupied(at, &which)),
+                    Found::Busy(status) => format!("{at}: it answers {status:?}"),
+                },
+                Ok(Err(error)) => match error.reason() {
+                    Reason::Unreachable { detail } => detail.clone(),
+                    Reason::Unrecognized { .. } | Reason::Malformed { .. } => {
+                        return Err(occupied(at, "a process that is not a member"));
+                    }
+                    Reason::VersionsDiffer { .. } => return Err(error),
+                    _ => error.to_string(),
+                },
+                // Timed out. Report the previous attempt's error if there is one, because it says
+                // more than a timeout.
+                Err(_) => {
+                    earlier.unwrap_or_else(|| format!("{at}: no answer within {CONNECT_LIMIT:?}"))
                 }
-                Reason::VersionsDiffer { .. } => return Err(error),
-                _ => error.to_string(),
-            },
-            // Timed out. Report the previous attempt's error if there is one, because it says more than a timeout.
-            Err(_) => {
-                earlier.unwrap_or_else(|| format!("{at}: no answer within {CONNECT_LIMIT:?}"))
+            };
+            if deadline.saturating_duration_since(Instant::now()) <= RETRY_EVERY {
+                let (leader, next) = (own.node, next_step(at));
+                let detail = format!(
+                    "the leader, member {leader}, cannot connect to the joining node at {why}: {next}"
+                );
+                return Err(Reason::BadAddress { detail }.into());
             }
-        };
-        if deadline.saturating_duration_since(Instant::now()) <= RETRY_EVERY {
-            let (leader, next) = (own.node, next_step(at));
-            let detail = format!(
-                "the leader, member {leader}, cannot connect to the joining node at {why}: {next}"
-            );
-            return Err(Reason::BadAddress { detail }.into());
+            earlier = Some(why);
+            sleep(RETRY_EVERY).await;
         }
-        earlier = Some(why);
-        sleep(RETRY_EVERY).await;
-    }
+    })
 }
 
 fn found(own: Identity, status: PreambleStatus, callee: Endpoint, incarnation: u64) -> Found {

@@ -7,7 +7,8 @@
 
 use crate::poison::IgnorePoison;
 use crate::types::{Alarm, GroupEvent, RecentEvent};
-use std::collections::{BTreeSet, VecDeque};
+use crate::vec_map::VecSet;
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ struct Events {
     leader: Option<GroupEvent>,
     /// The `Failed` event, if there was one.
     failure: Option<GroupEvent>,
-    alarms: BTreeSet<Alarm>,
+    alarms: VecSet<Alarm>,
     /// The sender that broadcasts events to the subscribers. `None` after the member has stopped.
     subscribers: Option<broadcast::Sender<GroupEvent>>,
 }
@@ -66,7 +67,7 @@ impl EventLog {
     }
 
     /// The alarms that are raised now.
-    pub(crate) fn alarms(&self) -> BTreeSet<Alarm> {
+    pub(crate) fn alarms(&self) -> VecSet<Alarm> {
         self.events().alarms.clone()
     }
 

@@ -4,18 +4,23 @@
 //! (`client/router/spreading`).
 
 use crate::api::{Call, MemberLoad, Request, Response};
-use crate::erased::{boxed, join_all};
+use crate::erased::join_all;
+use crate::fault::has_hook;
 use crate::member::local_member::LocalMember;
 use crate::poison::IgnorePoison;
 use crate::types::NodeId;
 use crate::wire::{ClientSlots, RpcClient};
+use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A member with fewer connections than this keeps its clients: they have chosen it as the nearest, and cost it
 /// little. The number is low in a simulation, which has few clients.
-const CROWD: usize = if cfg!(feature = "sim") { 3 } else { 64 };
+fn crowd() -> usize {
+    if has_hook() { 3 } else { 64 }
+}
+
 /// The pause between two rounds of asking the other members, and the timeout of a round.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A member that answers later than this is far away or busy, and gets no clients from this member.
@@ -36,7 +41,7 @@ impl Loads {
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
-        self.slots.used() >= CROWD
+        self.slots.used() >= crowd()
     }
 
     pub(crate) fn report(&self, local: &LocalMember, is_ready: bool) -> MemberLoad {
@@ -54,24 +59,26 @@ impl Loads {
     }
 
     /// The task that asks the other members, learners included.
-    #[boxed]
-    pub(crate) async fn ask_others(self: Arc<Self>, local: Arc<LocalMember>) {
-        // The task has its own connections. Its failed attempts would otherwise delay the forwarding to a new leader.
-        let mut asked: Vec<((NodeId, String), RpcClient)> = Vec::new();
-        loop {
-            local.cadence.next(PERIOD).await;
-            let mut members = members(&local);
-            let is_crowded = self.is_crowded();
-            members.retain(|(id, _)| is_crowded && id.get() != local.identity.node);
-            if !members.iter().eq(asked.iter().map(|(member, _)| member)) {
-                asked = members
-                    .into_iter()
-                    .map(|it| (it.clone(), local.leader.new_client(it.1)))
-                    .collect();
+    pub(crate) fn ask_others(self: Arc<Self>, local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            // The task has its own connections. Its failed attempts would otherwise delay the
+            // forwarding to a new leader.
+            let mut asked: Vec<((NodeId, String), RpcClient)> = Vec::new();
+            loop {
+                local.cadence.next(PERIOD).await;
+                let mut members = members(&local);
+                let is_crowded = self.is_crowded();
+                members.retain(|(id, _)| is_crowded && id.get() != local.identity.node);
+                if !members.iter().eq(asked.iter().map(|(member, _)| member)) {
+                    asked = members
+                        .into_iter()
+                        .map(|it| (it.clone(), local.leader.new_client(it.1)))
+                        .collect();
+                }
+                let answers = join_all(asked.iter().map(|(_, client)| ask(client))).await;
+                *self.others.lock().ignore_poison() = answers.into_iter().flatten().collect();
             }
-            let answers = join_all(asked.iter().map(|(_, client)| ask(client))).await;
-            *self.others.lock().ignore_poison() = answers.into_iter().flatten().collect();
-        }
+        })
     }
 }
 
@@ -80,12 +87,13 @@ fn members(local: &LocalMember) -> Vec<(NodeId, String)> {
 }
 
 /// Returns the id of a member with its number of connections, if it can take more clients.
-#[boxed]
-async fn ask(client: &RpcClient) -> Option<(NodeId, u64)> {
-    let (call, asked) = (Call { request: Request::Load, timeout: PERIOD }, Instant::now());
-    let Ok(Response::Load(load)) = client.call(call).await else {
-        return None;
-    };
-    (load.is_ready && load.has_room && asked.elapsed() <= NEAR)
-        .then_some((load.id, load.connections))
+fn ask(client: &RpcClient) -> BoxFuture<'_, Option<(NodeId, u64)>> {
+    Box::pin(async move {
+        let (call, asked) = (Call { request: Request::Load, timeout: PERIOD }, Instant::now());
+        let Ok(Response::Load(load)) = client.call(call).await else {
+            return None;
+        };
+        (load.is_ready && load.has_room && asked.elapsed() <= NEAR)
+            .then_some((load.id, load.connections))
+    })
 }

@@ -4,14 +4,14 @@
 use crate::poison::IgnorePoison;
 use crate::raft::Membership;
 use crate::types::{MemberProfile, NodeId};
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::sync::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct Profiles {
     /// This member's profile. Empty if the application has set neither a name nor client addresses.
     pub(crate) own: MemberProfile,
-    others: Mutex<BTreeMap<NodeId, MemberProfile>>,
+    others: Mutex<VecMap<NodeId, MemberProfile>>,
 }
 
 impl Profiles {

@@ -8,12 +8,12 @@ use super::gateway::Gateway;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::CopyPosition;
 use crate::api::{Applied, Command, CommandKind, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::backup::for_anchor::last_entry;
 use crate::raft::Payload;
 use crate::types::{LeaseId, Revision};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,86 +26,89 @@ const ANSWER_TIME: Duration = Duration::from_millis(250);
 const RENEWAL_AGE_MIN: Duration = Duration::from_millis(200);
 
 impl Gateway {
-    #[boxed]
-    pub(super) async fn answer_anchor(
+    pub(super) fn answer_anchor(
         &self,
         save: Option<Revision>,
         forwarded: bool,
         deadline: Instant,
-    ) -> Result<Response, Error> {
-        let Some(anchor) = self.context.anchor() else { return Ok(Response::Anchor(None)) };
-        // A caller that has not logged in must not cause writes to the store.
-        self.require_user(self.before_answer(deadline)).await?;
-        let own = || {
-            let answer = async move {
-                let Some(revision) = save else {
-                    return Ok(Some(Arc::new(anchor.status(self.context.identity.group))));
+    ) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(async move {
+            let Some(anchor) = self.context.anchor() else { return Ok(Response::Anchor(None)) };
+            // A caller that has not logged in must not cause writes to the store.
+            self.require_user(self.before_answer(deadline)).await?;
+            let own = || {
+                let answer = async move {
+                    let Some(revision) = save else {
+                        return Ok(Some(Arc::new(anchor.status(self.context.identity.group))));
+                    };
+                    self.save(anchor, revision, deadline).await.map(|()| None)
                 };
-                self.save(anchor, revision, deadline).await.map(|()| None)
+                answer.map(|status| status.map(Response::Anchor)).boxed()
             };
-            answer.map(|status| status.map(Response::Anchor)).boxed()
-        };
-        let request = Request::Anchor { save, forwarded: true };
-        let mut response = self.on_leader(&own, request, forwarded, deadline).await?;
-        if let Response::Anchor(Some(status)) = &mut response {
-            // Report this member's address of the store. The leader may reach it by another one.
-            Arc::make_mut(status).location = anchor.location;
-        }
-        Ok(response)
+            let request = Request::Anchor { save, forwarded: true };
+            let mut response = self.on_leader(&own, request, forwarded, deadline).await?;
+            if let Response::Anchor(Some(status)) = &mut response {
+                // Report this member's address of the store. The leader may reach it by another
+                // one.
+                Arc::make_mut(status).location = anchor.location;
+            }
+            Ok(response)
+        })
     }
 
     /// On the leader: waits until the anchor has all entries that are committed now.
-    #[boxed]
-    async fn save(
-        &self,
-        anchor: &AnchorLink,
+    fn save<'a>(
+        &'a self,
+        anchor: &'a AnchorLink,
         revision: Revision,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let group = self.context.origin();
-        if revision.get() == 0 {
-            if anchor.permit_left(group.id) + RENEWAL_AGE_MIN < anchor.permit {
-                anchor.prompted.notify_one();
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let group = self.context.origin();
+            if revision.get() == 0 {
+                if anchor.permit_left(group.id) + RENEWAL_AGE_MIN < anchor.permit {
+                    anchor.prompted.notify_one();
+                }
+                return Err(Reason::GroupReplaced.into());
             }
-            return Err(Reason::GroupReplaced.into());
-        }
-        let deadline = deadline - ANSWER_TIME.min((deadline - Instant::now()) / 4);
-        let unsaved = |is_too_large| not_saved(anchor, revision, is_too_large);
-        let lacks_store = || !self.context.has_permit() && anchor.keeps_failing();
-        let confirmed = match self.confirm_leader(deadline).await {
-            Err(_) if revision.get() >= group.revision && lacks_store() => {
-                return Err(unsaved(false));
+            let deadline = deadline - ANSWER_TIME.min((deadline - Instant::now()) / 4);
+            let unsaved = |is_too_large| not_saved(anchor, revision, is_too_large);
+            let lacks_store = || !self.context.has_permit() && anchor.keeps_failing();
+            let confirmed = match self.confirm_leader(deadline).await {
+                Err(_) if revision.get() >= group.revision && lacks_store() => {
+                    return Err(unsaved(false));
+                }
+                confirmed => confirmed?,
+            };
+            self.applied(confirmed.index, deadline).await?;
+            let is_own =
+                (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
+            if !is_own && !bug(Bug::SavedInEarlierGroup) {
+                return Err(Reason::GroupReplaced.into());
             }
-            confirmed => confirmed?,
-        };
-        self.applied(confirmed.index, deadline).await?;
-        let is_own =
-            (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
-        if !is_own && !bug(Bug::SavedInEarlierGroup) {
-            return Err(Reason::GroupReplaced.into());
-        }
-        let wanted = CopyPosition::new(group, last_entry(self.context.version()?.applied()));
-        anchor.saving.send_modify(|it| it.wanted = it.wanted.max(Some(wanted)));
-        let covers = |at: Option<CopyPosition>| {
-            at.is_some_and(|at| at >= wanted && at.group == wanted.group)
-        };
-        let mut progress = anchor.saving.subscribe();
-        let mut leadership = self.context.leader.changes();
-        let mut waits_ended = self.context.waits_ended.subscribe();
-        loop {
-            let now = *progress.borrow_and_update();
-            if covers(now.saved) || bug(Bug::SavedDoesNotWait) {
-                return Ok(());
-            } else if covers(now.too_large) {
-                return if bug(Bug::TooLargeIsOk) { Ok(()) } else { Err(unsaved(true)) };
+            let wanted = CopyPosition::new(group, last_entry(self.context.version()?.applied()));
+            anchor.saving.send_modify(|it| it.wanted = it.wanted.max(Some(wanted)));
+            let covers = |at: Option<CopyPosition>| {
+                at.is_some_and(|at| at >= wanted && at.group == wanted.group)
+            };
+            let mut progress = anchor.saving.subscribe();
+            let mut leadership = self.context.leader.changes();
+            let mut waits_ended = self.context.waits_ended.subscribe();
+            loop {
+                let now = *progress.borrow_and_update();
+                if covers(now.saved) || bug(Bug::SavedDoesNotWait) {
+                    return Ok(());
+                } else if covers(now.too_large) {
+                    return if bug(Bug::TooLargeIsOk) { Ok(()) } else { Err(unsaved(true)) };
+                }
+                select_biased! {
+                    _ = progress.changed().fuse() => {}
+                    () = leadership.wait_for(|it| !it.is_me).map(drop) => return Err(Reason::NoLeader.into()),
+                    () = waits_ended.wait_for(|it| *it).map(drop) => return Err(Reason::NoLeader.into()),
+                    () = sleep_until(deadline).fuse() => return Err(unsaved(false)),
+                }
             }
-            select_biased! {
-                _ = progress.changed().fuse() => {}
-                () = leadership.wait_for(|it| !it.is_me).map(drop) => return Err(Reason::NoLeader.into()),
-                () = waits_ended.wait_for(|it| *it).map(drop) => return Err(Reason::NoLeader.into()),
-                () = sleep_until(deadline).fuse() => return Err(unsaved(false)),
-            }
-        }
+        })
     }
 
     /// Adapts the answers to the writes of `batch`, which this leader has applied.

@@ -2,10 +2,10 @@
 
 use super::gateway::Gateway;
 use crate::api::Response;
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::member::backup::running_member::Piece;
 use crate::raft::run_blocking;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// The maximum size of a backup chunk. A chunk is larger only if a single row of the state exceeds this size.
@@ -15,29 +15,35 @@ impl Gateway {
     /// Returns the chunk of a backup that begins at `offset`, or the summary after the last chunk. Offset 0 begins a
     /// backup, under the id `transfer` that the client has chosen. A chunk cannot be requested twice, so if an answer
     /// is lost, the client must begin again.
-    #[boxed]
-    pub(crate) async fn backup(&self, transfer: u64, offset: u64) -> Result<Response, Error> {
-        let backups = &self.context.client_backups;
-        let reading = if offset == 0 {
-            // A node that has just joined has no state yet, and its backup would be valid but empty.
-            if self.context.progress().applied.is_none() {
-                return Err(Reason::Starting.into());
+    pub(crate) fn backup(
+        &self,
+        transfer: u64,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(async move {
+            let backups = &self.context.client_backups;
+            let reading = if offset == 0 {
+                // A node that has just joined has no state yet, and its backup would be valid but
+                // empty.
+                if self.context.progress().applied.is_none() {
+                    return Err(Reason::Starting.into());
+                }
+                backups.check_room()?;
+                self.context.backup().await?
+            } else {
+                backups.take(transfer, offset)?
+            };
+            let (context, read) = (Arc::clone(&self.context), Arc::clone(&reading));
+            match run_blocking(move || context.read_backup(&read, CHUNK_BYTES)).await?? {
+                Piece::Chunk(chunk) => {
+                    backups.keep(transfer, offset + chunk.len() as u64, reading)?;
+                    // Apply the rate limit of snapshots, so that the backup leaves disk and network
+                    // time for the group's writes.
+                    self.context.rate_limiter.after(chunk.len()).await;
+                    Ok(Response::BackupChunk(chunk))
+                }
+                Piece::End(info) => Ok(Response::BackupEnd(info.into())),
             }
-            backups.check_room()?;
-            self.context.backup().await?
-        } else {
-            backups.take(transfer, offset)?
-        };
-        let (context, read) = (Arc::clone(&self.context), Arc::clone(&reading));
-        match run_blocking(move || context.read_backup(&read, CHUNK_BYTES)).await?? {
-            Piece::Chunk(chunk) => {
-                backups.keep(transfer, offset + chunk.len() as u64, reading)?;
-                // Apply the rate limit of snapshots, so that the backup leaves disk and network time for the group's
-                // writes.
-                self.context.rate_limiter.after(chunk.len()).await;
-                Ok(Response::BackupChunk(chunk))
-            }
-            Piece::End(info) => Ok(Response::BackupEnd(info.into())),
-        }
+        })
     }
 }

@@ -12,13 +12,13 @@
 
 use super::gateway::Gateway;
 use crate::api::{Call, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::context::MemberContext;
 use crate::raft::lessor::log_early_end;
 use crate::types::limits::BATCH_MAX;
 use crate::wire::{PING_EVERY, RENEW_WITHIN};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -33,20 +33,22 @@ const MARGIN: Duration = Duration::from_millis(150);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs for ever. When a client connection has been closed for the grace period, asks the leader to end its sessions.
-#[boxed]
-pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
-    let grace = PING_EVERY + RENEW_WITHIN + MARGIN;
-    let grace = if bug(Bug::ClientWithoutGrace) { Duration::ZERO } else { grace };
-    let mut gateway = Gateway::new(Arc::clone(&context));
-    loop {
-        let connections = context.client_exits.closed_for(grace, BATCH_MAX).await;
-        point(Point::SessionsEnd);
-        let request = Request::EndSessions { connections, forwarded: false };
-        // Do not retry if the call fails for lack of a leader: the next leader does not know which sessions were
-        // renewed over these connections. The sessions then last until their time to live has passed.
-        let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
-        sleep(PAUSE).await;
-    }
+pub(crate) fn end_client_sessions(context: Arc<MemberContext>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let grace = PING_EVERY + RENEW_WITHIN + MARGIN;
+        let grace = if bug(Bug::ClientWithoutGrace) { Duration::ZERO } else { grace };
+        let mut gateway = Gateway::new(Arc::clone(&context));
+        loop {
+            let connections = context.client_exits.closed_for(grace, BATCH_MAX).await;
+            point(Point::SessionsEnd);
+            let request = Request::EndSessions { connections, forwarded: false };
+            // Do not retry if the call fails for lack of a leader: the next leader does not know
+            // which sessions were renewed over these connections. The sessions then last until
+            // their time to live has passed.
+            let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
+            sleep(PAUSE).await;
+        }
+    })
 }
 
 impl Gateway {

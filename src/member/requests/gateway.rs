@@ -28,7 +28,6 @@ use super::record::{
     record_immediate, record_invalid,
 };
 use crate::api::{self, Applied, Call, CommandKind, EncodedProposal, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::admission::run_in_task;
@@ -554,81 +553,95 @@ impl Gateway {
 
     /// If any of `leases` is past its deadline, waits until the entry that expires it is applied. Without this wait, a
     /// write could use a lease after its deadline.
-    #[boxed]
-    async fn wait_for_expiry(&self, leases: &[LeaseId], deadline: Instant) {
-        let mut progress = self.context.state.progress_changes();
-        while self.context.state.lessor.any_due(leases) {
-            if !matches!(timeout_at(deadline, progress.changed()).await, Ok(Ok(()))) {
-                return;
+    fn wait_for_expiry<'a>(
+        &'a self,
+        leases: &'a [LeaseId],
+        deadline: Instant,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut progress = self.context.state.progress_changes();
+            while self.context.state.lessor.any_due(leases) {
+                if !matches!(timeout_at(deadline, progress.changed()).await, Ok(Ok(()))) {
+                    return;
+                }
             }
-        }
+        })
     }
 
     /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
     /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
-    #[boxed]
-    pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
-        self.context.leader.request_probe();
-        let deadline = self.before_answer(deadline);
-        let mut changes = self.context.leader.changes();
-        // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
-        // The pause grows with the time since the change, so that a long outage does not cause constant retries.
-        let pause = self.context.leader.changed_at().elapsed().clamp(RETRY_MIN, RETRY_MAX);
-        let retry_at = (Instant::now() + pause).min(deadline);
-        let changed = changes.wait_for(|now| now != before && now.leader.is_some());
-        let _ = timeout_at(retry_at, changed).await;
-        Instant::now() < deadline && !*self.context.waits_ended.borrow()
+    pub(super) fn wait_for_change<'a>(
+        &'a self,
+        before: &'a LeadershipTerm,
+        deadline: Instant,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            self.context.leader.request_probe();
+            let deadline = self.before_answer(deadline);
+            let mut changes = self.context.leader.changes();
+            // Retry soon if the leader has just changed, because a new leader is ready after one
+            // round trip to a quorum. The pause grows with the time since the change, so that a
+            // long outage does not cause constant retries.
+            let pause = self.context.leader.changed_at().elapsed().clamp(RETRY_MIN, RETRY_MAX);
+            let retry_at = (Instant::now() + pause).min(deadline);
+            let changed = changes.wait_for(|now| now != before && now.leader.is_some());
+            let _ = timeout_at(retry_at, changed).await;
+            Instant::now() < deadline && !*self.context.waits_ended.borrow()
+        })
     }
 
     // -------------------------------------------------------------------------------- requests that only the leader answers
 
     /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
-    #[boxed]
-    pub(crate) async fn on_leader<'a>(
-        &self,
-        own: &(dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
+    pub(crate) fn on_leader<'a>(
+        &'a self,
+        own: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
         to_leader: Request,
         forwarded: bool,
         deadline: Instant,
-    ) -> Result<Response, Error> {
-        let started = Instant::now();
-        let mut is_unknown = false;
-        loop {
-            let leadership = self.context.leader.current();
-            let leader = leadership.leader.map(NodeId::from);
-            let answer = if leadership.is_me {
-                own().await
-            } else {
-                match self.context.leader.client(&leadership) {
-                    Some(_) if forwarded => Err(Reason::NotLeader { leader }.into()),
-                    Some(client) => {
-                        point(Point::ForwardCall);
-                        let timeout = deadline.saturating_duration_since(Instant::now());
-                        let call = Call { request: to_leader.clone(), timeout };
-                        let replaced = self.context.leader.wait_until_replaced(&leadership);
-                        let answer = client.call_until(call, replaced).await;
-                        answer.map_err(|error| self.context.leader.convert_leader_error(error))
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let mut is_unknown = false;
+            loop {
+                let leadership = self.context.leader.current();
+                let leader = leadership.leader.map(NodeId::from);
+                let answer = if leadership.is_me {
+                    own().await
+                } else {
+                    match self.context.leader.client(&leadership) {
+                        Some(_) if forwarded => Err(Reason::NotLeader { leader }.into()),
+                        Some(client) => {
+                            point(Point::ForwardCall);
+                            let timeout = deadline.saturating_duration_since(Instant::now());
+                            let call = Call { request: to_leader.clone(), timeout };
+                            let replaced = self.context.leader.wait_until_replaced(&leadership);
+                            let answer = client.call_until(call, replaced).await;
+                            answer.map_err(|error| self.context.leader.convert_leader_error(error))
+                        }
+                        None => Err(Reason::NoLeader.into()),
                     }
-                    None => Err(Reason::NoLeader.into()),
-                }
-            };
-            match answer {
-                Err(error) if matches!(error.reason(), Reason::NotSaved { .. }) => {
-                    return Err(error);
-                }
-                // All requests that use `on_leader` are idempotent, so retry even if the outcome is unknown.
-                Err(error) if error.is_retryable() && !forwarded => {
-                    is_unknown |= error.may_have_applied();
-                    if !self.wait_for_change(&leadership, deadline).await {
-                        let error = out_of_time(&error, started);
-                        return Err(if is_unknown { error.unknown_outcome() } else { error });
+                };
+                match answer {
+                    Err(error) if matches!(error.reason(), Reason::NotSaved { .. }) => {
+                        return Err(error);
                     }
+                    // All requests that use `on_leader` are idempotent, so retry even if the
+                    // outcome is unknown.
+                    Err(error) if error.is_retryable() && !forwarded => {
+                        is_unknown |= error.may_have_applied();
+                        if !self.wait_for_change(&leadership, deadline).await {
+                            let error = out_of_time(&error, started);
+                            return Err(if is_unknown { error.unknown_outcome() } else { error });
+                        }
+                    }
+                    // An earlier attempt may have succeeded, and this error may be a consequence of
+                    // it.
+                    Err(error) if is_unknown => return Err(error.unknown_outcome()),
+                    answer => return answer,
                 }
-                // An earlier attempt may have succeeded, and this error may be a consequence of it.
-                Err(error) if is_unknown => return Err(error.unknown_outcome()),
-                answer => return answer,
             }
-        }
+        })
     }
 }
 

@@ -7,7 +7,6 @@
 use super::gateway::{Gateway, late, out_of_time};
 use super::record::RequestRecord;
 use crate::api::{Query, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, LISTED_KEY_BYTES, View};
@@ -16,6 +15,7 @@ use crate::raft::run_blocking;
 use crate::types::{
     Consistency, LeaseId, LeaseStatus, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome, limits,
 };
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -187,20 +187,25 @@ impl Gateway {
         Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
     }
 
-    #[boxed]
-    pub(super) async fn leases(
-        &self,
-        only: Option<&[LeaseId]>,
+    pub(super) fn leases<'a>(
+        &'a self,
+        only: Option<&'a [LeaseId]>,
         keys: bool,
         deadline: Instant,
-    ) -> Result<Response, Error> {
-        let confirmed = self.confirm_leader(deadline).await?;
-        self.applied(confirmed.index, deadline).await?;
-        let lessor = &self.context.state.lessor;
-        let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
-        let gateway = self.clone();
-        let read = move || gateway.lease_status(remaining, keys);
-        if self.connection.is_some() { self.run_long_read(read, deadline).await? } else { read() }
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let confirmed = self.confirm_leader(deadline).await?;
+            self.applied(confirmed.index, deadline).await?;
+            let lessor = &self.context.state.lessor;
+            let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
+            let gateway = self.clone();
+            let read = move || gateway.lease_status(remaining, keys);
+            if self.connection.is_some() {
+                self.run_long_read(read, deadline).await?
+            } else {
+                read()
+            }
+        })
     }
 
     /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.

@@ -10,13 +10,14 @@
 use super::gateway::Gateway;
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
 use crate::raft::lessor::{Binding, Renewed};
 use crate::telemetry::meters::names::Count;
 use crate::types::LeaseId;
+use futures::future::BoxFuture;
 use futures::future::ready;
 use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
@@ -88,55 +89,59 @@ impl Gateway {
         }))
     }
 
-    #[boxed]
-    async fn renew_now(
+    fn renew_now(
         &self,
         leases: Vec<LeaseId>,
         forwarded: bool,
         deadline: Instant,
-    ) -> Result<Response, Error> {
-        let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
-        let own = || self.renew_as_leader(&leases, None, deadline).boxed();
-        let direct = self.on_leader(&own, to_leader, forwarded, deadline);
-        // Do not relay another member's renewal, or it could loop among members that cannot reach the leader.
-        if forwarded || self.is_of_member {
-            return direct.await;
-        }
-        let (answer, is_relayed) = select_biased! {
-            answer = direct.fuse() => (answer?, false),
-            answer = self.relay(&leases, deadline).fuse() => (answer, true),
-        };
-        self.context.leader.note_renewal(is_relayed);
-        Ok(answer)
+    ) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(async move {
+            let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
+            let own = || self.renew_as_leader(&leases, None, deadline).boxed();
+            let direct = self.on_leader(&own, to_leader, forwarded, deadline);
+            // Do not relay another member's renewal, or it could loop among members that cannot
+            // reach the leader.
+            if forwarded || self.is_of_member {
+                return direct.await;
+            }
+            let (answer, is_relayed) = select_biased! {
+                answer = direct.fuse() => (answer?, false),
+                answer = self.relay(&leases, deadline).fuse() => (answer, true),
+            };
+            self.context.leader.note_renewal(is_relayed);
+            Ok(answer)
+        })
     }
 
     /// Gives the leader a short time to answer directly, and then asks the other voters to forward the renewal to the
     /// leader. Retries until one of these voters returns the leader's answer.
-    #[boxed]
-    async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
-        let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
-        let left = || deadline.saturating_duration_since(Instant::now());
-        sleep((left() / 3).min(heartbeat * RELAY_HEARTBEATS)).await;
-        loop {
-            tracker.request_probe();
-            let (leadership, members) = (tracker.current(), self.context.membership());
-            let may_relay =
-                !leadership.is_me && tracker.relayed_for() < heartbeat * RELAY_HEARTBEATS_MAX;
-            let is_other =
-                |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
-            let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
-            let calls: Unordered<'_, _> = others
-                .filter_map(|id| Some(tracker.client_of(&self.context.address_of(id)?)))
-                .map(|client| {
-                    let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
-                    async move { client.call(Call { request, timeout: left() }).await }
-                })
-                .collect();
-            if let Some(response) = calls.filter_map(|answer| ready(answer.ok())).next().await {
-                return response;
+    fn relay<'a>(&'a self, leases: &'a [LeaseId], deadline: Instant) -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
+            let left = || deadline.saturating_duration_since(Instant::now());
+            sleep((left() / 3).min(heartbeat * RELAY_HEARTBEATS)).await;
+            loop {
+                tracker.request_probe();
+                let (leadership, members) = (tracker.current(), self.context.membership());
+                let may_relay =
+                    !leadership.is_me && tracker.relayed_for() < heartbeat * RELAY_HEARTBEATS_MAX;
+                let is_other =
+                    |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
+                let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
+                let calls: Unordered<'_, _> = others
+                    .filter_map(|id| Some(tracker.client_of(&self.context.address_of(id)?)))
+                    .map(|client| {
+                        let request =
+                            Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
+                        async move { client.call(Call { request, timeout: left() }).await }
+                    })
+                    .collect();
+                if let Some(response) = calls.filter_map(|answer| ready(answer.ok())).next().await {
+                    return response;
+                }
+                sleep(heartbeat).await;
             }
-            sleep(heartbeat).await;
-        }
+        })
     }
 
     /// Renews the sessions of a remote client. The response includes the Raft term that the client must send with its
@@ -166,20 +171,21 @@ impl Gateway {
     }
 
     /// Asks the leader to renew sessions, and to bind them to the client's connection.
-    #[boxed]
-    async fn bind(
+    fn bind(
         &self,
         mut renewal: SessionRenewal,
         deadline: Instant,
-    ) -> Result<Response, Error> {
-        let forwarded = renewal.connection.is_some();
-        if !forwarded {
-            renewal.connection = self.connection.as_ref().map(|connection| connection.renews());
-        }
-        let SessionRenewal { number, term, connection, .. } = renewal;
-        let binding = connection.map(|connection| Binding { connection, number, term });
-        let own = || self.renew_as_leader(&renewal.leases, binding, deadline).boxed();
-        self.on_leader(&own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
+    ) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(async move {
+            let forwarded = renewal.connection.is_some();
+            if !forwarded {
+                renewal.connection = self.connection.as_ref().map(|connection| connection.renews());
+            }
+            let SessionRenewal { number, term, connection, .. } = renewal;
+            let binding = connection.map(|connection| Binding { connection, number, term });
+            let own = || self.renew_as_leader(&renewal.leases, binding, deadline).boxed();
+            self.on_leader(&own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
+        })
     }
 
     /// The term that a client must send to get its sessions bound to its connection, or 0 if binding is not possible.

@@ -9,12 +9,11 @@ use crate::api::locate::{
     AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaFaults, ReplicaOptions,
     ReplicaPresence,
 };
-use crate::erased::Gather;
 use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
 use crate::types::{Alarm, LeaseId};
+use crate::vec_map::VecMap;
 use place::Place;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -100,25 +99,25 @@ pub(crate) struct OwnState {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     /// By member id.
-    pub(super) members: BTreeMap<u64, ReplicaPresence>,
+    pub(super) members: VecMap<u64, ReplicaPresence>,
     /// The replicas that are not members, by process, with the times of their first and their latest report.
-    pub(super) clients: BTreeMap<u64, (Instant, Instant)>,
+    pub(super) clients: VecMap<u64, (Instant, Instant)>,
     /// The replicas that were told to join and are not members yet, by incarnation, with their
     /// places and the times of the instructions.
-    pub(super) invited: BTreeMap<u64, (Place, Instant)>,
+    pub(super) invited: VecMap<u64, (Place, Instant)>,
     /// The members that have not answered the latest leader. Each has the length of its silence,
     /// and the time at which that length was noted. A new leader continues these times.
-    silent: BTreeMap<u64, (Duration, Instant)>,
+    silent: VecMap<u64, (Duration, Instant)>,
     /// A term of this leader, and since when it has known each member in that term. A member that has never answered
     /// counts as silent since then.
-    known_since: (u64, BTreeMap<u64, Instant>),
+    known_since: (u64, VecMap<u64, Instant>),
 }
 
 impl Reports {
     /// Records the report of a client replica. Returns the time since its first report.
     pub(super) fn note_client(&mut self, process: u64) -> Duration {
         let now = Instant::now();
-        let (first, latest) = self.clients.entry(process).or_insert((now, now));
+        let (first, latest) = self.clients.get_or_insert_with(process, || (now, now));
         *latest = now;
         now - *first
     }
@@ -129,7 +128,7 @@ impl Reports {
     }
 
     pub(super) fn set_silences(&mut self, silences: &[(u64, Duration)]) {
-        self.silent = silences.iter().map(|(id, time)| (*id, (*time, Instant::now()))).gather();
+        self.silent = silences.iter().map(|(id, time)| (*id, (*time, Instant::now()))).collect();
     }
 
     /// Forgets the reports of former members. Returns for how long the leader of `term` has known each of `members`.
@@ -140,8 +139,8 @@ impl Reports {
     ) -> Vec<(u64, Duration)> {
         let (known_in, before) = std::mem::take(&mut self.known_since);
         let since = |id| before.get(&id).filter(|_| known_in == term).copied();
-        let known: BTreeMap<_, _> =
-            members.map(|id| (id, since(id).unwrap_or_else(Instant::now))).gather();
+        let known: VecMap<_, _> =
+            members.map(|id| (id, since(id).unwrap_or_else(Instant::now))).collect();
         self.members.retain(|id, _| known.contains_key(id));
         self.known_since = (term, known);
         self.known_since.1.iter().map(|(id, since)| (*id, since.elapsed())).collect()

@@ -1,8 +1,7 @@
 //! Where a replica runs. Replicas in one zone can fail together, and so can replicas on one host.
 
 use crate::api::locate::ReplicaPresence;
-use crate::erased::Gather;
-use std::collections::BTreeSet;
+use crate::vec_map::VecSet;
 
 /// The names of a replica's zone and host. Replicas without a name count as sharing the empty one.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +31,7 @@ impl Place {
     /// How many different zones and hosts `places` have.
     pub(crate) fn distinct(places: &[Self]) -> [usize; 2] {
         [ZONE, HOST].map(|scope| {
-            let names: BTreeSet<&str> = places.iter().map(|it| it.name(scope)).gather();
+            let names: VecSet<&str> = places.iter().map(|it| it.name(scope)).collect();
             names.len()
         })
     }

@@ -8,7 +8,8 @@
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
 use super::quota::Space;
-use crate::erased::boxed;
+use crate::fault::has_hook;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -43,31 +44,38 @@ impl Unflushed {
     }
 }
 
-#[boxed]
-pub(crate) async fn flush_in_time(space: Arc<Space>) {
-    let state = &space.local.state;
-    let mut progress = state.progress_changes();
-    while progress.changed().await.is_ok() {
-        let first = Instant::now();
-        let mut bytes_before = 0;
-        loop {
-            sleep(CHECK_EVERY).await;
-            let is_growing = progress.borrow_and_update().has_changed();
-            let bytes = state.version().map_or(0, |version| version.bytes_ahead());
-            let new_bytes = bytes.saturating_sub(bytes_before);
-            bytes_before = bytes;
-            let is_space_short =
-                space.is_short_of_room() || space.quota.is_short(state.used() + bytes, true);
-            let unflushed =
-                Unflushed { age: first.elapsed(), bytes, new_bytes, is_growing, is_space_short };
-            // Simulations and crash tests flush at each check, so that more of their faults hit a flush.
-            if unflushed.is_due() || cfg!(feature = "sim") {
-                break;
+pub(crate) fn flush_in_time(space: Arc<Space>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let state = &space.local.state;
+        let mut progress = state.progress_changes();
+        while progress.changed().await.is_ok() {
+            let first = Instant::now();
+            let mut bytes_before = 0;
+            loop {
+                sleep(CHECK_EVERY).await;
+                let is_growing = progress.borrow_and_update().has_changed();
+                let bytes = state.version().map_or(0, |version| version.bytes_ahead());
+                let new_bytes = bytes.saturating_sub(bytes_before);
+                bytes_before = bytes;
+                let is_space_short =
+                    space.is_short_of_room() || space.quota.is_short(state.used() + bytes, true);
+                let unflushed = Unflushed {
+                    age: first.elapsed(),
+                    bytes,
+                    new_bytes,
+                    is_growing,
+                    is_space_short,
+                };
+                // Simulations and crash tests flush at each check, so that more of their faults hit
+                // a flush.
+                if unflushed.is_due() || has_hook() {
+                    break;
+                }
             }
+            // Ignore the result: a failed flush has already reported its fault.
+            let _ = state.flush().await;
         }
-        // Ignore the result: a failed flush has already reported its fault.
-        let _ = state.flush().await;
-    }
+    })
 }
 
 #[cfg(test)]

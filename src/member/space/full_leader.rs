@@ -12,37 +12,41 @@
 
 use super::quota::{CHECK_EVERY, Space};
 use crate::api::{Call, Request, Response};
-use crate::erased::{boxed, join_all};
+use crate::erased::join_all;
 use crate::member::elections::hand_over::{self, DISK_PAUSE_HEARTBEATS};
 use crate::member::local_member::LocalMember;
 use crate::raft::Peer;
 use crate::types::Alarm;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 /// Hands the leadership over whenever this member leads with a nearly full disk, if that helps.
-#[boxed]
-pub(crate) async fn hand_over_when_full(space: Arc<Space>) {
-    let local = &space.local;
-    let is_due = || {
-        let has_alarm = || local.state.version().is_ok_and(|it| it.is_short_of_room());
-        space.is_disk_short() && local.leader.current().is_me && has_alarm()
-    };
-    loop {
-        while !is_due() {
-            local.cadence.next(CHECK_EVERY).await;
+pub(crate) fn hand_over_when_full(space: Arc<Space>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let local = &space.local;
+        let is_due = || {
+            let has_alarm = || local.state.version().is_ok_and(|it| it.is_short_of_room());
+            space.is_disk_short() && local.leader.current().is_me && has_alarm()
+        };
+        loop {
+            while !is_due() {
+                local.cadence.next(CHECK_EVERY).await;
+            }
+            // A voter needs one check to measure its disk, and one heartbeat to update its status.
+            sleep((CHECK_EVERY + local.timing.heartbeat) * 2).await;
+            if !is_due() {
+                continue;
+            }
+            let Some(successor) = choose_successor(local).await.filter(|_| is_due()) else {
+                continue;
+            };
+            let node = local.identity.node;
+            tracing::warn!(node, successor, "the disk is nearly full: handing the leadership over");
+            hand_over::begin(local, successor).await;
+            sleep(local.timing.heartbeat * DISK_PAUSE_HEARTBEATS).await;
         }
-        // A voter needs one check to measure its disk, and one heartbeat to update its status.
-        sleep((CHECK_EVERY + local.timing.heartbeat) * 2).await;
-        if !is_due() {
-            continue;
-        }
-        let Some(successor) = choose_successor(local).await.filter(|_| is_due()) else { continue };
-        let node = local.identity.node;
-        tracing::warn!(node, successor, "the disk is nearly full: handing the leadership over");
-        hand_over::begin(local, successor).await;
-        sleep(local.timing.heartbeat * DISK_PAUSE_HEARTBEATS).await;
-    }
+    })
 }
 
 /// A voter that has space and has caught up, if the voters with space are a majority.

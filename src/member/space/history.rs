@@ -9,12 +9,13 @@
 //! its leadership, and a tick is valid only in the term of the leader that proposed it.
 
 use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
-use crate::erased::boxed;
+use crate::fault::has_hook;
 use crate::member::local_member::LocalMember;
 use crate::mvcc::StateVersion;
 use crate::raft::calls;
 use crate::raft::config::History;
 use crate::types::{Revision, limits};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -24,18 +25,21 @@ const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
 /// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
 /// the current piece goes uncounted.
 const PIECE_MAX: Duration = Duration::from_secs(60);
+
 /// A client is forgotten after this long without a write. A simulation cannot run for hours, so it uses a short time.
-const CLIENT_IDLE: Duration =
-    if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
+fn client_idle() -> Duration {
+    if has_hook() { Duration::from_secs(30) } else { limits::CLIENT_IDLE }
+}
 
 /// Compacts history according to the configuration, while this member leads.
-#[boxed]
-pub(crate) async fn compact_history(local: Arc<LocalMember>, history: History) {
-    match history {
-        History::All => {}
-        History::For(time) => compact_by_age(&local, time).await,
-        History::Revisions(kept) => compact_by_count(&local, kept).await,
-    }
+pub(crate) fn compact_history(local: Arc<LocalMember>, history: History) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        match history {
+            History::All => {}
+            History::For(time) => compact_by_age(&local, time).await,
+            History::Revisions(kept) => compact_by_count(&local, kept).await,
+        }
+    })
 }
 
 /// Keeps history for the period `time`. Proposes a `HistoryTick` ten times per period, and each tick compacts the
@@ -106,14 +110,17 @@ async fn compact_by_count(local: &LocalMember, kept: u64) {
 }
 
 /// Proposes the ticks after which inactive clients are forgotten, while this member leads.
-#[boxed]
-pub(crate) async fn forget_clients(local: Arc<LocalMember>) {
-    let time = CLIENT_IDLE / u32::try_from(CLIENT_TICKS).unwrap_or(1);
-    while let Some(deciding_term) = wait_interval(&local, time, StateVersion::client_ticks).await {
-        if local.state.version().is_ok_and(|version| version.has_clients()) {
-            local.propose(Command::ClientTick { deciding_term }).await;
+pub(crate) fn forget_clients(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let time = client_idle() / u32::try_from(CLIENT_TICKS).unwrap_or(1);
+        while let Some(deciding_term) =
+            wait_interval(&local, time, StateVersion::client_ticks).await
+        {
+            if local.state.version().is_ok_and(|version| version.has_clients()) {
+                local.propose(Command::ClientTick { deciding_term }).await;
+            }
         }
-    }
+    })
 }
 
 #[cfg(test)]

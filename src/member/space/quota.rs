@@ -22,11 +22,11 @@
 //! - Deletes and compactions are never refused, because they can end the alarm.
 
 use crate::api::Command;
-use crate::erased::boxed;
 use crate::lmdb;
 use crate::member::local_member::LocalMember;
 use crate::raft::config::{History, Quota};
 use crate::types::Revision;
+use futures::future::BoxFuture;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -125,62 +125,69 @@ pub(crate) fn has_room(disk: lmdb::DiskSpace) -> bool {
 }
 
 /// Periodically measures this member's space. While this member leads, also raises or clears the space alarm.
-#[boxed]
-pub(crate) async fn watch_space(space: Arc<Space>) {
-    let local = &space.local;
-    loop {
-        local.cadence.next(CHECK_EVERY).await;
-        let Ok(version) = local.state.version() else { return };
-        let was_short = version.is_short_of_room();
-        let shortage = Shortage::of(&space, was_short);
-        space.is_disk_short.store(shortage.tables || shortage.log, Ordering::Relaxed);
-        if shortage.is_any() != was_short && local.leader.current().is_me {
-            let (used, quota) = (local.state.used(), space.quota.0);
-            match shortage {
-                Shortage { rows: true, .. } => tracing::warn!(used, quota, "the quota is used up"),
-                Shortage { rows: false, .. } if shortage.is_any() => {
-                    tracing::warn!("the disk is nearly full")
+pub(crate) fn watch_space(space: Arc<Space>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let local = &space.local;
+        loop {
+            local.cadence.next(CHECK_EVERY).await;
+            let Ok(version) = local.state.version() else { return };
+            let was_short = version.is_short_of_room();
+            let shortage = Shortage::of(&space, was_short);
+            space.is_disk_short.store(shortage.tables || shortage.log, Ordering::Relaxed);
+            if shortage.is_any() != was_short && local.leader.current().is_me {
+                let (used, quota) = (local.state.used(), space.quota.0);
+                match shortage {
+                    Shortage { rows: true, .. } => {
+                        tracing::warn!(used, quota, "the quota is used up")
+                    }
+                    Shortage { rows: false, .. } if shortage.is_any() => {
+                        tracing::warn!("the disk is nearly full")
+                    }
+                    Shortage { .. } => tracing::info!(used, quota, "there is free space again"),
                 }
-                Shortage { .. } => tracing::info!(used, quota, "there is free space again"),
+                local.propose(Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
             }
-            local.propose(Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
         }
-    }
+    })
 }
 
 /// While the alarm lasts and this member leads, repeatedly compacts the older half of the remaining history, if that
 /// can help to end the alarm. Accepting writes again is more important than keeping history.
-#[boxed]
-pub(crate) async fn compact_for_space(space: Arc<Space>, history: History) {
-    if matches!(history, History::All) {
-        return;
-    }
-    let local = &space.local;
-    loop {
-        local.cadence.next(CHECK_EVERY).await;
-        let Ok(version) = local.state.version() else { return };
-        let before = local.leader.current();
-        if !version.is_short_of_room() || !before.is_me || local.catch_up().await.is_err() {
-            continue;
-        }
-        // Flush, because the rows of compacted history are deleted only after the `Compact` command was flushed.
-        if local.state.flush().await.is_err() {
+pub(crate) fn compact_for_space(space: Arc<Space>, history: History) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if matches!(history, History::All) {
             return;
         }
-        // Check that the rows of earlier compactions are deleted, and only then measure the space. In the other order,
-        // rows deleted between the two steps would count as used, and more history would be compacted than needed.
-        let is_removed = !local.state.has_history_to_remove();
-        let Ok(version) = local.state.version() else { return };
-        let Shortage { rows, tables, log } = Shortage::of(&space, true);
-        // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage of the log.
-        let would_help = version.is_short_of_room() && (rows || (tables && !log));
-        let (newest, first) = (version.revision().get(), version.compact_revision().get());
-        let half = (newest - first).div_ceil(2);
-        let still_leads = local.leader.current().has_lasted_since(&before);
-        if is_removed && would_help && half > 0 && still_leads {
-            local.propose(Command::Compact(Revision::from(first + half))).await;
+        let local = &space.local;
+        loop {
+            local.cadence.next(CHECK_EVERY).await;
+            let Ok(version) = local.state.version() else { return };
+            let before = local.leader.current();
+            if !version.is_short_of_room() || !before.is_me || local.catch_up().await.is_err() {
+                continue;
+            }
+            // Flush, because the rows of compacted history are deleted only after the `Compact`
+            // command was flushed.
+            if local.state.flush().await.is_err() {
+                return;
+            }
+            // Check that the rows of earlier compactions are deleted, and only then measure the
+            // space. In the other order, rows deleted between the two steps would count as used,
+            // and more history would be compacted than needed.
+            let is_removed = !local.state.has_history_to_remove();
+            let Ok(version) = local.state.version() else { return };
+            let Shortage { rows, tables, log } = Shortage::of(&space, true);
+            // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage
+            // of the log.
+            let would_help = version.is_short_of_room() && (rows || (tables && !log));
+            let (newest, first) = (version.revision().get(), version.compact_revision().get());
+            let half = (newest - first).div_ceil(2);
+            let still_leads = local.leader.current().has_lasted_since(&before);
+            if is_removed && would_help && half > 0 && still_leads {
+                local.propose(Command::Compact(Revision::from(first + half))).await;
+            }
         }
-    }
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! | old values of configurations, old runs of jobs, plans of shards | next, the oldest first |
 //! | all others, which are *needed* | never |
 
+use crate::erased::sort_by_key;
 use crate::types::{AnchorUsage, Revision};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,7 @@ impl<'a> RowSizes<'a> {
     pub(super) fn select(mut self, bytes_max: usize) -> RowSelection<'a> {
         let mut spare = Vec::new();
         for (series, mut keys) in std::mem::take(&mut self.series) {
-            keys.sort_by_key(|it| Reverse((it.written, it.key)));
+            sort_by_key(&mut keys, |it| Reverse((it.written, it.key)));
             let newest = keys[0].written;
             for (age, key) in keys.into_iter().enumerate() {
                 // The newest run shows whether the job has to repeat it.
@@ -71,7 +72,7 @@ impl<'a> RowSizes<'a> {
                 }
             }
         }
-        spare.sort_by_key(|(age, ..)| *age);
+        sort_by_key(&mut spare, |(age, ..)| *age);
         let mut room = bytes_max.saturating_sub(self.needed);
         let mut left_out = BTreeSet::new();
         // With a gap in its history, a process would take an older value for the last good one.
@@ -90,7 +91,7 @@ impl<'a> RowSizes<'a> {
 
     fn usage(self, bytes_max: usize) -> AnchorUsage {
         let mut prefixes = Vec::from_iter(self.by_prefix);
-        prefixes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        sort_by_key(&mut prefixes, |(_, bytes)| Reverse(*bytes));
         prefixes.truncate(PREFIXES_NAMED);
         let named = |(prefix, bytes)| (String::from_utf8_lossy(prefix).into_owned(), bytes as u64);
         let largest = prefixes.into_iter().map(named).collect();

@@ -5,12 +5,12 @@ use super::saver::save_while_leading;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::Setback;
-use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
 use crate::raft::identity::random_u64;
+use futures::future::BoxFuture;
 use futures::future::OptionFuture;
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
@@ -29,24 +29,26 @@ struct Keeper<'a> {
 }
 
 /// Does nothing if the replica has no anchor.
-#[boxed]
-pub(super) async fn keep_anchor(
+pub(super) fn keep_anchor(
     roster: &Roster,
     mut member: watch::Receiver<Option<Arc<MemberContext>>>,
-) -> Infallible {
-    let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
-    let mut keeper = Keeper { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
-    loop {
-        let context = member.borrow_and_update().clone();
-        anchor.rules().setback = None;
-        let mut saver =
-            OptionFuture::from(context.as_ref().map(|it| save_while_leading(anchor, it).fuse()));
-        select_biased! {
-            _ = member.changed().fuse() => {}
-            never = keeper.run(context.as_deref()).fuse() => return never,
-            _ = saver => {}
+) -> BoxFuture<'_, Infallible> {
+    Box::pin(async move {
+        let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
+        let mut keeper = Keeper { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
+        loop {
+            let context = member.borrow_and_update().clone();
+            anchor.rules().setback = None;
+            let mut saver = OptionFuture::from(
+                context.as_ref().map(|it| save_while_leading(anchor, it).fuse()),
+            );
+            select_biased! {
+                _ = member.changed().fuse() => {}
+                never = keeper.run(context.as_deref()).fuse() => return never,
+                _ = saver => {}
+            }
         }
-    }
+    })
 }
 
 impl Keeper<'_> {

@@ -3,7 +3,7 @@
 //! The result is only for messages. The union of such answers may still lack a replica, so no
 //! founding relies on it.
 
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ const REMEMBERED: Duration = Duration::from_secs(10);
 pub(super) struct ListHistory {
     lookups: u64,
     /// For each address, the number and the time of the last lookup that had it.
-    seen: BTreeMap<String, (u64, Instant)>,
+    seen: VecMap<String, (u64, Instant)>,
     /// When a lookup last had an address again that the lookup before it had left out.
     returned: Option<Instant>,
 }

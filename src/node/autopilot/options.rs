@@ -5,7 +5,7 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{PERIODS, PERMIT_DEFAULT};
 use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
-use crate::erased::{boxed, join_all};
+use crate::erased::join_all;
 use crate::error::{Error, Reason, Result};
 use crate::node::builder::NodeBuilder;
 use crate::wire;
@@ -296,35 +296,38 @@ impl Autopilot {
     }
 
     /// Looks the replicas up. `listen` is the address on which this replica listens.
-    #[boxed]
-    pub(super) async fn look_up(&self, listen: &str) -> Listed {
-        let mut listed = Listed::default();
-        let parts = async {
-            match &self.peers {
-                Peers::Recorded(anchor) => {
-                    let members = |it: &Arc<AnchorLink>| Some(it.rules().record()?.members.clone());
-                    anchor.iter().filter_map(members).map(Ok).collect()
+    pub(super) fn look_up<'a>(&'a self, listen: &'a str) -> BoxFuture<'a, Listed> {
+        Box::pin(async move {
+            let mut listed = Listed::default();
+            let parts = async {
+                match &self.peers {
+                    Peers::Recorded(anchor) => {
+                        let members =
+                            |it: &Arc<AnchorLink>| Some(it.rules().record()?.members.clone());
+                        anchor.iter().filter_map(members).map(Ok).collect()
+                    }
+                    Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
+                    Peers::Names(names) => {
+                        let names = parse(std::slice::from_ref(names)).unwrap_or_default();
+                        join_all(names.iter().map(|name| resolve(name, listen))).await
+                    }
                 }
-                Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
-                Peers::Names(names) => {
-                    let names = parse(std::slice::from_ref(names)).unwrap_or_default();
-                    join_all(names.iter().map(|name| resolve(name, listen))).await
+            };
+            let late = |_| vec![Err(format!("no answer within {LOOKUP_LIMIT:?}"))];
+            for part in tokio::time::timeout(LOOKUP_LIMIT, parts).await.unwrap_or_else(late) {
+                match part {
+                    Ok(found) => listed.addresses.extend(found),
+                    Err(why) => {
+                        listed.failure =
+                            Some(format!("the lookup of {} fails: {why}", self.source()))
+                    }
                 }
             }
-        };
-        let late = |_| vec![Err(format!("no answer within {LOOKUP_LIMIT:?}"))];
-        for part in tokio::time::timeout(LOOKUP_LIMIT, parts).await.unwrap_or_else(late) {
-            match part {
-                Ok(found) => listed.addresses.extend(found),
-                Err(why) => {
-                    listed.failure = Some(format!("the lookup of {} fails: {why}", self.source()))
-                }
+            if listed.addresses.is_empty() {
+                listed.failure.get_or_insert_with(|| format!("{} lists no address", self.source()));
             }
-        }
-        if listed.addresses.is_empty() {
-            listed.failure.get_or_insert_with(|| format!("{} lists no address", self.source()));
-        }
-        listed
+            listed
+        })
     }
 }
 

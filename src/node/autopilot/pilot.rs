@@ -42,7 +42,7 @@ use crate::api::locate::{GroupOrigin, Presence};
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Lookup, connect_router};
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, ErrorKind, Fault, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::member::addresses::locator::Locator;
@@ -57,6 +57,7 @@ use crate::raft::folders::retire::Disposal;
 use crate::telemetry::meters::Meters;
 use crate::types::{Alarm, Consistency, GroupEvent, Problem, TxnOp};
 use contacts::Contacts;
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::future::{pending, ready};
 use std::sync::{Arc, OnceLock};
@@ -173,15 +174,16 @@ impl Pilot {
     }
 
     /// Runs the replica until it is shut down or fails, and releases its port and its folder.
-    #[boxed]
-    pub(super) async fn run(mut self) -> Result<()> {
-        let outcome = self.serve().await;
-        let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
-        self.shared.route.send_replace(CallRoute::Ended(error));
-        self.set_cut_off(false);
-        self.set_disk_fault(None);
-        let closed = self.release().await;
-        outcome.and(closed)
+    pub(super) fn run(mut self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let outcome = self.serve().await;
+            let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
+            self.shared.route.send_replace(CallRoute::Ended(error));
+            self.set_cut_off(false);
+            self.set_disk_fault(None);
+            let closed = self.release().await;
+            outcome.and(closed)
+        })
     }
 
     async fn serve(&mut self) -> Result<()> {

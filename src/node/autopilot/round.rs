@@ -7,8 +7,9 @@ use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
 use crate::member::roster::place::Place;
+use crate::vec_map::VecMap;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
@@ -22,7 +23,7 @@ const GAPS_MAX: usize = 5;
 pub(crate) struct Round {
     /// The nodes with this replica's group name, by process, each with the address at which it has answered. This
     /// replica is among them if it is listed.
-    pub(super) answers: BTreeMap<u64, (String, Located)>,
+    pub(super) answers: VecMap<u64, (String, Located)>,
     /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
     pub(super) gaps: Vec<String>,
     /// Whether the asked addresses are not those of the list, for example after a failed lookup.

@@ -10,11 +10,11 @@
 
 use crate::anchor::link::{AnchorLink, SaveProgress};
 use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
-use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
 use std::future::pending;
@@ -74,37 +74,41 @@ struct SaverConditions {
     nearly_full: LoggedCondition,
 }
 
-#[boxed]
-pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> Infallible {
-    let mut leadership = member.leader.changes();
-    let mut logged = SaverConditions {
-        failing: LoggedCondition::new(Duration::ZERO),
-        missing: LoggedCondition::new(Duration::ZERO),
-        nearly_full: LoggedCondition::new(Duration::ZERO),
-    };
-    anchor.troubles().backup = Default::default();
-    while let Ok(term) = leadership.wait_for(|it| it.is_me).await.map(|it| it.term) {
-        let now = Instant::now();
-        anchor.troubles().backup.current_at = Some(now);
-        let saver = Saver {
-            anchor,
-            leader: member,
-            logged: &mut logged,
-            kept: None,
-            written: None,
-            verified: None,
-            examined: None,
-            next_examination: now,
-            next_check: now,
-            budget_used_until: now,
+pub(super) fn save_while_leading<'a>(
+    anchor: &'a AnchorLink,
+    member: &'a MemberContext,
+) -> BoxFuture<'a, Infallible> {
+    Box::pin(async move {
+        let mut leadership = member.leader.changes();
+        let mut logged = SaverConditions {
+            failing: LoggedCondition::new(Duration::ZERO),
+            missing: LoggedCondition::new(Duration::ZERO),
+            nearly_full: LoggedCondition::new(Duration::ZERO),
         };
-        select_biased! {
-            () = leadership.wait_for(|it| !it.is_me || it.term != term).map(drop) => {}
-            never = saver.run().fuse() => return never,
-        }
         anchor.troubles().backup = Default::default();
-    }
-    pending().await
+        while let Ok(term) = leadership.wait_for(|it| it.is_me).await.map(|it| it.term) {
+            let now = Instant::now();
+            anchor.troubles().backup.current_at = Some(now);
+            let saver = Saver {
+                anchor,
+                leader: member,
+                logged: &mut logged,
+                kept: None,
+                written: None,
+                verified: None,
+                examined: None,
+                next_examination: now,
+                next_check: now,
+                budget_used_until: now,
+            };
+            select_biased! {
+                () = leadership.wait_for(|it| !it.is_me || it.term != term).map(drop) => {}
+                never = saver.run().fuse() => return never,
+            }
+            anchor.troubles().backup = Default::default();
+        }
+        pending().await
+    })
 }
 
 impl Saver<'_> {

@@ -2,7 +2,6 @@
 
 use crate::api::locate::Located;
 use crate::api::{self, Call, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::member::roster::Roster;
@@ -25,14 +24,18 @@ pub(super) struct Vacancy {
 }
 
 impl Vacancy {
-    #[boxed]
-    pub(super) async fn open(builder: &NodeBuilder, roster: &Arc<Roster>) -> Result<Self> {
-        let _lock = lock_folder(&builder.folder).await?;
-        let listen = builder.listen.as_deref().unwrap_or_default();
-        let listener = wire::bind(listen, builder.security.clone()).await?;
-        Ok(Self {
-            server: wire::serve(listener, Arc::new(VacantHandler(Arc::clone(roster)))),
-            _lock,
+    pub(super) fn open<'a>(
+        builder: &'a NodeBuilder,
+        roster: &'a Arc<Roster>,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let _lock = lock_folder(&builder.folder).await?;
+            let listen = builder.listen.as_deref().unwrap_or_default();
+            let listener = wire::bind(listen, builder.security.clone()).await?;
+            Ok(Self {
+                server: wire::serve(listener, Arc::new(VacantHandler(Arc::clone(roster)))),
+                _lock,
+            })
         })
     }
 

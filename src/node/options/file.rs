@@ -5,9 +5,9 @@
 
 use super::values::{OptionValue, trim};
 use super::{NodeOptions, fields};
+use crate::vec_map::VecSet;
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{self, Serialize, SerializeStruct, Serializer};
-use std::collections::BTreeSet;
 use std::fmt;
 
 const NAME: &str = "NodeOptions";
@@ -51,7 +51,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<NodeOptions, A::Error> {
-        let (mut options, mut seen) = (NodeOptions::default(), BTreeSet::new());
+        let (mut options, mut seen) = (NodeOptions::default(), VecSet::new());
         while let Some(key) = map.next_key::<String>()? {
             let name = trim(&key).to_ascii_lowercase().replace('-', "_");
             let field = fields::NAMES.iter().find(|field| **field == name);

@@ -6,9 +6,8 @@
 
 use super::values::{OptionValue, trim};
 use super::{Naming, NodeOptions, bad_option, fields};
-use crate::erased::Gather;
 use crate::error::Result;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::ffi::{OsStr, OsString};
 
 /// The prefix of the variables that [`NodeOptions::from_env`] reads.
@@ -73,7 +72,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
         prefix => format!("{prefix}_"),
     };
     let named = |(name, value): (OsString, _)| (clean_name(&name.to_string_lossy()), value);
-    let mut variables: BTreeMap<String, OsString> = variables.into_iter().map(named).gather();
+    let mut variables: VecMap<String, OsString> = variables.into_iter().map(named).collect();
     let mut options = NodeOptions { naming: Naming(Some(prefix)), ..NodeOptions::default() };
     let take = |field: &&'static str| Some((*field, variables.remove(&options.naming.of(field))?));
     let known: Vec<_> = fields::NAMES.iter().filter_map(take).collect();

@@ -14,7 +14,6 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
 use crate::anchor::rules::{ClaimGround, Claimant, RecordSwap, Sighting};
 use crate::api::founding::EarlierRevisions;
-use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::backup::running_member::{inspect, restore};
@@ -22,6 +21,7 @@ use crate::node::{Node, map_size};
 use crate::raft::identity::{random_u64, random_u128, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::BackupInfo;
+use futures::future::BoxFuture;
 use std::path::Path;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -69,43 +69,49 @@ impl StoredGroup {
     /// # Cancel safety
     ///
     /// If the future or its result is dropped, replicas go on with the old data after one permit.
-    #[boxed]
-    pub async fn take_over(&self, stops_replicas: bool) -> Result<Takeover> {
-        let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
-        let began = Instant::now();
-        let mut block = loop {
-            let old = read_or_mend(&link).await.map_err(|it| self.error(it))?;
-            let Some(old) = old else {
-                sleep(POLL).await;
-                continue;
-            };
-            let is_closed = old.record.phase == RecordPhase::Closed;
-            if is_closed || stops_replicas || link.rules().is_overdue() {
-                let swap = link.rules().block(Instant::now(), &old, wall_clock(), random_u128());
-                if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
-                    break RecordBlock {
-                        group: self.clone(),
-                        link,
-                        nonce: swap.record.nonce,
-                        permit_ends: if old.record.notes.is_wait_ended {
-                            began
-                        } else {
-                            old.permit_ends()
-                        },
-                        ground: if is_closed { ClaimGround::Closed } else { ClaimGround::Expired },
-                    };
+    pub fn take_over(&self, stops_replicas: bool) -> BoxFuture<'_, Result<Takeover>> {
+        Box::pin(async move {
+            let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
+            let began = Instant::now();
+            let mut block = loop {
+                let old = read_or_mend(&link).await.map_err(|it| self.error(it))?;
+                let Some(old) = old else {
+                    sleep(POLL).await;
+                    continue;
+                };
+                let is_closed = old.record.phase == RecordPhase::Closed;
+                if is_closed || stops_replicas || link.rules().is_overdue() {
+                    let swap =
+                        link.rules().block(Instant::now(), &old, wall_clock(), random_u128());
+                    if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
+                        break RecordBlock {
+                            group: self.clone(),
+                            link,
+                            nonce: swap.record.nonce,
+                            permit_ends: if old.record.notes.is_wait_ended {
+                                began
+                            } else {
+                                old.permit_ends()
+                            },
+                            ground: if is_closed {
+                                ClaimGround::Closed
+                            } else {
+                                ClaimGround::Expired
+                            },
+                        };
+                    }
                 }
+                if old.since - began > old.record.period() * PERIODS {
+                    return Err(conflict("replicas keep renewing the anchor's record"));
+                }
+                sleep(POLL).await;
+            };
+            point(Point::RecordBlocked);
+            if block.ground == ClaimGround::Expired {
+                block.outlast_permit().await?;
             }
-            if old.since - began > old.record.period() * PERIODS {
-                return Err(conflict("replicas keep renewing the anchor's record"));
-            }
-            sleep(POLL).await;
-        };
-        point(Point::RecordBlocked);
-        if block.ground == ClaimGround::Expired {
-            block.outlast_permit().await?;
-        }
-        Ok(Takeover { block, contents: self.contents().await? })
+            Ok(Takeover { block, contents: self.contents().await? })
+        })
     }
 
     /// Lets replicas found a group without waiting for a permit. Call this only if you know that no
@@ -124,38 +130,39 @@ impl StoredGroup {
     /// # Cancel safety
     ///
     /// If the future is dropped, the wait may have ended.
-    #[boxed]
-    pub async fn end_wait(&self) -> Result<bool> {
-        let contents = self.contents().await?;
-        let is_new = contents.record.is_none() && contents.bytes.is_none();
-        let link = self.link(contents.record.map_or(self.permit, |it| it.permit));
-        let mut first_nonce = None;
-        loop {
-            link.read_record().await.map_err(|it| self.error(it))?;
-            let Some(old) = link.rules().current().cloned() else {
-                sleep(POLL).await;
-                continue;
-            };
-            let record = &old.record;
-            if record.phase == RecordPhase::Closed || record.notes.is_wait_ended {
-                return Ok(record.notes.is_wait_ended);
-            }
-            if *first_nonce.get_or_insert(record.nonce) != record.nonce {
-                return Err(conflict(
-                    "the anchor's record is being renewed, by a group or a command",
-                ));
-            }
-            if (is_new && record.group.is_none()) || old.since.elapsed() > record.period() * 2 {
-                let mut swap =
-                    link.rules().swap_over(Instant::now(), &old, random_u64(), record.phase);
-                swap.record.notes.period_ms = record.notes.period_ms;
-                swap.record.notes.is_wait_ended = true;
-                if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
-                    return Ok(true);
+    pub fn end_wait(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let contents = self.contents().await?;
+            let is_new = contents.record.is_none() && contents.bytes.is_none();
+            let link = self.link(contents.record.map_or(self.permit, |it| it.permit));
+            let mut first_nonce = None;
+            loop {
+                link.read_record().await.map_err(|it| self.error(it))?;
+                let Some(old) = link.rules().current().cloned() else {
+                    sleep(POLL).await;
+                    continue;
+                };
+                let record = &old.record;
+                if record.phase == RecordPhase::Closed || record.notes.is_wait_ended {
+                    return Ok(record.notes.is_wait_ended);
                 }
+                if *first_nonce.get_or_insert(record.nonce) != record.nonce {
+                    return Err(conflict(
+                        "the anchor's record is being renewed, by a group or a command",
+                    ));
+                }
+                if (is_new && record.group.is_none()) || old.since.elapsed() > record.period() * 2 {
+                    let mut swap =
+                        link.rules().swap_over(Instant::now(), &old, random_u64(), record.phase);
+                    swap.record.notes.period_ms = record.notes.period_ms;
+                    swap.record.notes.is_wait_ended = true;
+                    if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
+                        return Ok(true);
+                    }
+                }
+                sleep(POLL).await;
             }
-            sleep(POLL).await;
-        }
+        })
     }
 }
 
@@ -240,38 +247,46 @@ impl Takeover {
     /// # Cancel safety
     ///
     /// As for `take_over`.
-    #[boxed]
-    pub async fn draft(self, backup: Option<&Path>, folder: &Path) -> Result<AnchorDraft> {
-        let Self { mut block, contents } = self;
-        let file = backup.map(Path::to_owned);
-        let info =
-            run_blocking(move || file.map(|it| inspect(&it, &|| true)).transpose()).await??;
-        if info != contents.backup || contents.fault.is_some() {
-            block.outlast_permit().await?;
-        }
-        let old = block.read().await?;
-        let revision_of = |it: &Option<BackupInfo>| it.as_ref().map_or(0, |it| it.revision.get());
-        let claimant = Claimant {
-            ground: block.ground,
-            address: String::new(),
-            copy: old.record.group.map(|group| (group, revision_of(&info))),
-            restored: Some(EarlierRevisions::default().and_up_to(revision_of(&contents.backup))),
-            clock: wall_clock(),
-            random: random_u128(),
-        };
-        let mut claim = block.link.rules().claim(Instant::now(), &old, claimant);
-        claim.record.members = old.record.members;
-        if let Some(file) = backup.map(Path::to_owned) {
-            let bump = claim.record.revision - revision_of(&info);
-            let folder = folder.to_owned();
-            let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-            run_blocking(move || restore(&file, &folder, (bump, false), map_bytes, &|| true))
-                .await??;
-        }
-        // Replicas of an older version could not restore a backup of a higher level.
-        let builder = Node::builder(folder).hold_format_level();
-        let builder = if backup.is_some() { builder } else { builder.revisions_from_clock() };
-        Ok(AnchorDraft { block, claim, node: builder.solo().await? })
+    pub fn draft<'a>(
+        self,
+        backup: Option<&'a Path>,
+        folder: &'a Path,
+    ) -> BoxFuture<'a, Result<AnchorDraft>> {
+        Box::pin(async move {
+            let Self { mut block, contents } = self;
+            let file = backup.map(Path::to_owned);
+            let info =
+                run_blocking(move || file.map(|it| inspect(&it, &|| true)).transpose()).await??;
+            if info != contents.backup || contents.fault.is_some() {
+                block.outlast_permit().await?;
+            }
+            let old = block.read().await?;
+            let revision_of =
+                |it: &Option<BackupInfo>| it.as_ref().map_or(0, |it| it.revision.get());
+            let claimant = Claimant {
+                ground: block.ground,
+                address: String::new(),
+                copy: old.record.group.map(|group| (group, revision_of(&info))),
+                restored: Some(
+                    EarlierRevisions::default().and_up_to(revision_of(&contents.backup)),
+                ),
+                clock: wall_clock(),
+                random: random_u128(),
+            };
+            let mut claim = block.link.rules().claim(Instant::now(), &old, claimant);
+            claim.record.members = old.record.members;
+            if let Some(file) = backup.map(Path::to_owned) {
+                let bump = claim.record.revision - revision_of(&info);
+                let folder = folder.to_owned();
+                let map_bytes = map_size::to_reserve(map_size::DEFAULT);
+                run_blocking(move || restore(&file, &folder, (bump, false), map_bytes, &|| true))
+                    .await??;
+            }
+            // Replicas of an older version could not restore a backup of a higher level.
+            let builder = Node::builder(folder).hold_format_level();
+            let builder = if backup.is_some() { builder } else { builder.revisions_from_clock() };
+            Ok(AnchorDraft { block, claim, node: builder.solo().await? })
+        })
     }
 }
 
@@ -292,24 +307,25 @@ impl AnchorDraft {
     /// # Cancel safety
     ///
     /// If the future is dropped, replicas go on after one permit, with the old or the new data.
-    #[boxed]
-    pub async fn commit(self) -> Result<()> {
-        let Self { mut block, claim, node } = self;
-        let group: RecordedGroup = claim.record.group.ok_or_else(taken)?;
-        let (last, excerpt) = block.group.excerpt_of(&node, group.id).await?;
-        node.shutdown().await?;
-        let too_large = || Error::from(Reason::TooLargeToSave).worded(excerpt.usage.excess());
-        let position = CopyPosition::new(group.into(), last);
-        let backup = block.link.backup_at(position, excerpt.bytes.ok_or_else(too_large)?);
-        block.write(&claim).await?;
-        point(Point::ClaimWritten);
-        let closed = async {
-            block.link.store_backup(&backup, true).await.map_err(|it| block.group.error(it))?;
-            point(Point::ClosingStored);
-            block.read().await?;
-            let swap = block.link.rules().closing(Instant::now(), position, random_u64());
-            block.write(&swap.ok_or_else(taken)?).await
-        };
-        closed.await.map_err(Error::unknown_outcome)
+    pub fn commit(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let Self { mut block, claim, node } = self;
+            let group: RecordedGroup = claim.record.group.ok_or_else(taken)?;
+            let (last, excerpt) = block.group.excerpt_of(&node, group.id).await?;
+            node.shutdown().await?;
+            let too_large = || Error::from(Reason::TooLargeToSave).worded(excerpt.usage.excess());
+            let position = CopyPosition::new(group.into(), last);
+            let backup = block.link.backup_at(position, excerpt.bytes.ok_or_else(too_large)?);
+            block.write(&claim).await?;
+            point(Point::ClaimWritten);
+            let closed = async {
+                block.link.store_backup(&backup, true).await.map_err(|it| block.group.error(it))?;
+                point(Point::ClosingStored);
+                block.read().await?;
+                let swap = block.link.rules().closing(Instant::now(), position, random_u64());
+                block.write(&swap.ok_or_else(taken)?).await
+            };
+            closed.await.map_err(Error::unknown_outcome)
+        })
     }
 }

@@ -6,7 +6,7 @@
 //! sign that the members of any quorum report.
 
 use crate::poison::IgnorePoison;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ pub(crate) struct LastSigns {
     /// When this member started. Signs are not kept across a restart, so the member must assume that it has confirmed a
     /// leader just before this time.
     started: Instant,
-    terms: Mutex<BTreeMap<u64, Instant>>,
+    terms: Mutex<VecMap<u64, Instant>>,
 }
 
 impl LastSigns {
@@ -44,7 +44,7 @@ impl LastSigns {
     /// The time since the last sign of a leader of a term before `term`.
     pub(crate) fn silence_before(&self, term: u64) -> Duration {
         let terms = self.terms.lock().ignore_poison();
-        let last = terms.range(..term).map(|(_, at)| *at).max();
+        let last = terms.before(&term).map(|(_, at)| *at).max();
         last.unwrap_or(self.started).elapsed()
     }
 }

@@ -10,7 +10,6 @@
 //! index could miss a write that was committed before the read began.
 
 use crate::api::{Call, Request, Response};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::LogPosition;
@@ -19,6 +18,7 @@ use crate::raft::config::Timing;
 use crate::raft::format::position;
 use crate::raft::leadership::tracker::LeaderTracker;
 use crate::raft::state::state_machine::Raft;
+use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use std::sync::Arc;
@@ -58,21 +58,22 @@ impl ReadIndexQueue {
 }
 
 /// Runs one round after the other, until the queue closes.
-#[boxed]
-pub(crate) async fn answer_read_index(
+pub(crate) fn answer_read_index(
     context: ReadIndexContext,
     mut waiting: mpsc::UnboundedReceiver<ReadIndexReply>,
-) {
-    let mut served = Vec::new();
-    while waiting.recv_many(&mut served, ROUND_READS_MAX).await > 0 {
-        let limit = context.timing.patience();
-        let round = tokio::time::timeout(limit, context.run()).await;
-        let round = round.unwrap_or_else(|_| Err(Reason::NoLeader.into()));
-        for waiting in served.drain(..) {
-            // Ignore a failed send: it only means that the read was cancelled.
-            let _ = waiting.send(round.clone());
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut served = Vec::new();
+        while waiting.recv_many(&mut served, ROUND_READS_MAX).await > 0 {
+            let limit = context.timing.patience();
+            let round = tokio::time::timeout(limit, context.run()).await;
+            let round = round.unwrap_or_else(|_| Err(Reason::NoLeader.into()));
+            for waiting in served.drain(..) {
+                // Ignore a failed send: it only means that the read was cancelled.
+                let _ = waiting.send(round.clone());
+            }
         }
-    }
+    })
 }
 
 /// The parts of the member that `answer_read_index` uses to run a round.

@@ -16,7 +16,6 @@
 //! that arrived during the pause before it reports that there is no leader.
 
 use super::last_signs::LastSigns;
-use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::poison::IgnorePoison;
@@ -25,12 +24,14 @@ use crate::raft::config::Timing;
 use crate::raft::identity::Identity;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::state_machine::Raft;
+use crate::vec_map::VecMap;
 use crate::wire::{Endpoint, RpcClient, Security};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ForwardToLeader;
 use openraft::{Instant as _, ServerState};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -77,7 +78,7 @@ pub(crate) struct LeaderTracker {
     started: Instant,
     /// The time of each leader's last message, by member id. Messages can briefly arrive from two leaders, because a
     /// replaced leader keeps sending until it learns of its successor.
-    heard: Mutex<BTreeMap<u64, Instant>>,
+    heard: Mutex<VecMap<u64, Instant>>,
     /// For each term, when its leader has last sent a message. For a term in which this member has led, when that
     /// leadership ended.
     signs: LastSigns,
@@ -221,7 +222,7 @@ impl LeaderTracker {
         convert_leader_error(self.identity.node, error)
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+    fn heard(&self) -> MutexGuard<'_, VecMap<u64, Instant>> {
         self.heard.lock().ignore_poison()
     }
 
@@ -328,53 +329,58 @@ impl LeaderTracker {
 }
 
 /// The background task that publishes each change of leader. It publishes "no leader" if the leader falls silent.
-#[boxed]
-pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
-    let (mut changes, mut addresses) = (raft.server_metrics(), leader.addresses.changes());
-    let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
-    let mut led_since = None;
-    // The time at which this task noticed that the first of the two election timeouts had passed without a sign.
-    let mut silent_since: Option<Instant> = None;
-    let mut log = LeaderLog::new(&leader);
-    loop {
-        // Mark the metrics as seen before reading them, so that every later change ends the wait below.
-        drop(changes.borrow_and_update());
-        addresses.mark_unchanged();
-        // Once openraft has ended, the last report stays. Requests then fail with the cause.
-        let Some(mut now) = leader.reported_by_raft(&raft) else { return };
-        led_since = now.is_me.then(|| led_since.unwrap_or_else(Instant::now));
-        let sign = leader.last_sign(&raft, &now, led_since);
-        let pause = match sign.map(|at| at.elapsed()) {
-            Some(silent) if silent < limit => {
-                silent_since = None;
-                limit - silent
+pub(crate) fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut changes, mut addresses) = (raft.server_metrics(), leader.addresses.changes());
+        let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
+        let mut led_since = None;
+        // The time at which this task noticed that the first of the two election timeouts had
+        // passed without a sign.
+        let mut silent_since: Option<Instant> = None;
+        let mut log = LeaderLog::new(&leader);
+        loop {
+            // Mark the metrics as seen before reading them, so that every later change ends the
+            // wait below.
+            drop(changes.borrow_and_update());
+            addresses.mark_unchanged();
+            // Once openraft has ended, the last report stays. Requests then fail with the cause.
+            let Some(mut now) = leader.reported_by_raft(&raft) else { return };
+            led_since = now.is_me.then(|| led_since.unwrap_or_else(Instant::now));
+            let sign = leader.last_sign(&raft, &now, led_since);
+            let pause = match sign.map(|at| at.elapsed()) {
+                Some(silent) if silent < limit => {
+                    silent_since = None;
+                    limit - silent
+                }
+                Some(_) if silent_since.get_or_insert_with(Instant::now).elapsed() < limit => {
+                    heartbeat
+                }
+                _ => {
+                    (now.leader, now.address) = (None, None);
+                    heartbeat
+                }
+            };
+            log.record(&now);
+            let before = leader.current();
+            if before.is_me && !now.has_lasted_since(&before) {
+                leader.signs.note(before.term);
             }
-            Some(_) if silent_since.get_or_insert_with(Instant::now).elapsed() < limit => heartbeat,
-            _ => {
-                (now.leader, now.address) = (None, None);
-                heartbeat
+            if before != now {
+                *leader.changed.lock().ignore_poison() = Instant::now();
+                leader.published.send_replace(now);
             }
-        };
-        log.record(&now);
-        let before = leader.current();
-        if before.is_me && !now.has_lasted_since(&before) {
-            leader.signs.note(before.term);
-        }
-        if before != now {
-            *leader.changed.lock().ignore_poison() = Instant::now();
-            leader.published.send_replace(now);
-        }
-        let has_ended = async {
-            select_biased! {
-                changed = changes.changed().fuse() => changed.is_err(),
-                () = leader.heard_from_leader.notified().fuse() => false,
-                _ = addresses.changed().fuse() => false,
+            let has_ended = async {
+                select_biased! {
+                    changed = changes.changed().fuse() => changed.is_err(),
+                    () = leader.heard_from_leader.notified().fuse() => false,
+                    _ = addresses.changed().fuse() => false,
+                }
+            };
+            if timeout(pause, has_ended).await == Ok(true) {
+                return;
             }
-        };
-        if timeout(pause, has_ended).await == Ok(true) {
-            return;
         }
-    }
+    })
 }
 
 /// Writes rate-limited log messages when the leader changes, or while there is no leader.

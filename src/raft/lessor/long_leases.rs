@@ -20,21 +20,31 @@
 //! - One task proposes all ticks, one after the other. So a tick that has taken effect overrides all earlier ones.
 
 use crate::api::LeaseTick;
+use crate::fault::has_hook;
 use crate::types::{LeaseId, limits};
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The shortest time to live of a long lease. The simulation lowers it, so that its leases are of both kinds.
-const LONG: Duration = Duration::from_millis(LONG_MILLIS);
-const LONG_MILLIS: u64 = if cfg!(feature = "sim") { 1500 } else { 30_000 };
+fn long_ttl() -> Duration {
+    Duration::from_millis(if has_hook() { 1500 } else { 30_000 })
+}
+
 /// The leader logs its clock this many times during the shortest time to live that has a logged deadline. A restart of
 /// the whole group loses the time since the last tick.
 const TICKS_PER_TTL: u32 = 60;
-const TICK_MIN: Duration = Duration::from_millis(LONG_MILLIS / 30);
+fn tick_min() -> Duration {
+    long_ttl() / 30
+}
+
 const TICK_MAX: Duration = Duration::from_secs(60);
+
 /// The deadlines that no renewal waits for are collected for this long, so that they share a tick.
-const COLLECT: Duration = Duration::from_millis(LONG_MILLIS / 300);
+fn collect_time() -> Duration {
+    long_ttl() / 300
+}
+
 /// The upper limit of [`LongLease::idle_after`].
 const IDLE_MAX: Duration = Duration::from_secs(300);
 /// The planned time of a write that has to happen at once.
@@ -95,7 +105,7 @@ impl LongLease {
 impl LongLeases {
     /// Adds a lease that this leader has granted at `now`.
     pub(super) fn grant(&mut self, id: LeaseId, ttl: Duration, now: Duration) {
-        if ttl >= LONG {
+        if ttl >= long_ttl() {
             let (due, planned) = (now + ttl, Some(now));
             let lease =
                 LongLease { ttl, due, logged: None, planned, opens: false, is_renewed: false };
@@ -111,7 +121,7 @@ impl LongLeases {
         due: Duration,
         logged: Option<Duration>,
     ) {
-        if ttl >= LONG || logged.is_some() {
+        if ttl >= long_ttl() || logged.is_some() {
             // The logged deadline is later than `due` after a restore, which sets the clock back.
             let planned = (logged != Some(due)).then_some(AT_ONCE);
             let is_renewed = logged.is_none();
@@ -159,7 +169,7 @@ impl LongLeases {
     /// When [`Self::tick`] has something to do next.
     pub(super) fn next_tick(&self) -> Option<Duration> {
         let write = self.planned.first().map(|(at, _)| match self.last_tick {
-            Some(last) if *at > last => (*at).max(last + COLLECT),
+            Some(last) if *at > last => (*at).max(last + collect_time()),
             _ => *at,
         });
         write.into_iter().chain(self.next_reading()).min()
@@ -244,7 +254,7 @@ impl LongLeases {
 
 /// The time between two ticks if `ttl` is the shortest time to live with a logged deadline.
 pub(super) fn tick_interval(ttl: Duration) -> Duration {
-    (ttl / TICKS_PER_TTL).clamp(TICK_MIN, TICK_MAX)
+    (ttl / TICKS_PER_TTL).clamp(tick_min(), TICK_MAX)
 }
 
 /// Rounds up to milliseconds. The encoding of a log entry would round down, and so make a deadline earlier.
@@ -332,7 +342,7 @@ mod tests {
     #[test]
     fn sessions_and_short_leases_are_never_logged() {
         let mut leases = granted();
-        leases.grant(id(2), LONG - Duration::from_millis(1), at(1));
+        leases.grant(id(2), long_ttl() - Duration::from_millis(1), at(1));
         assert!(leases.tick(7, at(1), |lease| lease == id(1)).is_none());
         assert!(renew(&mut leases, 2).is_none());
         assert_eq!(leases.next_tick(), None);

@@ -35,8 +35,8 @@ use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
 use crate::raft::shortage::wait_for_descriptors;
 use crate::raft::{Entry, EntryPayload, LogId};
+use crate::vec_map::VecMap;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,7 @@ const OVERFULL_BLOCKS_MAX: u32 =
     (lmdb::LOG_FILE_BYTES_MAX / BLOCK_BYTES as u64) as u32 - GROWTH_BLOCKS;
 
 /// The values that the log stores beside its entries, such as the vote and the commit index, by name.
-pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
+pub(super) type StoredValues = VecMap<Meta, Bytes>;
 
 /// The writer thread's handle to the log's files, with the state that it needs to append to them.
 #[derive(Debug)]

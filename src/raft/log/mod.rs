@@ -11,6 +11,7 @@
 //!
 //! writer   the thread              segment   a file of batches           record   the items of a batch
 //! disk     all files               block     a sector of a file          index    the position of each entry
+//! storage  openraft's traits
 //! ```
 //!
 //! Invariants
@@ -31,24 +32,24 @@ mod index;
 mod read_batch;
 mod record;
 mod segment;
+mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
 
 use super::format::{entry_bytes, memory_bytes};
-use super::{Entry, LogId, Types, Vote, trace_entry};
+use super::{Entry, LogId, Vote};
 use crate::api::level::Level;
-use crate::erased::boxed;
 use crate::error::Fault;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Point, point};
 use crate::lmdb::Worker;
 use crate::poison::IgnorePoison;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::Timeline;
 use bytes::Bytes;
 use disk::{Disk, OpenedLog, StoredValues};
+use futures::future::BoxFuture;
 use index::{IndexChange, LogIndex};
-use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use read_batch::ReadBatch;
 pub(crate) use record::Meta;
 use segment::Segment;
@@ -57,7 +58,7 @@ use std::convert::Infallible;
 use std::fmt::Debug;
 use std::io;
 use std::mem;
-use std::ops::{Bound, Range, RangeBounds};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak, mpsc};
 use std::time::Duration;
@@ -296,11 +297,12 @@ impl LogStore {
     }
 
     /// Stores a value beside the log's entries, and returns when the value is on the disk.
-    #[boxed]
-    pub(crate) async fn write_meta(&self, name: Meta, value: Bytes) -> Result<(), Fault> {
-        let (done, written) = oneshot::channel();
-        self.submit(&mut self.shared(), |_| LogJob::Value { name, value, done })?;
-        written.await.unwrap_or_else(|_| Err(self.cause()))
+    pub(crate) fn write_meta(&self, name: Meta, value: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let (done, written) = oneshot::channel();
+            self.submit(&mut self.shared(), |_| LogJob::Value { name, value, done })?;
+            written.await.unwrap_or_else(|_| Err(self.cause()))
+        })
     }
 
     /// Keeps `what` alive until the writer thread ends. Used for the lock of the data folder: if the lock were released
@@ -324,11 +326,12 @@ impl LogStore {
     }
 
     /// Waits until all jobs submitted before, including truncations, are on the disk.
-    #[boxed]
-    pub(crate) async fn flush(&self) -> Result<(), Fault> {
-        let (done, written) = oneshot::channel();
-        self.submit(&mut self.shared(), |_| LogJob::Barrier { done })?;
-        written.await.unwrap_or_else(|_| Err(self.cause()))
+    pub(crate) fn flush(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let (done, written) = oneshot::channel();
+            self.submit(&mut self.shared(), |_| LogJob::Barrier { done })?;
+            written.await.unwrap_or_else(|_| Err(self.cause()))
+        })
     }
 
     /// Calls `then` once the entry that is now at `index`, and all entries before it, are on the disk. Entries that a
@@ -577,123 +580,4 @@ impl SharedLog {
 /// Converts a fault into an I/O error for openraft, which stops for good when the log returns any error.
 pub(super) fn io_error(fault: Fault) -> io::Error {
     io::Error::other(fault)
-}
-
-/// Converts a range of indexes to a half-open one.
-fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
-    let start = match range.start_bound() {
-        Bound::Included(start) => *start,
-        Bound::Excluded(before) => before.saturating_add(1),
-        Bound::Unbounded => 0,
-    };
-    let end = match range.end_bound() {
-        Bound::Included(last) => last.saturating_add(1),
-        Bound::Excluded(end) => *end,
-        Bound::Unbounded => u64::MAX,
-    };
-    (start, end)
-}
-
-impl RaftLogReader<Types> for LogStore {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
-        &mut self,
-        range: R,
-    ) -> io::Result<Vec<Entry>> {
-        let (start, end) = half_open(&range);
-        self.read(start, end, usize::MAX).map_err(io_error)
-    }
-
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, READ_BYTES_MAX).map_err(io_error)
-    }
-
-    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared().vote)
-    }
-}
-
-impl RaftLogStorage<Types> for LogStore {
-    type LogReader = Self;
-
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let shared = self.shared();
-        Ok(LogState { last_purged_log_id: shared.purged, last_log_id: shared.last })
-    }
-
-    async fn get_log_reader(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        point(Point::LogVote);
-        let (done, written) = oneshot::channel();
-        let vote = *vote;
-        self.submit(&mut self.shared(), |_| LogJob::Vote { vote, done }).map_err(io_error)?;
-        if !bug(Bug::VoteNotSynced) {
-            let written = written.await.unwrap_or_else(|_| Err(self.cause()));
-            written.map_err(io_error)?;
-        }
-        point(Point::LogVoteSaved);
-        self.shared().vote = Some(vote);
-        Ok(())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let Some(committed) = committed else { return Ok(()) };
-        point(Point::LogCommitted);
-        let mut shared = self.shared();
-        (shared.committed, shared.unsent_commit) = (Some(committed), Some(committed));
-        Ok(())
-    }
-
-    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.shared().committed)
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
-    where
-        I: IntoIterator<Item = Entry> + Send,
-        I::IntoIter: Send,
-    {
-        point(Point::LogAppend);
-        let entries: Vec<Entry> = entries.into_iter().collect();
-        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "log", index);
-        let _spans = entries.iter().filter_map(|entry| trace_entry(entry, span)).collect();
-        // A stalled disk must not fill the memory.
-        let below_limit = self.wait_until(|_, shared| shared.staged_bytes < STAGED_BYTES_MAX).await;
-        below_limit.map_err(io_error)?;
-        let mut shared = self.shared();
-        let job = shared.submitted + 1;
-        shared.stage(&entries, job).map_err(io_error)?;
-        shared.submitted = job;
-        let committed = shared.unsent_commit.take();
-        // Release the lock first, or the woken writer thread would block on it. The jobs still stay in order, because
-        // openraft submits one change at a time.
-        drop(shared);
-        let append = LogJob::Append { job, committed, entries, flushed, _spans };
-        self.inner.writer.send(append).map_err(io_error)?;
-        point(Point::LogAppended);
-        Ok(())
-    }
-
-    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        point(Point::LogTruncate);
-        let mut shared = self.shared();
-        shared.truncate_tail(last);
-        let from = last.map_or(0, |id| id.index + 1);
-        self.submit(&mut shared, |_| LogJob::Truncate { from }).map_err(io_error)?;
-        drop(shared);
-        point(Point::LogTruncated);
-        Ok(())
-    }
-
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        point(Point::LogPurge);
-        let mut shared = self.shared();
-        shared.purge_tail(upto);
-        self.submit(&mut shared, |_| LogJob::Purge { upto }).map_err(io_error)?;
-        drop(shared);
-        point(Point::LogPurged);
-        Ok(())
-    }
 }

@@ -4,7 +4,9 @@
 use super::*;
 use crate::mvcc::LogPosition;
 use crate::raft::EntryPayload;
+use crate::raft::Types;
 use crate::raft::format::log_id;
+use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 use tempfile::TempDir;

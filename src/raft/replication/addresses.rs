@@ -5,7 +5,7 @@
 //! their address up here, and not in the `Peer` that openraft has given them.
 
 use crate::raft::{Membership, Peer};
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ pub(crate) struct AddressTable {
     /// The address at which the others reach this member. `None` if it has none, or does not know it yet.
     own: Option<String>,
     /// The members by the incarnation of their data folders.
-    members: BTreeMap<u64, KnownAddress>,
+    members: VecMap<u64, KnownAddress>,
 }
 
 #[derive(Debug)]
@@ -108,7 +108,8 @@ mod tests {
     }
 
     fn members(address: &str) -> Membership {
-        Membership::new(vec![[1].into()], BTreeMap::from([(1, peer(address))])).unwrap()
+        Membership::new(vec![[1].into()], std::collections::BTreeMap::from([(1, peer(address))]))
+            .unwrap()
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use crate::raft::Peer;
 use crate::raft::config::Timing;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::Labelled;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(crate) struct ConnectionLog {
     own: u64,
     /// How long calls must keep failing before an outage is logged, so that a single late heartbeat is not logged.
     tolerance: Duration,
-    members: Arc<Mutex<BTreeMap<u64, Link>>>,
+    members: Arc<Mutex<VecMap<u64, Link>>>,
     meters: Meters,
 }
 
@@ -99,7 +99,7 @@ impl ConnectionLog {
         of: impl Fn(&mut Link) -> &mut LoggedCondition,
     ) -> Noted {
         let mut members = self.members.lock().ignore_poison();
-        let link = members.entry(member).or_insert_with(|| Link {
+        let link = members.get_or_insert_with(member, || Link {
             down: LoggedCondition::new(self.tolerance),
             without_snapshot: LoggedCondition::new(Duration::ZERO),
         });

@@ -18,11 +18,11 @@
 //!   duration. If that round had a single caller and no other call has arrived, the caller's next write is not held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
-use crate::erased::boxed;
 use crate::poison::IgnorePoison;
 use crate::raft::calls;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Payload, Types};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, select_biased};
 use openraft::errors::Fatal;
@@ -199,20 +199,21 @@ impl GroupCommit {
 
     /// The task that appends held writes. It passes all calls of a round to openraft in one poll, so that openraft
     /// appends them together.
-    #[boxed]
-    pub(crate) async fn run(self, raft: Raft) {
-        let _open = Open::new(&self);
-        loop {
-            for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
-                let append = calls::client_write_many(&raft, payloads);
-                let answers = select_biased! {
-                    () = unconstrained(appended.closed()).fuse() => continue,
-                    answers = append.fuse() => answers,
-                };
-                let Ok(answers) = answers else { continue };
-                drop(appended.send((answers, in_round)));
+    pub(crate) fn run(self, raft: Raft) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _open = Open::new(&self);
+            loop {
+                for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
+                    let append = calls::client_write_many(&raft, payloads);
+                    let answers = select_biased! {
+                        () = unconstrained(appended.closed()).fuse() => continue,
+                        answers = append.fuse() => answers,
+                    };
+                    let Ok(answers) = answers else { continue };
+                    drop(appended.send((answers, in_round)));
+                }
             }
-        }
+        })
     }
 
     /// Waits until the next round is due, begins it, and returns the held calls that belong to it.

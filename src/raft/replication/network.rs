@@ -26,7 +26,6 @@ use super::refusals::Refusals;
 use super::reversions::{FollowerLog, Reversions};
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Point, point};
 use crate::logging::audible;
@@ -341,31 +340,33 @@ impl PeerConnection {
     }
 
     /// Asks for a vote or a pre-vote. openraft then drops `self`, so its connection is saved in `spares` for reuse.
-    #[boxed]
-    async fn ask_for_vote(
-        &mut self,
+    fn ask_for_vote<'a>(
+        &'a mut self,
         method: u16,
-        request: &VoteRequest<Types>,
-        option: &RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.follow_address();
-        let (request, mut other) = (&VoteCall::new(request), self.client.another());
-        let answer = {
-            // A new leader needs two connections, for entries and heartbeats. Open the second one during the vote.
-            let ahead = pin!(async {
-                if method == method::VOTE {
-                    other.connect_ahead().await;
-                }
-                std::future::pending().await
-            });
-            select(pin!(self.call(method, request, option)), ahead).await.factor_first().0?
-        };
-        let (target, unused) = ((self.target, self.peer.clone()), self.client.another());
-        self.network.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
-        if method == method::VOTE {
-            self.network.spares.put(target, other);
-        }
-        Ok(answer)
+        request: &'a VoteRequest<Types>,
+        option: &'a RPCOption,
+    ) -> BoxFuture<'a, Result<VoteResponse<Types>, RPCError<Types>>> {
+        Box::pin(async move {
+            self.follow_address();
+            let (request, mut other) = (&VoteCall::new(request), self.client.another());
+            let answer = {
+                // A new leader needs two connections, for entries and heartbeats. Open the second
+                // one during the vote.
+                let ahead = pin!(async {
+                    if method == method::VOTE {
+                        other.connect_ahead().await;
+                    }
+                    std::future::pending().await
+                });
+                select(pin!(self.call(method, request, option)), ahead).await.factor_first().0?
+            };
+            let (target, unused) = ((self.target, self.peer.clone()), self.client.another());
+            self.network.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
+            if method == method::VOTE {
+                self.network.spares.put(target, other);
+            }
+            Ok(answer)
+        })
     }
 
     /// Fails on purpose if the message contains entries that the leader wants to purge because its own log is too
@@ -403,68 +404,76 @@ impl PeerConnection {
     }
 
     /// Sends a snapshot in chunks, has the receiver install it, and returns the receiver's vote.
-    #[boxed]
-    async fn send(&mut self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, Error> {
-        let SnapshotData::View(view) = snapshot.snapshot else {
-            return Err(Fault::assertion("a received snapshot is installed, not sent").into());
-        };
-        let message = self.network.reversions.begin(vote, self.target);
-        self.network.reversions.check(&message)?;
-        let at = snapshot.meta.last_log_id.as_ref().map(position);
-        self.follow_address();
-        point(Point::SnapshotSend);
-        let sending = self.state().sending.begin();
-        let transfer = new_transfer_id()?;
-        let begin = [transfer.to_bytes(), self.state().bytes_of_rows().to_bytes()].concat();
-        let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
-        if let Err(error) = begun {
-            // `TooManyRequests` means that the receiver lacks disk space or file descriptors. Pause before returning
-            // the error: openraft would retry at once, and each new snapshot costs this member a flush.
-            if *error.reason() == Reason::TooManyRequests {
-                // Drop the view before the pause, so that it blocks neither page reuse nor the purge of the log.
-                drop((sending, view));
-                sleep(PAUSE).await;
+    fn send(&mut self, vote: Vote, snapshot: SnapshotOf) -> BoxFuture<'_, Result<Vote, Error>> {
+        Box::pin(async move {
+            let SnapshotData::View(view) = snapshot.snapshot else {
+                return Err(Fault::assertion("a received snapshot is installed, not sent").into());
+            };
+            let message = self.network.reversions.begin(vote, self.target);
+            self.network.reversions.check(&message)?;
+            let at = snapshot.meta.last_log_id.as_ref().map(position);
+            self.follow_address();
+            point(Point::SnapshotSend);
+            let sending = self.state().sending.begin();
+            let transfer = new_transfer_id()?;
+            let begin = [transfer.to_bytes(), self.state().bytes_of_rows().to_bytes()].concat();
+            let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
+            if let Err(error) = begun {
+                // `TooManyRequests` means that the receiver lacks disk space or file descriptors.
+                // Pause before returning the error: openraft would retry at once, and each new
+                // snapshot costs this member a flush.
+                if *error.reason() == Reason::TooManyRequests {
+                    // Drop the view before the pause, so that it blocks neither page reuse nor the
+                    // purge of the log.
+                    drop((sending, view));
+                    sleep(PAUSE).await;
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
-        tracing::info!(to = self.target, ?at, "sending a snapshot");
-        let mut reader = SnapshotReader::new(*view);
-        let (mut offset, mut progress) = (0u64, self.state().transfer(&reader)?);
-        let own = self.network.identity.node;
-        let rate_limiter = self.network.source.rate_limiter.clone();
-        loop {
-            let sent = (offset, reader.store().bytes()?);
-            if let Err(reason) = progress.check(&rate_limiter, sent, sending.all()) {
-                // Drop the view before the pause, so that LMDB can reuse its pages during the next attempt.
-                drop((sending, reader));
-                sleep(PAUSE).await;
-                return Err(reason.into());
+            tracing::info!(to = self.target, ?at, "sending a snapshot");
+            let mut reader = SnapshotReader::new(*view);
+            let (mut offset, mut progress) = (0u64, self.state().transfer(&reader)?);
+            let own = self.network.identity.node;
+            let rate_limiter = self.network.source.rate_limiter.clone();
+            loop {
+                let sent = (offset, reader.store().bytes()?);
+                if let Err(reason) = progress.check(&rate_limiter, sent, sending.all()) {
+                    // Drop the view before the pause, so that LMDB can reuse its pages during the
+                    // next attempt.
+                    drop((sending, reader));
+                    sleep(PAUSE).await;
+                    return Err(reason.into());
+                }
+                // Reading can wait for the disk, and can skip many removed rows. Use a blocking
+                // thread, so that the read does not delay heartbeats.
+                let read = run_blocking(move || {
+                    let chunk = reader.next_chunk(chunk_bytes());
+                    (reader, chunk)
+                });
+                let chunk;
+                (reader, chunk) = read.await?;
+                // A read error means that this member's own tables are damaged. Report that to the
+                // state, because openraft would treat the returned error as a failed connection and
+                // only retry.
+                let chunk = chunk.map_err(|fault| self.state().report_damage(fault, &[own]))?;
+                let Some(chunk) = chunk else { break };
+                self.send_chunk(transfer, offset, &chunk).await?;
+                self.state().meters.count(Count::PeerSent, chunk.len() as u64);
+                offset += chunk.len() as u64;
+                rate_limiter.after(chunk.len()).await;
             }
-            // Reading can wait for the disk, and can skip many removed rows. Use a blocking thread, so that the read
-            // does not delay heartbeats.
-            let read = run_blocking(move || {
-                let chunk = reader.next_chunk(chunk_bytes());
-                (reader, chunk)
-            });
-            let chunk;
-            (reader, chunk) = read.await?;
-            // A read error means that this member's own tables are damaged. Report that to the state, because openraft
-            // would treat the returned error as a failed connection and only retry.
-            let chunk = chunk.map_err(|fault| self.state().report_damage(fault, &[own]))?;
-            let Some(chunk) = chunk else { break };
-            self.send_chunk(transfer, offset, &chunk).await?;
-            self.state().meters.count(Count::PeerSent, chunk.len() as u64);
-            offset += chunk.len() as u64;
-            rate_limiter.after(chunk.len()).await;
-        }
-        // Close the view before the receiver validates the snapshot, because the view keeps pages from being reused.
-        drop(reader);
-        point(Point::SnapshotSent);
-        let answer = self.end(vote).await?;
-        if answer == vote {
-            self.network.reversions.end(&message, &FollowerLog::Has(snapshot.meta.last_log_id))?;
-        }
-        Ok(answer)
+            // Close the view before the receiver validates the snapshot, because the view keeps
+            // pages from being reused.
+            drop(reader);
+            point(Point::SnapshotSent);
+            let answer = self.end(vote).await?;
+            if answer == vote {
+                self.network
+                    .reversions
+                    .end(&message, &FollowerLog::Has(snapshot.meta.last_log_id))?;
+            }
+            Ok(answer)
+        })
     }
 
     /// Ends a transfer: the receiver validates and installs the snapshot. This can take longer than the timeout of a

@@ -14,7 +14,8 @@ use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::vec_map::VecMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -28,7 +29,7 @@ struct Inner {
     links: Mutex<Links>,
     has_suspects: Notify,
     /// The members whose ports refuse connections, and since when.
-    ended: watch::Sender<BTreeMap<u64, Instant>>,
+    ended: watch::Sender<VecMap<u64, Instant>>,
     /// The member that has most recently lost its last connection to this member.
     left: watch::Sender<u64>,
 }
@@ -36,7 +37,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Links {
     /// The number of open connections from each member.
-    open: BTreeMap<u64, usize>,
+    open: VecMap<u64, usize>,
     suspects: BTreeSet<u64>,
 }
 
@@ -47,7 +48,7 @@ impl ProcessExits {
 
     /// Counts a new connection from `member`, which is also a sign of life.
     pub(crate) fn connected(&self, member: u64) {
-        *self.links().open.entry(member).or_default() += 1;
+        *self.links().open.get_or_default(member) += 1;
         self.lives(member);
     }
 
@@ -126,7 +127,7 @@ impl ProcessExits {
     /// Records that the port of a member refuses connections.
     pub(crate) fn note_ended(&self, member: u64) {
         self.0.ended.send_modify(|ended| {
-            ended.entry(member).or_insert_with(Instant::now);
+            ended.get_or_insert_with(member, Instant::now);
         });
     }
 
@@ -140,11 +141,11 @@ impl ProcessExits {
 
     /// Forgets which ports have refused connections. A member counts as ended again only after a new probe is refused.
     pub(crate) fn forget_ended(&self) {
-        self.0.ended.send_modify(BTreeMap::clear);
+        self.0.ended.send_modify(VecMap::clear);
     }
 
     /// Subscribes to the members whose ports refuse connections, each with the time since which it counts as ended.
-    pub(crate) fn ended(&self) -> watch::Receiver<BTreeMap<u64, Instant>> {
+    pub(crate) fn ended(&self) -> watch::Receiver<VecMap<u64, Instant>> {
         self.0.ended.subscribe()
     }
 
@@ -205,7 +206,7 @@ mod tests {
         (2..=4).for_each(|member| exits.connected(member));
         (2..=3).for_each(|member| exits.disconnected(member));
         exits.forget_removed(|id| *id == 2);
-        assert_eq!(exits.links().open, BTreeMap::from([(2, 0), (4, 1)]));
+        assert_eq!(exits.links().open, VecMap::from_iter([(2, 0), (4, 1)]));
         assert_eq!(exits.links().suspects, BTreeSet::from([2]));
     }
 

@@ -1,16 +1,17 @@
 //! Records which members refuse the calls of this member for good.
 
-use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason};
 use crate::poison::IgnorePoison;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::vec_map::VecMap;
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// The members that permanently reject this member's calls (for a wrong group or timing, say), each with its error.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Refusals {
-    by: Arc<Mutex<BTreeMap<u64, Error>>>,
+    by: Arc<Mutex<VecMap<u64, Error>>>,
     removed: Arc<Notify>,
 }
 
@@ -41,9 +42,10 @@ impl Refusals {
     }
 
     /// Completes when another member reports that the group has removed this member.
-    #[boxed]
-    pub(crate) async fn removed(&self) {
-        self.removed.notified().await;
+    pub(crate) fn removed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.removed.notified().await;
+        })
     }
 
     /// If so many `voters` refuse this member that the remaining voters are not a majority, returns the error of the

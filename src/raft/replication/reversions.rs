@@ -19,10 +19,10 @@ use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::raft::config::allows_reversion;
 use crate::raft::{LogId, Types, Vote};
+use crate::vec_map::VecMap;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 type ServerMetrics = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
@@ -38,7 +38,7 @@ struct ReversionRecord {
     vote: Option<Vote>,
     /// The number of reversions so far. It tells whether a message was sent after one of them.
     found: u64,
-    followers: BTreeMap<u64, FollowerRecord>,
+    followers: VecMap<u64, FollowerRecord>,
 }
 
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Reversions {
         if record.vote != Some(sent.vote) || !allows_reversion() {
             return Ok(());
         }
-        let follower = record.followers.entry(sent.target).or_default();
+        let follower = record.followers.get_or_default(sent.target);
         follower.accepted_at = follower.accepted_at.max(sent.found);
         match *log {
             FollowerLog::Has(last) => follower.acknowledged = follower.acknowledged.max(last),
@@ -137,7 +137,7 @@ impl ReversionRecord {
             let detail = format!("member {member} has lost entries, and waits for member {voter}");
             return Err(Reason::Unreachable { detail }.into());
         }
-        self.followers.entry(member).or_default().held_at = None;
+        self.followers.get_or_default(member).held_at = None;
         tracing::info!(node, member, "a member gets its lost log entries again");
         Ok(())
     }

@@ -19,9 +19,9 @@
 
 use super::State;
 use super::threads::{FlushJob, replying};
-use crate::erased::boxed;
 use crate::error::Fault;
 use crate::fault::{Point, point};
+use futures::future::BoxFuture;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -72,31 +72,34 @@ impl StepSize {
 }
 
 /// The background task that removes compacted history.
-#[boxed]
-pub(crate) async fn compact_in_steps(state: Arc<State>) {
-    let mut requests = state.compaction.requested.subscribe();
-    loop {
-        let mut requested = *requests.borrow_and_update();
-        let mut step_size = StepSize::new();
+pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut requests = state.compaction.requested.subscribe();
         loop {
-            // An error needs no report here: the operation that failed has already reported its fault.
-            let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
-            if is_done {
-                break;
+            let mut requested = *requests.borrow_and_update();
+            let mut step_size = StepSize::new();
+            loop {
+                // An error needs no report here: the operation that failed has already reported its
+                // fault.
+                let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
+                if is_done {
+                    break;
+                }
+                if requests.has_changed().unwrap_or(false) {
+                    requested = *requests.borrow_and_update();
+                    step_size.hurry();
+                }
+                let is_waited_for = state.version().is_ok_and(|version| version.is_short_of_room());
+                sleep(step_size.after(took, is_waited_for)).await;
             }
-            if requests.has_changed().unwrap_or(false) {
-                requested = *requests.borrow_and_update();
-                step_size.hurry();
+            // `Release`: a thread that sees the new `completed` also sees the sizes of the tables
+            // after the last step.
+            state.compaction.completed.store(requested, Ordering::Release);
+            if requests.changed().await.is_err() {
+                return;
             }
-            let is_waited_for = state.version().is_ok_and(|version| version.is_short_of_room());
-            sleep(step_size.after(took, is_waited_for)).await;
         }
-        // `Release`: a thread that sees the new `completed` also sees the sizes of the tables after the last step.
-        state.compaction.completed.store(requested, Ordering::Release);
-        if requests.changed().await.is_err() {
-            return;
-        }
-    }
+    })
 }
 
 impl State {

@@ -43,7 +43,6 @@ use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
 use super::threads::{ApplyJob, FlushJob, TablesCopy, replying};
-use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
@@ -51,6 +50,7 @@ use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader,
 use crate::raft::cadence::Cadence;
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
+use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -279,35 +279,42 @@ fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
 }
 
 /// The background task that defragments the file when needed, and removes old files when their last reader has ended.
-#[boxed]
-pub(crate) async fn defragment_when_needed(state: Arc<State>, cadence: Cadence) {
-    let limits = DefragmentLimits::here();
-    let mut when = Schedule::new(&limits);
-    loop {
-        cadence.next(limits.look_every).await;
-        state.remove_older().await;
-        let Ok(store) = state.check().and_then(|()| state.store()) else { return };
-        let free = store.free();
-        drop(store);
-        let is_worth_it = free.is_ok_and(|free| limits.are_passed(free));
-        if !when.is_it(Instant::now(), is_worth_it || state.has_deleted_in_vain()) {
-            continue;
-        }
-        let defragmented = state.defragment(&limits).await;
-        when.has_ended(Instant::now(), defragmented.as_ref().is_ok_and(Defragmented::has_helped));
-        match defragmented {
-            Ok(Defragmented { before, after }) => {
-                tracing::info!(before, after, "the file of the state was defragmented")
+pub(crate) fn defragment_when_needed(
+    state: Arc<State>,
+    cadence: Cadence,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let limits = DefragmentLimits::here();
+        let mut when = Schedule::new(&limits);
+        loop {
+            cadence.next(limits.look_every).await;
+            state.remove_older().await;
+            let Ok(store) = state.check().and_then(|()| state.store()) else { return };
+            let free = store.free();
+            drop(store);
+            let is_worth_it = free.is_ok_and(|free| limits.are_passed(free));
+            if !when.is_it(Instant::now(), is_worth_it || state.has_deleted_in_vain()) {
+                continue;
             }
-            Err(DefragmentError::Ended) => return,
-            Err(why @ DefragmentError::Differs(_)) => {
-                tracing::error!(%why, "the file of the state is not defragmented again before the next start");
-                state.request_scan();
-                return state.remove_older_only(&limits).await;
+            let defragmented = state.defragment(&limits).await;
+            when.has_ended(
+                Instant::now(),
+                defragmented.as_ref().is_ok_and(Defragmented::has_helped),
+            );
+            match defragmented {
+                Ok(Defragmented { before, after }) => {
+                    tracing::info!(before, after, "the file of the state was defragmented")
+                }
+                Err(DefragmentError::Ended) => return,
+                Err(why @ DefragmentError::Differs(_)) => {
+                    tracing::error!(%why, "the file of the state is not defragmented again before the next start");
+                    state.request_scan();
+                    return state.remove_older_only(&limits).await;
+                }
+                Err(why) => tracing::warn!(%why, "the file of the state was not defragmented"),
             }
-            Err(why) => tracing::warn!(%why, "the file of the state was not defragmented"),
         }
-    }
+    })
 }
 
 /// Decides when a copy begins. Each member adds a random delay, so that the members are not all busy with a copy at

@@ -20,13 +20,13 @@
 //! - If a damaged page crashes the process inside LMDB, the next start does not crash again. The interrupted scan
 //!   leaves a marker file, which makes that start check all pages before LMDB reads them.
 
-use crate::erased::boxed;
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{FullScan, View};
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::state::State;
 use crate::raft::{drop_in_background, random_part_of, run_blocking};
+use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,48 +86,51 @@ impl ScanLimits {
 }
 
 /// The background task that scans all rows periodically and on request. `node` is the id of this member.
-#[boxed]
-pub(crate) async fn scan_periodically(state: Arc<State>, node: u64) {
-    let limits = ScanLimits::here();
-    let mut rest = limits.first / 2 + random_part_of(limits.first / 2);
-    loop {
-        // If a scan was requested during the previous scan, this wait ends at once.
-        let is_doubted = timeout(rest, state.scan_requested.notified()).await.is_ok();
-        let rows = state.rows().await;
-        let result = match rows {
-            Ok(rows) => state.scan_rows(rows, &limits).await,
-            Err(fault) => Err(fault),
-        };
-        let is_answered = match result {
-            Ok(ScanResult::AllRows(bytes)) => {
-                tracing::debug!(bytes, "all rows of the state are correct");
-                true
+pub(crate) fn scan_periodically(state: Arc<State>, node: u64) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let limits = ScanLimits::here();
+        let mut rest = limits.first / 2 + random_part_of(limits.first / 2);
+        loop {
+            // If a scan was requested during the previous scan, this wait ends at once.
+            let is_doubted = timeout(rest, state.scan_requested.notified()).await.is_ok();
+            let rows = state.rows().await;
+            let result = match rows {
+                Ok(rows) => state.scan_rows(rows, &limits).await,
+                Err(fault) => Err(fault),
+            };
+            let is_answered = match result {
+                Ok(ScanResult::AllRows(bytes)) => {
+                    tracing::debug!(bytes, "all rows of the state are correct");
+                    true
+                }
+                // No further scan is needed: a defragmented copy or a snapshot has replaced the
+                // file, and all rows of the new file were checked when they were written.
+                Ok(ScanResult::Replaced) => true,
+                Ok(ScanResult::TooLong) => {
+                    tracing::warn!(
+                        "the scan of all rows was cancelled because the file of the state grew too much"
+                    );
+                    false
+                }
+                // The scan could not run, because too many LMDB read transactions are open. That is
+                // not damage.
+                Err(fault) if fault.reason() == &Reason::TooManyRequests => false,
+                Err(fault) => {
+                    state.report_damage(fault, &[node]);
+                    true
+                }
+            };
+            if is_doubted && !is_answered {
+                state.request_scan();
             }
-            // No further scan is needed: a defragmented copy or a snapshot has replaced the file, and all rows of the
-            // new file were checked when they were written.
-            Ok(ScanResult::Replaced) => true,
-            Ok(ScanResult::TooLong) => {
-                tracing::warn!(
-                    "the scan of all rows was cancelled because the file of the state grew too much"
-                );
-                false
+            if state.check().is_err() || state.store().is_err() {
+                return;
             }
-            // The scan could not run, because too many LMDB read transactions are open. That is not damage.
-            Err(fault) if fault.reason() == &Reason::TooManyRequests => false,
-            Err(fault) => {
-                state.report_damage(fault, &[node]);
-                true
-            }
-        };
-        if is_doubted && !is_answered {
-            state.request_scan();
+            sleep(limits.rest_min).await;
+            rest =
+                (limits.every - random_part_of(limits.every / 2)).saturating_sub(limits.rest_min);
         }
-        if state.check().is_err() || state.store().is_err() {
-            return;
-        }
-        sleep(limits.rest_min).await;
-        rest = (limits.every - random_part_of(limits.every / 2)).saturating_sub(limits.rest_min);
-    }
+    })
 }
 
 /// A scan in progress. Its `Drop` hands the scan to a background thread, because dropping the scan can be slow: it may

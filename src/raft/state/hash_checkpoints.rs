@@ -16,9 +16,9 @@
 //! - Only hashes of the same format are compared.
 
 use crate::codec::layout::{Input, Layout, Malformed, read_list};
-use crate::erased::Gather;
 use crate::mvcc::{HASH_CHECKPOINT_INTERVAL, HASH_FORMAT, HashCheckpoint};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::vec_map::VecMap;
+use std::collections::{BTreeSet, VecDeque};
 
 /// How many fine checkpoints are kept, and how many coarse checkpoints.
 const KEPT: usize = 64;
@@ -112,21 +112,20 @@ pub(crate) fn judge(
     own: u64,
     voters: &BTreeSet<u64>,
     own_report: &HashReport,
-    others: &BTreeMap<u64, HashReport>,
+    others: &VecMap<u64, HashReport>,
 ) -> Verdict {
     let counts = |node: u64, report: &HashReport| {
         voters.contains(&node) && node != own && report.format == own_report.format
     };
     let others = others.iter().filter(|(node, report)| counts(**node, report));
-    let others: Vec<(u64, BTreeMap<u64, u128>)> =
+    let others: Vec<(u64, VecMap<u64, u128>)> =
         others.map(|(node, report)| (*node, by_index(report))).collect();
     let mut worst = Verdict::Unknown;
     for (index, hash) in by_index(own_report).into_iter().rev() {
-        let mut sides: BTreeMap<u128, BTreeSet<u64>> =
-            [(hash, [own].gather::<BTreeSet<_>>())].gather();
+        let mut sides = VecMap::from_iter([(hash, BTreeSet::from([own]))]);
         for (node, checkpoints) in &others {
             if let Some(theirs) = checkpoints.get(&index) {
-                sides.entry(*theirs).or_default().insert(*node);
+                sides.get_or_default(*theirs).insert(*node);
             }
         }
         let found = judge_at(index, hash, sides, voters);
@@ -142,7 +141,7 @@ pub(crate) fn judge(
 fn judge_at(
     index: u64,
     own: u128,
-    sides: BTreeMap<u128, BTreeSet<u64>>,
+    sides: VecMap<u128, BTreeSet<u64>>,
     voters: &BTreeSet<u64>,
 ) -> Verdict {
     let is_majority = |side: &BTreeSet<u64>| 2 * side.intersection(voters).count() > voters.len();
@@ -158,8 +157,8 @@ fn judge_at(
     }
 }
 
-fn by_index(report: &HashReport) -> BTreeMap<u64, u128> {
-    report.checkpoints.iter().map(|mark| (mark.index, mark.hash)).gather()
+fn by_index(report: &HashReport) -> VecMap<u64, u128> {
+    report.checkpoints.iter().map(|mark| (mark.index, mark.hash)).collect()
 }
 
 #[cfg(test)]
@@ -216,7 +215,7 @@ mod tests {
         assert_eq!(compared(3, &[(16, 1)], &[(2, &[(16, 2)]), (3, &[(16, 3)])]), undecided);
         // Members that are not voters do not count.
         assert_eq!(compared(3, &[(16, 1)], &[(8, &[(16, 2)]), (9, &[(16, 2)])]), Verdict::Unknown);
-        let theirs = BTreeMap::from([2, 3].map(|node| (node, report(&[(16, 2)]))));
+        let theirs = VecMap::from_iter([2, 3].map(|node| (node, report(&[(16, 2)]))));
         let learner = judge(9, &[1, 2, 3].into(), &report(&[(16, 1)]), &theirs);
         assert!(
             matches!(learner, Verdict::OwnFault { .. }),
@@ -238,7 +237,7 @@ mod tests {
     #[test]
     fn hashes_with_a_different_format_version_are_not_compared() {
         let newer = HashReport { format: HASH_FORMAT + 1, ..report(&[(16, 2)]) };
-        let others = BTreeMap::from([(2, newer.clone()), (3, newer)]);
+        let others = VecMap::from_iter([(2, newer.clone()), (3, newer)]);
         let found = judge(1, &[1, 2, 3].into(), &report(&[(16, 1)]), &others);
         assert_eq!(found, Verdict::Unknown);
     }

@@ -62,7 +62,7 @@ use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Bug, Point, bug, has_hook, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
@@ -482,7 +482,7 @@ impl State {
             return Some((disk, free));
         }
         // The simulation's files are not on the host's disk.
-        let disk = if cfg!(feature = "sim") { None } else { self.generations.disk() };
+        let disk = if has_hook() { None } else { self.generations.disk() };
         Some((disk?, free))
     }
 

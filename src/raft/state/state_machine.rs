@@ -21,7 +21,6 @@
 //! - Any `Err` that the state machine returns stops the node. A rejected command is a normal response, not an `Err`.
 
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
@@ -130,30 +129,35 @@ impl StateMachine {
         }
     }
 
-    #[boxed]
-    async fn install(&mut self, wanted: &SnapshotMetaOf, data: SnapshotData) -> Result<(), Fault> {
-        let loaded = match data {
-            SnapshotData::Loaded(loaded) => loaded,
-            SnapshotData::View(view) => copy(&self.state, *view)?,
-        };
-        let mut content = meta(&loaded.view()?)?;
-        if bug(Bug::SnapshotWithOtherMeta) {
-            content = wanted.clone();
-        }
-        if content != *wanted {
-            return Err(Fault::assertion(format!(
-                "a snapshot has the metadata {wanted}, but its content belongs to {content}"
-            )));
-        }
-        point(Point::SnapshotInstall);
-        if let Some(log) = &self.log {
-            log.flush().await?;
-        }
-        point(Point::SnapshotLogFlushed);
-        self.state.swap(loaded).await?;
-        point(Point::SnapshotInstalled);
-        self.submitted = content.last_log_id.map(|id| id.index);
-        Ok(())
+    fn install<'a>(
+        &'a mut self,
+        wanted: &'a SnapshotMetaOf,
+        data: SnapshotData,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let loaded = match data {
+                SnapshotData::Loaded(loaded) => loaded,
+                SnapshotData::View(view) => copy(&self.state, *view)?,
+            };
+            let mut content = meta(&loaded.view()?)?;
+            if bug(Bug::SnapshotWithOtherMeta) {
+                content = wanted.clone();
+            }
+            if content != *wanted {
+                return Err(Fault::assertion(format!(
+                    "a snapshot has the metadata {wanted}, but its content belongs to {content}"
+                )));
+            }
+            point(Point::SnapshotInstall);
+            if let Some(log) = &self.log {
+                log.flush().await?;
+            }
+            point(Point::SnapshotLogFlushed);
+            self.state.swap(loaded).await?;
+            point(Point::SnapshotInstalled);
+            self.submitted = content.last_log_id.map(|id| id.index);
+            Ok(())
+        })
     }
 
     /// Records a fault and stops this member, before openraft wraps the fault in an error of its own.

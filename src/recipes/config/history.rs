@@ -25,8 +25,9 @@ use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::recipes::retry::report_retry;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
+use crate::vec_map::VecMap;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -42,7 +43,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 const LOOK_BACK_MAX: usize = 20;
 
 /// Stored values, each by the revision that wrote it.
-type Values = BTreeMap<Revision, AcceptedValue>;
+type Values = VecMap<Revision, AcceptedValue>;
 
 #[derive(Clone, PartialEq, Eq)]
 struct AcceptedValue {
@@ -103,7 +104,7 @@ impl ValueHistory {
         let mut uncopied = self.uncopied.lock().ignore_poison();
         let value = AcceptedValue { stored: Bytes::copy_from_slice(stored), created };
         // The first and the last of several equal values are enough.
-        let mut equal = uncopied.range(..revision).rev().take_while(|it| *it.1 == value);
+        let mut equal = uncopied.before(&revision).rev().take_while(|it| *it.1 == value);
         if let (Some((&last, _)), Some(_)) = (equal.next(), equal.next()) {
             uncopied.remove(&last);
         }

@@ -4,6 +4,7 @@
 use super::uses::{ConfigRefusal, ConfigUse};
 use crate::client::Task;
 use crate::types::{KeyValue, Revision};
+use crate::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,7 @@ impl OpenValue {
 /// All maps and sets are by the key of the configuration.
 #[derive(Default)]
 pub(crate) struct ConfigTable {
-    values: BTreeMap<String, BTreeMap<u64, OpenValue>>,
+    values: BTreeMap<String, VecMap<u64, OpenValue>>,
     last_id: u64,
     /// The reasons why the service is not ready, and does no work.
     pub(crate) blocking: BTreeMap<String, String>,
@@ -127,8 +128,7 @@ impl ConfigTable {
 
     /// The report for all values of `key`, without the names of the process.
     pub(crate) fn use_of(&self, key: &str) -> Option<ConfigUse> {
-        let all =
-            || self.values.get(key).into_iter().flat_map(BTreeMap::values).map(|it| &it.status);
+        let all = || self.values.get(key).into_iter().flat_map(VecMap::values).map(|it| &it.status);
         let opened = || all().filter(|it| it.standing != ValueStanding::Opening);
         Some(ConfigUse {
             revision: opened().map(|it| it.revision).min()?,
@@ -231,7 +231,7 @@ impl ConfigRow {
     }
 
     /// The result of `edit` is dropped after the lock, because the end of a task removes its row.
-    fn edit_values<R>(&self, edit: impl FnOnce(&mut BTreeMap<u64, OpenValue>) -> R) {
+    fn edit_values<R>(&self, edit: impl FnOnce(&mut VecMap<u64, OpenValue>) -> R) {
         let mut result = None;
         self.configs.table.send_modify(|table| {
             result = table.values.get_mut(&self.key).map(edit);

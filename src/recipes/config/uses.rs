@@ -5,6 +5,7 @@
 //! ```
 
 use crate::client::{Client, Codec};
+use crate::erased::sort_by;
 use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, Revision, recipe_prefix};
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,6 @@ fn reports_in(entries: &[KeyValue]) -> Vec<ConfigUse> {
     let of_sessions = entries.iter().filter(|it| it.lease.is_some());
     let mut reports: Vec<ConfigUse> =
         of_sessions.map(|it| Codec::Json.decode(b"", &it.value).unwrap_or_default()).collect();
-    reports.sort_by(|one, other| one.process.cmp(&other.process));
+    sort_by(&mut reports, |one, other| one.process.cmp(&other.process));
     reports
 }

@@ -23,10 +23,11 @@ use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::recipes::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
+use crate::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::Either;
 use futures::{FutureExt, select_biased};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -82,7 +83,7 @@ impl PriorityQueue {
     async fn watch_rivals(&self, client: &Client, time: Duration) -> Result<()> {
         let Some(range) = self.entries.notes() else { return pending().await };
         let (mut watch, priorities, _) = RangeWatch::open(client, range).await?;
-        let mut rivals = self.rivals_among(&priorities, &BTreeMap::new());
+        let mut rivals = self.rivals_among(&priorities, &VecMap::new());
         loop {
             let longest = rivals.iter().min_by_key(|(_, since)| **since);
             let has_waited = async {
@@ -115,17 +116,17 @@ impl PriorityQueue {
     fn rivals_among(
         &self,
         priorities: &[KeyValue],
-        known: &BTreeMap<Bytes, Instant>,
-    ) -> BTreeMap<Bytes, Instant> {
+        known: &VecMap<Bytes, Instant>,
+    ) -> VecMap<Bytes, Instant> {
         let since = |key| known.get(key).copied().unwrap_or_else(Instant::now);
         let higher = priorities.iter().filter(|it| self.is_below(it));
         higher.map(|it| (it.key.clone(), since(&it.key))).collect()
     }
 
-    fn apply(&self, event: Event, rivals: &mut BTreeMap<Bytes, Instant>) {
+    fn apply(&self, event: Event, rivals: &mut VecMap<Bytes, Instant>) {
         match event {
             Event::Put { kv, .. } if self.is_below(&kv) => {
-                rivals.entry(kv.key).or_insert_with(Instant::now);
+                rivals.get_or_insert_with(kv.key, Instant::now);
             }
             Event::Put { kv, .. } => drop(rivals.remove(&kv.key)),
             Event::Delete { key, .. } => drop(rivals.remove(&key)),

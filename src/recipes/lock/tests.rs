@@ -339,5 +339,5 @@ async fn a_lock_key_stores_the_given_holder_name_or_else_the_host_and_pid() {
     let values: Vec<_> = fake.world().keys.values().map(|kv| kv.value.clone()).collect();
     let own = super::process_name();
     assert_eq!(values, [own.clone(), "backup".into(), own.clone(), "report".into()]);
-    assert!(cfg!(feature = "sim") || own.ends_with(format!(":{}", std::process::id()).as_bytes()));
+    assert!(own.ends_with(format!(":{}", std::process::id()).as_bytes()));
 }

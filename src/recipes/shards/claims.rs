@@ -15,6 +15,7 @@ use super::keys::{ShardKeys, owner_prefix};
 use super::shard::{ClaimedShard, Shard};
 use crate::backoff::Backoff;
 use crate::client::Session;
+use crate::erased::sort_by_key;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::recipes::lost_session::may_pass;
@@ -218,7 +219,7 @@ impl<'a> ShardClaims<'a> {
     /// Deletes one batch of owner keys. After an error, the destructors of the shards delete them in the background.
     async fn release(&mut self) {
         // Adjacent shards tend to go to one process, which can then claim them in one transaction.
-        self.to_release.sort_by_key(|it| Reverse(it.0.index()));
+        sort_by_key(&mut self.to_release, |it| Reverse(it.0.index()));
         let batch = self.to_release.split_off(self.to_release.len().saturating_sub(BATCH_MAX));
         let txn = self.session().client().txn();
         if batch.iter().fold(txn, |txn, it| txn.then(Op::delete(it.0.key.key()))).await.is_ok() {

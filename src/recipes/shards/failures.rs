@@ -2,7 +2,7 @@
 
 use crate::backoff::Backoff;
 use crate::poison::IgnorePoison;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct ShardFailures {
     assigned: watch::Receiver<BTreeSet<u32>>,
-    failing: Mutex<BTreeMap<u32, Backoff>>,
+    failing: Mutex<HashMap<u32, Backoff>>,
     warned: Mutex<Option<Instant>>,
 }
 

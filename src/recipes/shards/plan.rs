@@ -14,12 +14,13 @@
 //! - Any process may write the next plan. So all versions must agree on whether a plan is balanced, or they would undo
 //!   each other's moves for ever.
 
+use crate::vec_map::VecMap;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// The weight of each live process, by its id. No weight is 0.
-pub(super) type Weights = BTreeMap<u64, u32>;
+pub(super) type Weights = VecMap<u64, u32>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShardPlan {
@@ -140,7 +141,7 @@ impl ShardPlan {
         live: &Weights,
         start: fn(usize) -> usize,
         further: usize,
-    ) -> BTreeMap<u64, usize> {
+    ) -> VecMap<u64, usize> {
         let bid = |process: u64, weight: u32, held: usize, quota: usize| {
             let load = ((2 * quota as u64 + 1) << 32) / u64::from(weight);
             let is_preferred = quota < held || (quota == 0 && !self.has_process(process));

@@ -90,7 +90,7 @@ impl<'a> Planner<'a> {
                 self.copy.changed().await?;
                 continue;
             };
-            let delay = TURN * self.live.range(..id).count() as u32;
+            let delay = TURN * self.live.before(&id).count() as u32;
             select_biased! {
                 changed = self.copy.changed().fuse() => { changed?; continue }
                 () = client.sleep((due + delay).saturating_duration_since(Instant::now())).fuse() => {}

@@ -72,7 +72,7 @@ pub(crate) fn peer_call(input: &[u8]) {
         (method::SNAPSHOT_END, _) => check_vote::<Vote>(body, |vote| vote),
         (method::HASH_CHECKPOINTS, true) => {
             let Some(report) = round_trips::<HashReport>(body) else { return };
-            let others = [(2, report.clone()), (3, report.clone())].into();
+            let others = [(2, report.clone()), (3, report.clone())].into_iter().collect();
             let judged = judge(FROM, &[FROM, 2, 3].into(), &report, &others);
             assert!(matches!(judged, Verdict::Equal | Verdict::Unknown), "{judged:?}");
         }

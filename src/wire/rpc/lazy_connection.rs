@@ -26,7 +26,7 @@ use crate::api::auth::{AuthRequest, LoginRequest};
 use crate::api::level::Level;
 use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
@@ -43,6 +43,7 @@ use crate::wire::transport::{
     ClientTransport, OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout,
 };
 use crate::wire::unsent::Unsent;
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -347,37 +348,39 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     }
 }
 
-#[boxed]
-async fn send_login(
-    server: &RemoteServer,
-    channel: &Channel,
+fn send_login<'a>(
+    server: &'a RemoteServer,
+    channel: &'a Channel,
     login: LoginRequest,
-) -> Result<(), Error> {
-    let request = Request::Auth(Arc::new(AuthRequest::Login(login)));
-    api::check_outgoing(&request)?;
-    let mut payload = vec![0; TIMEOUT_BYTES];
-    request.write_body(&mut payload);
-    put_timeout(&mut payload, CONNECT_TIMEOUT);
-    let (unsent, _guard) = Unsent::new(payload.into());
-    let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
-    let answer = call_over(channel, CONNECT_TIMEOUT, outgoing).await;
-    match answer.map(Result::<Response, Error>::from_bytes) {
-        Ok(Ok(Ok(_))) => Ok(()),
-        Ok(Ok(Err(error))) if *error.reason() != Reason::Closed => Err(error),
-        _ => Err(server.dialer.unreachable("the login was not answered")),
-    }
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let request = Request::Auth(Arc::new(AuthRequest::Login(login)));
+        api::check_outgoing(&request)?;
+        let mut payload = vec![0; TIMEOUT_BYTES];
+        request.write_body(&mut payload);
+        put_timeout(&mut payload, CONNECT_TIMEOUT);
+        let (unsent, _guard) = Unsent::new(payload.into());
+        let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
+        let answer = call_over(channel, CONNECT_TIMEOUT, outgoing).await;
+        match answer.map(Result::<Response, Error>::from_bytes) {
+            Ok(Ok(Ok(_))) => Ok(()),
+            Ok(Ok(Err(error))) if *error.reason() != Reason::Closed => Err(error),
+            _ => Err(server.dialer.unreachable("the login was not answered")),
+        }
+    })
 }
 
 /// Connects to the server and makes the handshake. Returns the connection and the server's identity.
-#[boxed]
-async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, Endpoint), Error> {
-    let group = server.group.get().copied().unwrap_or(server.caller.group);
-    let caller = Endpoint { group, ..server.caller };
-    let (socket, callee) = server.dialer.open(ConnectionKind::Rpc, caller, 0).await?;
-    if callee.group != 0 {
-        let _ = server.group.set(callee.group);
-    }
-    let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
-    let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
-    Ok((Connection::new(socket, limits, timeouts), callee))
+fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, Endpoint), Error>> {
+    Box::pin(async move {
+        let group = server.group.get().copied().unwrap_or(server.caller.group);
+        let caller = Endpoint { group, ..server.caller };
+        let (socket, callee) = server.dialer.open(ConnectionKind::Rpc, caller, 0).await?;
+        if callee.group != 0 {
+            let _ = server.group.set(callee.group);
+        }
+        let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
+        let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
+        Ok((Connection::new(socket, limits, timeouts), callee))
+    })
 }

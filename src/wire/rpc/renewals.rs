@@ -18,7 +18,7 @@
 use crate::api::level::Levels;
 use crate::api::{Request, Response, SessionRenewal};
 use crate::codec::layout::Layout;
-use crate::erased::{Unordered, boxed};
+use crate::erased::Unordered;
 use crate::error::Error;
 use crate::fault::{Bug, bug};
 use crate::poison::IgnorePoison;
@@ -29,6 +29,7 @@ use crate::wire::tcp::{is_same_port, refuses_connections};
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::{join, ready};
 use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
@@ -170,21 +171,23 @@ impl RenewalConnections {
     /// resolves to it. If the client uses a tunnel or proxy, the advertised address may refuse it even while the member
     /// is running. A refusal also counts only if another member answers. Otherwise it may come from the client's own
     /// side, such as its sidecar proxy or its firewall.
-    #[boxed]
-    pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
-        let mut others = self.state().members.clone();
-        let Some((_, advertised)) = others.extract_if(.., |it| it.0 == member).next() else {
-            return false;
-        };
-        if !is_same_port(dialed, &advertised).await {
-            return false;
-        }
-        let security = &self.0.security;
-        let answers = |(id, address): (u64, String)| async move {
-            identify(&address, security, Levels::ALL).await.is_ok_and(|(_, it)| it.node == id)
-        };
-        let others: Unordered<'_, _> = others.into_iter().map(answers).collect();
-        join(refuses_connections(&advertised, security), others.any(ready)).await == (true, true)
+    pub(crate) fn has_ended<'a>(&'a self, member: u64, dialed: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let mut others = self.state().members.clone();
+            let Some((_, advertised)) = others.extract_if(.., |it| it.0 == member).next() else {
+                return false;
+            };
+            if !is_same_port(dialed, &advertised).await {
+                return false;
+            }
+            let security = &self.0.security;
+            let answers = |(id, address): (u64, String)| async move {
+                identify(&address, security, Levels::ALL).await.is_ok_and(|(_, it)| it.node == id)
+            };
+            let others: Unordered<'_, _> = others.into_iter().map(answers).collect();
+            join(refuses_connections(&advertised, security), others.any(ready)).await
+                == (true, true)
+        })
     }
 
     fn report(&self, state: &mut RenewalState, change: ConnectionChange) {
@@ -254,29 +257,31 @@ impl OpenConnection {
     }
 
     /// Sends a ping every `PING_EVERY` while sessions may be bound to this connection. Never returns.
-    #[boxed]
-    pub(super) async fn keep_pinging(&mut self) -> Infallible {
-        // Send each ping without waiting for the answer to the previous one. Pings are useful even while the member's
-        // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
-        let mut unanswered = Unordered::new();
-        loop {
-            let mut next = pin!(sleep(PING_EVERY).fuse());
+    pub(super) fn keep_pinging(&mut self) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            // Send each ping without waiting for the answer to the previous one. Pings are useful
+            // even while the member's process is suspended and answers none: if its side has
+            // closed, its kernel replies with a TCP reset.
+            let mut unanswered = Unordered::new();
             loop {
-                let answer = select_biased! {
-                    answer = unanswered.select_next_some() => answer,
-                    () = next => break,
-                };
-                if let Some((sent, term)) = answer {
-                    self.pinged = self.pinged.max(Some(sent));
-                    self.connections.note_term(term);
+                let mut next = pin!(sleep(PING_EVERY).fuse());
+                loop {
+                    let answer = select_biased! {
+                        answer = unanswered.select_next_some() => answer,
+                        () = next => break,
+                    };
+                    if let Some((sent, term)) = answer {
+                        self.pinged = self.pinged.max(Some(sent));
+                        self.connections.note_term(term);
+                    }
+                }
+                if let Some(bound) = self.connections.state().bound.get(&self.number)
+                    && !bug(Bug::ClientDoesNotPing)
+                {
+                    unanswered.push(ping(bound.channel.clone()));
                 }
             }
-            if let Some(bound) = self.connections.state().bound.get(&self.number)
-                && !bug(Bug::ClientDoesNotPing)
-            {
-                unanswered.push(ping(bound.channel.clone()));
-            }
-        }
+        })
     }
 }
 
@@ -298,20 +303,21 @@ impl Drop for OpenConnection {
 
 /// Sends a ping, which is a renewal without leases. If the member answers, returns the time of sending and the term in
 /// the answer (0 if the answer has no term).
-#[boxed]
-async fn ping(channel: Channel) -> Option<(Instant, u64)> {
-    let request = Request::RenewSessions(SessionRenewal::default());
-    let mut payload = vec![0; TIMEOUT_BYTES];
-    request.write_body(&mut payload);
-    put_timeout(&mut payload, PING_TIMEOUT);
-    let (unsent, _guard) = Unsent::new(payload.into());
-    let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
-    let sent = Instant::now();
-    let answer = call_over(&channel, PING_TIMEOUT, outgoing);
-    let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;
-    match Result::<Response, Error>::from_bytes(answer) {
-        Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
-        // Even an error response from the member proves that the connection was open.
-        _ => Some((sent, 0)),
-    }
+fn ping(channel: Channel) -> BoxFuture<'static, Option<(Instant, u64)>> {
+    Box::pin(async move {
+        let request = Request::RenewSessions(SessionRenewal::default());
+        let mut payload = vec![0; TIMEOUT_BYTES];
+        request.write_body(&mut payload);
+        put_timeout(&mut payload, PING_TIMEOUT);
+        let (unsent, _guard) = Unsent::new(payload.into());
+        let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
+        let sent = Instant::now();
+        let answer = call_over(&channel, PING_TIMEOUT, outgoing);
+        let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;
+        match Result::<Response, Error>::from_bytes(answer) {
+            Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
+            // Even an error response from the member proves that the connection was open.
+            _ => Some((sent, 0)),
+        }
+    })
 }

@@ -5,7 +5,6 @@ use super::renewals::RenewalConnections;
 use super::sharing::Sharing;
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
@@ -16,6 +15,7 @@ use crate::wire::security::Security;
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,104 +107,108 @@ impl CallSender {
     }
 
     /// Opens the connection for lease renewals if `renews` is set, or else the connection for ordinary calls.
-    #[boxed]
-    pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
-        let connection = &self.connections[self.sharing.for_batch(renews)];
-        connection.channel(&self.runtime).await.map(drop)
+    pub(super) fn connect(&self, renews: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let connection = &self.connections[self.sharing.for_batch(renews)];
+            connection.channel(&self.runtime).await.map(drop)
+        })
     }
 
     /// Sends a request and waits for the answer. If `cancelled` completes first, fails with the reason that it returns.
-    #[boxed]
-    pub(super) async fn send_until(
+    pub(super) fn send_until<'a>(
         self: Arc<Self>,
-        call: &Call,
-        cancelled: &mut Cancellation<'_>,
-    ) -> Result<Response, Error> {
-        let started = Instant::now();
-        let deadline = started + call.timeout.min(CALL_TIMEOUT_MAX);
-        let mut cancelled = pin!(async {
-            select_biased! {
-                () = self.timer(deadline).fuse() => Reason::DeadlinePassed { waited: started.elapsed() },
-                reason = cancelled.fuse() => reason,
-            }
-        });
-        let mut placed = self.sharing.begin(&call.request);
-        let connection = &self.connections[placed.connection];
-        for attempt in 1..=ATTEMPTS {
-            let mut payload = encode(&call.request)?;
-            let open = pin!(connection.channel(&self.runtime));
-            let open = match unless(cancelled.as_mut(), open).await {
-                Ok(open) => open?,
-                Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
-                Err(reason) => return Err(reason.into()),
-            };
-            let mut method = call.request.method();
-            let renewal = self.renewal_over(&open, &call.request);
-            if let Some(adapted) = renewal.or_else(|| call.request.at_level(open.level)) {
-                method = adapted.method();
-                payload = encode(&adapted)?;
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            put_timeout(&mut payload, left);
-            let received = open.received();
-            let (unsent, guard) = Unsent::new(Bytes::from(payload));
-            let pushes = match &call.request {
-                Request::Watch(watch) => watch.pushes.clone(),
-                _ => None,
-            };
-            let outgoing = OutgoingCall { method, unsent, pushes };
-            placed.sent();
-            let answer = pin!(call_over(&open.channel, left, outgoing));
-            let answer = pin!(unless_retired(&open, &call.request, answer));
-            let late = || Reason::DeadlinePassed { waited: started.elapsed() };
-            let answer = match unless(cancelled.as_mut(), answer).await {
-                Ok(Err(RpcError::DeadlineExceeded)) => Err(late()),
-                Ok(answer) => Ok(answer),
-                Err(reason) => Err(reason),
-            };
-            match &answer {
-                Ok(Ok(answer)) => placed.answered(answer.len()),
-                // The connection has ended, so no answer is on its way.
-                Ok(Err(_)) => placed.answered(0),
-                Err(_) => {}
-            }
-            let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
-            let failure = match answer {
-                Ok(Ok(answer)) => match self.decode(answer, &call.request) {
-                    // The member has refused the request as a whole. A new connection logs in again, with the present
-                    // content of the credentials' file.
-                    Err(error) if self.has_login_ended(&error) && attempt < ATTEMPTS => {
+        call: &'a Call,
+        cancelled: &'a mut Cancellation<'_>,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let deadline = started + call.timeout.min(CALL_TIMEOUT_MAX);
+            let mut cancelled = pin!(async {
+                select_biased! {
+                    () = self.timer(deadline).fuse() => Reason::DeadlinePassed { waited: started.elapsed() },
+                    reason = cancelled.fuse() => reason,
+                }
+            });
+            let mut placed = self.sharing.begin(&call.request);
+            let connection = &self.connections[placed.connection];
+            for attempt in 1..=ATTEMPTS {
+                let mut payload = encode(&call.request)?;
+                let open = pin!(connection.channel(&self.runtime));
+                let open = match unless(cancelled.as_mut(), open).await {
+                    Ok(open) => open?,
+                    Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
+                    Err(reason) => return Err(reason.into()),
+                };
+                let mut method = call.request.method();
+                let renewal = self.renewal_over(&open, &call.request);
+                if let Some(adapted) = renewal.or_else(|| call.request.at_level(open.level)) {
+                    method = adapted.method();
+                    payload = encode(&adapted)?;
+                }
+                let left = deadline.saturating_duration_since(Instant::now());
+                put_timeout(&mut payload, left);
+                let received = open.received();
+                let (unsent, guard) = Unsent::new(Bytes::from(payload));
+                let pushes = match &call.request {
+                    Request::Watch(watch) => watch.pushes.clone(),
+                    _ => None,
+                };
+                let outgoing = OutgoingCall { method, unsent, pushes };
+                placed.sent();
+                let answer = pin!(call_over(&open.channel, left, outgoing));
+                let answer = pin!(unless_retired(&open, &call.request, answer));
+                let late = || Reason::DeadlinePassed { waited: started.elapsed() };
+                let answer = match unless(cancelled.as_mut(), answer).await {
+                    Ok(Err(RpcError::DeadlineExceeded)) => Err(late()),
+                    Ok(answer) => Ok(answer),
+                    Err(reason) => Err(reason),
+                };
+                match &answer {
+                    Ok(Ok(answer)) => placed.answered(answer.len()),
+                    // The connection has ended, so no answer is on its way.
+                    Ok(Err(_)) => placed.answered(0),
+                    Err(_) => {}
+                }
+                let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
+                let failure = match answer {
+                    Ok(Ok(answer)) => match self.decode(answer, &call.request) {
+                        // The member has refused the request as a whole. A new connection logs in
+                        // again, with the present content of the credentials' file.
+                        Err(error) if self.has_login_ended(&error) && attempt < ATTEMPTS => {
+                            open.retire();
+                            continue;
+                        }
+                        answer => {
+                            match &answer {
+                                Err(error) if error.is_retryable() => placed.refused(),
+                                Ok(Response::Load(load)) if !load.is_ready => placed.refused(),
+                                // Count a whole backup as one large answer.
+                                Ok(Response::BackupChunk(_)) => placed.answered(usize::MAX),
+                                _ => {}
+                            }
+                            return answer;
+                        }
+                    },
+                    Ok(Err(_)) if is_unsent => {
                         open.retire();
                         continue;
                     }
-                    answer => {
-                        match &answer {
-                            Err(error) if error.is_retryable() => placed.refused(),
-                            Ok(Response::Load(load)) if !load.is_ready => placed.refused(),
-                            // Count a whole backup as one large answer.
-                            Ok(Response::BackupChunk(_)) => placed.answered(usize::MAX),
-                            _ => {}
+                    Ok(Err(_)) => Reason::ConnectionLost,
+                    Err(reason) => {
+                        // The bytes that have arrived during a watch call may be pushes from before
+                        // a silence.
+                        if open.received() == received || matches!(call.request, Request::Watch(_))
+                        {
+                            self.probe(connection, open.clone());
                         }
-                        return answer;
+                        reason
                     }
-                },
-                Ok(Err(_)) if is_unsent => {
-                    open.retire();
-                    continue;
-                }
-                Ok(Err(_)) => Reason::ConnectionLost,
-                Err(reason) => {
-                    // The bytes that have arrived during a watch call may be pushes from before a silence.
-                    if open.received() == received || matches!(call.request, Request::Watch(_)) {
-                        self.probe(connection, open.clone());
-                    }
-                    reason
-                }
-            };
-            let failure = Error::from(failure);
-            return Err(failure.unknown_outcome_if(call.request.is_write() && !is_unsent));
-        }
-        Err(self.server.dialer.unreachable("the connection broke"))
+                };
+                let failure = Error::from(failure);
+                return Err(failure.unknown_outcome_if(call.request.is_write() && !is_unsent));
+            }
+            Err(self.server.dialer.unreachable("the connection broke"))
+        })
     }
 
     /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` in its place. That is

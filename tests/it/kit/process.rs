@@ -22,7 +22,6 @@
 mod heard;
 mod load;
 mod member;
-#[cfg(feature = "sim")]
 pub(crate) mod points;
 
 pub(crate) use heard::{Heard, SeenChanges, author};
@@ -77,7 +76,7 @@ pub(crate) struct Group {
     pub(crate) folder: tempfile::TempDir,
     pub(crate) addresses: Vec<String>,
     pub(crate) snapshot_every: u64,
-    /// Whether members defragment their files as soon as a little space is free. Only with the feature `sim`.
+    /// Whether members defragment their files as soon as a little space is free. Only in a member with a hook.
     pub(crate) shrinks_early: bool,
     pub(crate) detects_exits: bool,
     /// The command that starts the work of a member.
@@ -162,7 +161,6 @@ impl Group {
     }
 
     /// Whether the process of a member has ended without being told to.
-    #[cfg(feature = "sim")]
     pub(crate) fn has_ended(&mut self, member: usize) -> bool {
         let process = self.members[member].as_mut();
         process.is_some_and(|process| process.child.try_wait().unwrap().is_some())

@@ -3,7 +3,6 @@
 use crate::api::auth::{AuthRequest, AuthResponse, Caller};
 use crate::api::level::Level;
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
 use crate::member::credentials::proof::CallerProof;
 use crate::member::requests::gateway::Gateway;
@@ -11,6 +10,7 @@ use crate::mvcc::{PolicyState, Rights};
 use crate::raft::identity::{FOUNDERS_MAX, id_after};
 use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -106,56 +106,66 @@ impl Gateway {
 
     /// The caller of a certificate.
     #[cfg(feature = "tls")]
-    #[boxed]
-    pub(crate) async fn identify(&self, deadline: Instant) -> Result<Caller, Error> {
-        self.audited("login", self.check(deadline, |policy| self.caller(policy)).await)
+    pub(crate) fn identify(&self, deadline: Instant) -> BoxFuture<'_, Result<Caller, Error>> {
+        Box::pin(async move {
+            self.audited("login", self.check(deadline, |policy| self.caller(policy)).await)
+        })
     }
 
-    #[boxed]
-    pub(crate) async fn require_user(&self, deadline: Instant) -> Result<(), Error> {
-        self.audited("require", self.check(deadline, |policy| self.rights(policy).map(drop)).await)
+    pub(crate) fn require_user(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.audited(
+                "require",
+                self.check(deadline, |policy| self.rights(policy).map(drop)).await,
+            )
+        })
     }
 
     /// Checks a permission for an application. A member catches up first, unless the permission is for keys, whose use
     /// is checked again anyway.
-    #[boxed]
-    pub(crate) async fn require(
-        &self,
-        needed: &Permission,
+    pub(crate) fn require<'a>(
+        &'a self,
+        needed: &'a Permission,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        if needed.keys().is_empty() {
-            self.context.catch_up_if_possible(deadline).await?;
-        }
-        let checked = self.check(deadline, |policy| self.rights(policy)?.require(needed)).await;
-        self.audited("require", checked)
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if needed.keys().is_empty() {
+                self.context.catch_up_if_possible(deadline).await?;
+            }
+            let checked = self.check(deadline, |policy| self.rights(policy)?.require(needed)).await;
+            self.audited("require", checked)
+        })
     }
 
     /// Checks a request with [`Rule::Needs`].
-    #[boxed]
-    pub(crate) async fn require_for(
-        &self,
-        request: &Request,
-        needed: &Permission,
+    pub(crate) fn require_for<'a>(
+        &'a self,
+        request: &'a Request,
+        needed: &'a Permission,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        match request {
-            // A follower or a deposed leader forwards these as a member, whenever it finds a leader. So it must not
-            // decide by an old policy.
-            Request::ChangeMembers { .. } | Request::MoveLeader { .. } => {
-                // The call itself needs a confirmed leader too, so a group without a majority loses nothing here.
-                let confirmed = self.confirm_leader(deadline).await?;
-                if !self.leader_has_auth(deadline).await? {
-                    return Ok(());
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            match request {
+                // A follower or a deposed leader forwards these as a member, whenever it finds a
+                // leader. So it must not decide by an old policy.
+                Request::ChangeMembers { .. } | Request::MoveLeader { .. } => {
+                    // The call itself needs a confirmed leader too, so a group without a majority
+                    // loses nothing here.
+                    let confirmed = self.confirm_leader(deadline).await?;
+                    if !self.leader_has_auth(deadline).await? {
+                        return Ok(());
+                    }
+                    self.applied(confirmed.index, deadline).await?;
                 }
-                self.applied(confirmed.index, deadline).await?;
+                Request::Events
+                | Request::Autopilot { .. }
+                | Request::Backup { offset: 1.., .. } => {}
+                // A state below this level has nothing that was written under a policy.
+                Request::Backup { .. } if self.context.level.current() < Level::AUTH => {}
+                _ => drop(self.context.catch_up_if_possible(deadline).await?),
             }
-            Request::Events | Request::Autopilot { .. } | Request::Backup { offset: 1.., .. } => {}
-            // A state below this level has nothing that was written under a policy.
-            Request::Backup { .. } if self.context.level.current() < Level::AUTH => {}
-            _ => drop(self.context.catch_up_if_possible(deadline).await?),
-        }
-        self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
+            self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
+        })
     }
 
     /// Whether authentication is on, according to a leader that a quorum confirms. If it is off, a follower that lags or
@@ -179,20 +189,24 @@ impl Gateway {
     }
 
     /// Catches up if this member's policy denies a new watch. The stream then ends only the watches that stay denied.
-    #[boxed]
-    pub(crate) async fn check_new_watches(
-        &self,
-        watch: &WatchRequest,
+    pub(crate) fn check_new_watches<'a>(
+        &'a self,
+        watch: &'a WatchRequest,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let check = |policy: &PolicyState| {
-            let rights = self.rights(policy)?;
-            watch.added.iter().try_for_each(|(_, it)| rights.require_range(&it.range, Access::Read))
-        };
-        match self.check(deadline, check).await {
-            Err(error) if !error.reason().is_denial() => Err(error),
-            _ => self.check_login(),
-        }
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let check = |policy: &PolicyState| {
+                let rights = self.rights(policy)?;
+                watch
+                    .added
+                    .iter()
+                    .try_for_each(|(_, it)| rights.require_range(&it.range, Access::Read))
+            };
+            match self.check(deadline, check).await {
+                Err(error) if !error.reason().is_denial() => Err(error),
+                _ => self.check_login(),
+            }
+        })
     }
 
     /// Fails if the login of a remote caller has ended. An error for its whole call makes the client log in again, and
@@ -209,45 +223,48 @@ impl Gateway {
 
     /// For each lease, why the caller may not renew it. A lease that this member does not know is never passed on,
     /// because the leader may know it as that of another user.
-    #[boxed]
-    pub(crate) async fn check_renewals(
-        &self,
-        leases: &[LeaseId],
+    pub(crate) fn check_renewals<'a>(
+        &'a self,
+        leases: &'a [LeaseId],
         deadline: Instant,
-    ) -> Result<Vec<Option<Reason>>, Error> {
-        self.check_login()?;
-        let check = || -> Result<Vec<Option<Reason>>, Error> {
-            let fail = |fault| self.context.state.fail(fault);
-            let view = self.context.state.view().map_err(fail)?;
-            let rights = self.rights(view.policy());
-            let refusal = |lease: &LeaseId| -> Result<_, Error> {
-                Ok(match &rights {
-                    Ok(rights) if rights.is_root() => None,
-                    Ok(rights) => match view.require_lease(rights, *lease).map_err(fail)? {
-                        Ok(exists) => (!exists).then_some(Reason::LeaseNotFound { lease: *lease }),
-                        Err(denial) => Some(denial),
-                    },
-                    Err(reason) => Some(reason.clone()),
-                })
-            };
-            // Read the keys of each lease once, however often the request names it.
-            let mut each = std::collections::HashMap::new();
-            for lease in leases {
-                if let std::collections::hash_map::Entry::Vacant(entry) = each.entry(lease) {
-                    entry.insert(refusal(lease)?);
+    ) -> BoxFuture<'a, Result<Vec<Option<Reason>>, Error>> {
+        Box::pin(async move {
+            self.check_login()?;
+            let check = || -> Result<Vec<Option<Reason>>, Error> {
+                let fail = |fault| self.context.state.fail(fault);
+                let view = self.context.state.view().map_err(fail)?;
+                let rights = self.rights(view.policy());
+                let refusal = |lease: &LeaseId| -> Result<_, Error> {
+                    Ok(match &rights {
+                        Ok(rights) if rights.is_root() => None,
+                        Ok(rights) => match view.require_lease(rights, *lease).map_err(fail)? {
+                            Ok(exists) => {
+                                (!exists).then_some(Reason::LeaseNotFound { lease: *lease })
+                            }
+                            Err(denial) => Some(denial),
+                        },
+                        Err(reason) => Some(reason.clone()),
+                    })
+                };
+                // Read the keys of each lease once, however often the request names it.
+                let mut each = std::collections::HashMap::new();
+                for lease in leases {
+                    if let std::collections::hash_map::Entry::Vacant(entry) = each.entry(lease) {
+                        entry.insert(refusal(lease)?);
+                    }
                 }
+                Ok(leases.iter().map(|lease| each[lease].clone()).collect())
+            };
+            let refusals = check()?;
+            if refusals.iter().all(Option::is_none) {
+                return Ok(refusals);
             }
-            Ok(leases.iter().map(|lease| each[lease].clone()).collect())
-        };
-        let refusals = check()?;
-        if refusals.iter().all(Option::is_none) {
-            return Ok(refusals);
-        }
-        match self.context.catch_up_if_possible(deadline).await? {
-            true => check(),
-            // A refusal by an old state could end a session. Let the client ask again.
-            false => Ok(refusals.into_iter().map(|it| it.map(|_| Reason::NoLeader)).collect()),
-        }
+            match self.context.catch_up_if_possible(deadline).await? {
+                true => check(),
+                // A refusal by an old state could end a session. Let the client ask again.
+                false => Ok(refusals.into_iter().map(|it| it.map(|_| Reason::NoLeader)).collect()),
+            }
+        })
     }
 
     /// Whether the answer about leases must have their keys: the list of all leases needs `Monitor`, or else read on all

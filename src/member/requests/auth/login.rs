@@ -1,59 +1,64 @@
 //! Verifies passwords and tokens.
 
 use crate::api::auth::{Caller, LoginRequest};
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::Verified;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 /// Verifies a password or a token. While authentication is off, wrong credentials give [`Caller::UNVERIFIED`].
-#[boxed]
-pub(crate) async fn verify(
-    context: &MemberContext,
-    request: &LoginRequest,
+pub(crate) fn verify<'a>(
+    context: &'a MemberContext,
+    request: &'a LoginRequest,
     deadline: Instant,
-) -> Result<Verified, Error> {
-    let before = context.version()?;
-    let (is_enabled, revision) = (before.policy().is_enabled(), before.policy().revision());
-    drop(before);
-    let is_refused = |it: &Result<_, Error>| it.as_ref().is_err_and(|it| it.reason().is_denial());
-    let mut verified = attempt(context, request, deadline).await;
-    if is_refused(&verified) && !is_enabled {
-        return Ok(Verified::of(Caller::UNVERIFIED));
-    }
-    let mut is_unsure = false;
-    // The user or the token may be newer than this member's state. Hash a password again only if the policy has changed.
-    if is_refused(&verified) {
-        // Also without a majority, this member may have applied a change while the first attempt was slowed down.
-        let is_current = context.catch_up_if_possible(deadline).await?;
-        if is_current && matches!(request, LoginRequest::Token(_))
-            || context.version()?.policy().revision() != revision
-        {
-            verified = attempt(context, request, deadline).await;
+) -> BoxFuture<'a, Result<Verified, Error>> {
+    Box::pin(async move {
+        let before = context.version()?;
+        let (is_enabled, revision) = (before.policy().is_enabled(), before.policy().revision());
+        drop(before);
+        let is_refused =
+            |it: &Result<_, Error>| it.as_ref().is_err_and(|it| it.reason().is_denial());
+        let mut verified = attempt(context, request, deadline).await;
+        if is_refused(&verified) && !is_enabled {
+            return Ok(Verified::of(Caller::UNVERIFIED));
         }
-        is_unsure = !is_current && !context.health().is_ready;
-    }
-    let (audit, node) = (&context.auth.audit, context.identity.node);
-    let (claimed, with) = match request {
-        LoginRequest::Password { user, .. } => (Some(&user[..]), "password"),
-        LoginRequest::Token(_) | LoginRequest::Replica => (None, "JSON Web Token"),
-    };
-    match &verified {
-        // The login that has produced the token is in the audit log already.
-        Ok(Verified { token: Some(digest), .. }) => context.auth.used_tokens.note(*digest),
-        // A client of etcd's API sends its token with each call.
-        Ok(_) if matches!(request, LoginRequest::Token(it) if !audit.is_new_token(&it.0)) => {}
-        Ok(Verified { caller, .. }) => {
-            if let Some(stored) = context.version()?.policy().user_of(*caller) {
-                audit.login(node, &stored.user.name, with);
+        let mut is_unsure = false;
+        // The user or the token may be newer than this member's state. Hash a password again only
+        // if the policy has changed.
+        if is_refused(&verified) {
+            // Also without a majority, this member may have applied a change while the first
+            // attempt was slowed down.
+            let is_current = context.catch_up_if_possible(deadline).await?;
+            if is_current && matches!(request, LoginRequest::Token(_))
+                || context.version()?.policy().revision() != revision
+            {
+                verified = attempt(context, request, deadline).await;
             }
+            is_unsure = !is_current && !context.health().is_ready;
         }
-        Err(error) if error.reason().is_denial() => audit.denial(node, "login", claimed, error),
-        Err(_) => {}
-    }
-    // A member that has just started, or is cut off, may lack a new password. Let the client ask another one.
-    if is_unsure && is_refused(&verified) { Err(Reason::NoLeader.into()) } else { verified }
+        let (audit, node) = (&context.auth.audit, context.identity.node);
+        let (claimed, with) = match request {
+            LoginRequest::Password { user, .. } => (Some(&user[..]), "password"),
+            LoginRequest::Token(_) | LoginRequest::Replica => (None, "JSON Web Token"),
+        };
+        match &verified {
+            // The login that has produced the token is in the audit log already.
+            Ok(Verified { token: Some(digest), .. }) => context.auth.used_tokens.note(*digest),
+            // A client of etcd's API sends its token with each call.
+            Ok(_) if matches!(request, LoginRequest::Token(it) if !audit.is_new_token(&it.0)) => {}
+            Ok(Verified { caller, .. }) => {
+                if let Some(stored) = context.version()?.policy().user_of(*caller) {
+                    audit.login(node, &stored.user.name, with);
+                }
+            }
+            Err(error) if error.reason().is_denial() => audit.denial(node, "login", claimed, error),
+            Err(_) => {}
+        }
+        // A member that has just started, or is cut off, may lack a new password. Let the client
+        // ask another one.
+        if is_unsure && is_refused(&verified) { Err(Reason::NoLeader.into()) } else { verified }
+    })
 }
 
 #[cfg(feature = "auth")]

@@ -15,7 +15,6 @@
 use super::token_ticks::propose_as_member;
 use crate::api::auth::PolicyChange;
 use crate::api::{Command, CommandKind};
-use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
@@ -23,6 +22,7 @@ use crate::member::requests::forwarding::Attempt;
 use crate::member::requests::gateway::Gateway;
 use crate::member::roster::REPORT_HEARTBEATS;
 use crate::raft::Payload;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -64,11 +64,12 @@ impl Gateway {
     }
 
     /// Waits for `time`, as far as the deadline allows. Fails if the group was lost meanwhile.
-    #[boxed]
-    async fn serve_for(&self, time: Duration, deadline: Instant) -> Result<(), Error> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        tokio::time::sleep(time.min(left / 4 * 3)).await;
-        self.confirm_leader(deadline).await.map(drop)
+    fn serve_for(&self, time: Duration, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let left = deadline.saturating_duration_since(Instant::now());
+            tokio::time::sleep(time.min(left / 4 * 3)).await;
+            self.confirm_leader(deadline).await.map(drop)
+        })
     }
 }
 
@@ -83,52 +84,58 @@ fn is_enable(Payload { proposal, .. }: &Payload) -> bool {
 }
 
 /// Runs until the member stops.
-#[boxed]
-pub(crate) async fn keep_protected(context: Arc<MemberContext>) {
-    let mut closed = LoggedCondition::new(ATTEMPT_TIME);
-    loop {
-        context.cadence.next(context.timing.heartbeat).await;
-        let failure = protect(&context, Instant::now() + ATTEMPT_TIME).await.err();
-        let Ok(version) = context.state.version() else { return };
-        let is_on = version.policy().is_enabled();
-        if context.auth.was_on.fetch_or(is_on, Ordering::Relaxed) || is_on {
-            context.roster.iter().for_each(|roster| roster.set_protected(is_on));
-        }
-        match context.closure(version.policy()).filter(|_| context.known_leader().is_some()) {
-            Some(reason) if closed.holds().is_some() => {
-                let cause = failure.unwrap_or(reason.into());
-                tracing::warn!(%cause, "authentication is off, so this member serves no client");
+pub(crate) fn keep_protected(context: Arc<MemberContext>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut closed = LoggedCondition::new(ATTEMPT_TIME);
+        loop {
+            context.cadence.next(context.timing.heartbeat).await;
+            let failure = protect(&context, Instant::now() + ATTEMPT_TIME).await.err();
+            let Ok(version) = context.state.version() else { return };
+            let is_on = version.policy().is_enabled();
+            if context.auth.was_on.fetch_or(is_on, Ordering::Relaxed) || is_on {
+                context.roster.iter().for_each(|roster| roster.set_protected(is_on));
             }
-            Some(_) => {}
-            None => drop(closed.ends()),
+            match context.closure(version.policy()).filter(|_| context.known_leader().is_some()) {
+                Some(reason) if closed.holds().is_some() => {
+                    let cause = failure.unwrap_or(reason.into());
+                    tracing::warn!(%cause, "authentication is off, so this member serves no client");
+                }
+                Some(_) => {}
+                None => drop(closed.ends()),
+            }
         }
-    }
+    })
 }
 
 /// Switches authentication on, if that is this member's duty.
-#[boxed]
-pub(super) async fn protect(context: &Arc<MemberContext>, deadline: Instant) -> Result<(), Error> {
-    let initial = &context.auth.options.initial_policy;
-    let due_at = || {
-        let version = context.state.version().ok()?;
-        let policy = version.policy();
-        let is_due = context.awaits_protection(policy)
-            && (initial.is_some() || context.leader.current().is_me);
-        is_due.then_some(policy.revision())
-    };
-    if due_at().is_none() {
-        return Ok(());
-    }
-    let left = || deadline.saturating_duration_since(Instant::now());
-    tokio::time::timeout(left(), context.catch_up()).await.map_err(|_| Reason::NoLeader)??;
-    let Some(revision) = due_at() else { return Ok(()) };
-    let change = PolicyChange::Protect { revision, initial: initial.clone().unwrap_or_default() };
-    propose_as_member(context, Command::Policy(Box::new(change)), left()).await?;
-    if initial.is_none() {
-        tracing::warn!(
-            "an earlier group had authentication, so it is switched on in this one: apply the \
-             policy again with a member's certificate or the secret, or set policy_file"
-        );
-    }
-    Ok(())
+pub(super) fn protect(
+    context: &Arc<MemberContext>,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let initial = &context.auth.options.initial_policy;
+        let due_at = || {
+            let version = context.state.version().ok()?;
+            let policy = version.policy();
+            let is_due = context.awaits_protection(policy)
+                && (initial.is_some() || context.leader.current().is_me);
+            is_due.then_some(policy.revision())
+        };
+        if due_at().is_none() {
+            return Ok(());
+        }
+        let left = || deadline.saturating_duration_since(Instant::now());
+        tokio::time::timeout(left(), context.catch_up()).await.map_err(|_| Reason::NoLeader)??;
+        let Some(revision) = due_at() else { return Ok(()) };
+        let change =
+            PolicyChange::Protect { revision, initial: initial.clone().unwrap_or_default() };
+        propose_as_member(context, Command::Policy(Box::new(change)), left()).await?;
+        if initial.is_none() {
+            tracing::warn!(
+                "an earlier group had authentication, so it is switched on in this one: apply the \
+                 policy again with a member's certificate or the secret, or set policy_file"
+            );
+        }
+        Ok(())
+    })
 }

@@ -2,79 +2,87 @@
 
 use super::login;
 use crate::api::auth::{AuthRequest, AuthResponse, Caller, LoginRequest};
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, PolicyRefusal, Reason};
 use crate::member::credentials::proof::{CallerProof, Verified};
 use crate::member::requests::gateway::Gateway;
 use crate::mvcc::{PolicyState, Rights};
 use crate::types::AuthStatus;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 impl Gateway {
-    #[boxed]
-    pub(crate) async fn answer_auth(
+    pub(crate) fn answer_auth(
         &self,
         request: AuthRequest,
         deadline: Instant,
-    ) -> Result<AuthResponse, Error> {
-        if let AuthRequest::Login(login) = &request {
-            let verified = match login {
-                // The handler of the connection has checked that the caller may act as a member.
-                LoginRequest::Replica => Verified::of(Caller::Member),
-                _ => login::verify(&self.context, login, deadline).await?,
-            };
-            self.proof.iter().for_each(|it| it.store(Arc::new(CallerProof::Login(verified))));
-            return Ok(AuthResponse::Done);
-        }
-        if self.is_of_member && matches!(request, AuthRequest::Status) {
-            return self.confirmed_status(deadline).await;
-        }
-        self.context.catch_up_if_possible(deadline).await?;
-        let version = self.context.version()?;
-        let policy = version.policy();
-        let rights = || self.rights(policy);
-        Ok(match request {
-            AuthRequest::Login(_) => AuthResponse::Done,
-            AuthRequest::Status => AuthResponse::Status(self.auth_status(policy)),
-            AuthRequest::Policy => {
-                rights()?.require_root().map(|()| AuthResponse::Policy(policy.export()))?
+    ) -> BoxFuture<'_, Result<AuthResponse, Error>> {
+        Box::pin(async move {
+            if let AuthRequest::Login(login) = &request {
+                let verified = match login {
+                    // The handler of the connection has checked that the caller may act as a
+                    // member.
+                    LoginRequest::Replica => Verified::of(Caller::Member),
+                    _ => login::verify(&self.context, login, deadline).await?,
+                };
+                self.proof.iter().for_each(|it| it.store(Arc::new(CallerProof::Login(verified))));
+                return Ok(AuthResponse::Done);
             }
-            AuthRequest::User(name) => {
-                root_unless(&rights()?, |rights| rights.user() == Some(&name))?;
-                let stored = policy.user(&name).ok_or(Reason::from(PolicyRefusal::UserNotFound))?;
-                AuthResponse::User(stored.user.clone())
+            if self.is_of_member && matches!(request, AuthRequest::Status) {
+                return self.confirmed_status(deadline).await;
             }
-            AuthRequest::Role(name) => {
-                root_unless(&rights()?, |rights| rights.has_role(&name))?;
-                let role = policy.role(&name).ok_or(Reason::from(PolicyRefusal::RoleNotFound))?;
-                AuthResponse::Role(role.clone())
-            }
-            AuthRequest::HashPassword(_)
-            | AuthRequest::ChangePassword { .. }
-            | AuthRequest::Token => {
-                match request {
-                    AuthRequest::HashPassword(_) => rights()?.require_root()?,
-                    AuthRequest::Token if !policy.is_enabled() => {
-                        return Err(Reason::from(PolicyRefusal::NotEnabled).into());
-                    }
-                    _ => drop(rights()?),
+            self.context.catch_up_if_possible(deadline).await?;
+            let version = self.context.version()?;
+            let policy = version.policy();
+            let rights = || self.rights(policy);
+            Ok(match request {
+                AuthRequest::Login(_) => AuthResponse::Done,
+                AuthRequest::Status => AuthResponse::Status(self.auth_status(policy)),
+                AuthRequest::Policy => {
+                    rights()?.require_root().map(|()| AuthResponse::Policy(policy.export()))?
                 }
-                let own = self.caller(policy).ok().and_then(|it| policy.user_of(it)).cloned();
-                drop(version);
-                self.answer_with_secrets(request, own, deadline).await?
-            }
+                AuthRequest::User(name) => {
+                    root_unless(&rights()?, |rights| rights.user() == Some(&name))?;
+                    let stored =
+                        policy.user(&name).ok_or(Reason::from(PolicyRefusal::UserNotFound))?;
+                    AuthResponse::User(stored.user.clone())
+                }
+                AuthRequest::Role(name) => {
+                    root_unless(&rights()?, |rights| rights.has_role(&name))?;
+                    let role =
+                        policy.role(&name).ok_or(Reason::from(PolicyRefusal::RoleNotFound))?;
+                    AuthResponse::Role(role.clone())
+                }
+                AuthRequest::HashPassword(_)
+                | AuthRequest::ChangePassword { .. }
+                | AuthRequest::Token => {
+                    match request {
+                        AuthRequest::HashPassword(_) => rights()?.require_root()?,
+                        AuthRequest::Token if !policy.is_enabled() => {
+                            return Err(Reason::from(PolicyRefusal::NotEnabled).into());
+                        }
+                        _ => drop(rights()?),
+                    }
+                    let own = self.caller(policy).ok().and_then(|it| policy.user_of(it)).cloned();
+                    drop(version);
+                    self.answer_with_secrets(request, own, deadline).await?
+                }
+            })
         })
     }
 
     /// The status for a member, which skips the check of an operator's call if authentication is off. Fails without a
     /// quorum, because a deposed leader may not know that authentication was switched on.
-    #[boxed]
-    pub(super) async fn confirmed_status(&self, deadline: Instant) -> Result<AuthResponse, Error> {
-        let started = Instant::now();
-        let late = |_| Reason::DeadlinePassed { waited: started.elapsed() };
-        timeout_at(deadline, self.context.catch_up()).await.map_err(late)??;
-        Ok(AuthResponse::Status(self.auth_status(self.context.version()?.policy())))
+    pub(super) fn confirmed_status(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<AuthResponse, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let late = |_| Reason::DeadlinePassed { waited: started.elapsed() };
+            timeout_at(deadline, self.context.catch_up()).await.map_err(late)??;
+            Ok(AuthResponse::Status(self.auth_status(self.context.version()?.policy())))
+        })
     }
 
     fn auth_status(&self, policy: &PolicyState) -> AuthStatus {

@@ -6,7 +6,6 @@
 use super::protecting::protect;
 use crate::api::auth::{Caller, PolicyChange};
 use crate::api::{Applied, Command, CommandKind, EncodedProposal};
-use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::raise_level::wait_for_auth;
@@ -14,7 +13,8 @@ use crate::member::requests::gateway::Gateway;
 use crate::member::requests::record::RequestTimes;
 use crate::mvcc::PolicyState;
 use crate::telemetry::audit;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 impl Gateway {
@@ -39,53 +39,55 @@ impl Gateway {
     }
 
     /// Catches up, refuses the forbidden proposals, and proposes the others.
-    #[boxed]
-    pub(crate) async fn propose_checked(
+    pub(crate) fn propose_checked(
         &self,
         mut proposals: Vec<EncodedProposal>,
         forwarded: bool,
         times: RequestTimes,
-    ) -> Result<Vec<Result<Applied, Error>>, Error> {
-        let deadline = self.before_answer(times.deadline);
-        if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
-            wait_for_auth(&self.context, deadline).await?;
-            for command in proposals.iter().filter_map(|it| it.command().ok()) {
-                if let Command::Policy(change) = command {
-                    self.prepare_change(&change, deadline).await?;
+    ) -> BoxFuture<'_, Result<Vec<Result<Applied, Error>>, Error>> {
+        Box::pin(async move {
+            let deadline = self.before_answer(times.deadline);
+            if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
+                wait_for_auth(&self.context, deadline).await?;
+                for command in proposals.iter().filter_map(|it| it.command().ok()) {
+                    if let Command::Policy(change) = command {
+                        self.prepare_change(&change, deadline).await?;
+                    }
                 }
             }
-        }
-        let mut is_current = false;
-        let mut refusals = loop {
-            let checked =
-                self.check_writes(self.context.version()?.policy(), &mut proposals, forwarded);
-            match checked {
-                Ok(refusals) if is_current || refusals.is_empty() => break refusals,
-                Err(reason) if is_current || reason == LoginRefusal::Ended.into() => {
-                    return Err(reason.into());
+            let mut is_current = false;
+            let refusals = loop {
+                let checked =
+                    self.check_writes(self.context.version()?.policy(), &mut proposals, forwarded);
+                match checked {
+                    Ok(refusals) if is_current || refusals.is_empty() => break refusals,
+                    Err(reason) if is_current || reason == LoginRefusal::Ended.into() => {
+                        return Err(reason.into());
+                    }
+                    _ if self.context.catch_up_with_policy(deadline).await? => is_current = true,
+                    // This member may lack the entry that gives the right. Leave the decision to
+                    // apply.
+                    Ok(_) if self.context.present_closure().is_none() => break VecMap::new(),
+                    _ => return Err(Reason::NoLeader.into()),
                 }
-                _ if self.context.catch_up_with_policy(deadline).await? => is_current = true,
-                // This member may lack the entry that gives the right. Leave the decision to apply.
-                Ok(_) if self.context.present_closure().is_none() => break BTreeMap::new(),
-                _ => return Err(Reason::NoLeader.into()),
+            };
+            let count = proposals.len();
+            let all = proposals.into_iter().enumerate();
+            let allowed: Vec<_> =
+                all.filter(|(at, _)| !refusals.contains_key(at)).map(|it| it.1).collect();
+            if let Ok(version) = self.context.state.version() {
+                self.record_writes(version.policy(), &allowed, forwarded);
             }
-        };
-        let count = proposals.len();
-        let all = proposals.into_iter().enumerate();
-        let allowed: Vec<_> =
-            all.filter(|(at, _)| !refusals.contains_key(at)).map(|it| it.1).collect();
-        if let Ok(version) = self.context.state.version() {
-            self.record_writes(version.policy(), &allowed, forwarded);
-        }
-        let mut outcomes = match allowed.is_empty() {
-            true => Vec::new().into_iter(),
-            false => self.propose(allowed, forwarded, times).await?.into_iter(),
-        };
-        let outcome = |at| match refusals.remove(&at) {
-            Some(reason) => Some(Err(reason.into())),
-            None => outcomes.next(),
-        };
-        Ok((0..count).filter_map(outcome).collect())
+            let mut outcomes = match allowed.is_empty() {
+                true => Vec::new().into_iter(),
+                false => self.propose(allowed, forwarded, times).await?.into_iter(),
+            };
+            let outcome = |at| match refusals.get(&at) {
+                Some(reason) => Some(Err(reason.clone().into())),
+                None => outcomes.next(),
+            };
+            Ok((0..count).filter_map(outcome).collect())
+        })
     }
 
     async fn prepare_change(&self, change: &PolicyChange, deadline: Instant) -> Result<(), Error> {
@@ -108,8 +110,8 @@ impl Gateway {
         policy: &PolicyState,
         proposals: &mut [EncodedProposal],
         forwarded: bool,
-    ) -> Result<BTreeMap<usize, Reason>, Reason> {
-        let mut refusals = BTreeMap::new();
+    ) -> Result<VecMap<usize, Reason>, Reason> {
+        let mut refusals = VecMap::new();
         if !policy.is_enabled() {
             let closure = self.context.closure(policy);
             for (at, proposal) in proposals.iter_mut().enumerate() {

@@ -21,7 +21,7 @@ use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::fault::{Bug, bug};
 use crate::member::roster::REMEMBERED_HEARTBEATS;
 use crate::node::autopilot::round::Round;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub(super) struct LostGroup {
     /// When a round with the whole list has last shown that the majority is lost.
     loss_seen: Option<Instant>,
     /// The listed addresses whose latest answer since `lost_since` came from no member, and when.
-    without_member: BTreeMap<String, Instant>,
+    without_member: VecMap<String, Instant>,
 }
 
 impl LostGroup {
@@ -54,7 +54,7 @@ impl LostGroup {
             best_survivor: None,
             lost_since: None,
             loss_seen: None,
-            without_member: BTreeMap::new(),
+            without_member: VecMap::new(),
         }
     }
 

@@ -68,7 +68,7 @@ impl Observed<'_> {
     /// The answers of the round, and this replica's own state, also if it is not listed.
     pub(super) fn with_own(&self) -> Round {
         let mut known = Round { answers: self.round.answers.clone(), ..Round::default() };
-        known.answers.entry(self.own.process).or_default().1.callee = self.own.clone();
+        known.answers.get_or_default(self.own.process).1.callee = self.own.clone();
         known
     }
 }

@@ -9,13 +9,14 @@ use super::{Pilot, URGENT_ROUNDS};
 use crate::anchor::link::AnchorLink;
 use crate::api::address;
 use crate::api::locate::{Locate, Located, Presence};
-use crate::erased::{boxed, sort_by_key};
+use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
 use crate::node::autopilot::course::{SILENT_HEARTBEATS, has_permit, is_leader_for, is_of_group};
 use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::wire;
+use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -49,53 +50,56 @@ impl Pilot {
             .heartbeats(self.contacts.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32)
     }
 
-    #[boxed]
-    pub(super) async fn look_up(&self) -> (Vec<String>, Option<String>) {
-        let listed =
-            self.autopilot.look_up(self.builder.listen.as_deref().unwrap_or_default()).await;
-        (listed.addresses.into_iter().collect(), listed.failure)
+    pub(super) fn look_up(&self) -> BoxFuture<'_, (Vec<String>, Option<String>)> {
+        Box::pin(async move {
+            let listed =
+                self.autopilot.look_up(self.builder.listen.as_deref().unwrap_or_default()).await;
+            (listed.addresses.into_iter().collect(), listed.failure)
+        })
     }
 
     /// Asks only the leader if it is known and answers, and otherwise all listed replicas. The leader itself asks them
     /// now and then, to notice a second group.
-    #[boxed]
-    pub(super) async fn ask(&mut self) -> Round {
-        let misses_voter = self.misses_other_voter();
-        if misses_voter && self.roster.own().leaderless_since.is_none() {
-            // A claim needs a record that was read, and a leader has only written it.
-            self.roster.anchor.iter().for_each(|it| it.prompted.notify_one());
-        }
-        if self.seeks_address() || self.doubts_group() || misses_voter || self.has_bad_disk() {
-            return self.ask_all().await;
-        }
-        let own = self.presence();
-        let leader = own
-            .leader()
-            .map(|(_, address)| address.clone())
-            .or_else(|| self.course.leader().cloned());
-        if own.leads() {
-            let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
-            if self.contacts.searched.is_some_and(|at| at.elapsed() < every)
-                || bug(Bug::SecondGroupIsNotSought)
-            {
-                return Round::default();
+    pub(super) fn ask(&mut self) -> BoxFuture<'_, Round> {
+        Box::pin(async move {
+            let misses_voter = self.misses_other_voter();
+            if misses_voter && self.roster.own().leaderless_since.is_none() {
+                // A claim needs a record that was read, and a leader has only written it.
+                self.roster.anchor.iter().for_each(|it| it.prompted.notify_one());
             }
-        } else if let Some(leader) = leader {
-            let asked = self
-                .contacts
-                .locator
-                .ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false)
-                .await;
-            let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
-            if round.nodes().any(|node| is_leader_for(&own, node)) {
+            if self.seeks_address() || self.doubts_group() || misses_voter || self.has_bad_disk() {
+                return self.ask_all().await;
+            }
+            let own = self.presence();
+            let leader = own
+                .leader()
+                .map(|(_, address)| address.clone())
+                .or_else(|| self.course.leader().cloned());
+            if own.leads() {
+                let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
+                if self.contacts.searched.is_some_and(|at| at.elapsed() < every)
+                    || bug(Bug::SecondGroupIsNotSought)
+                {
+                    return Round::default();
+                }
+            } else if let Some(leader) = leader {
+                let asked = self
+                    .contacts
+                    .locator
+                    .ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false)
+                    .await;
+                let round =
+                    Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
+                if round.nodes().any(|node| is_leader_for(&own, node)) {
+                    return round;
+                }
+            }
+            let is_client = own.member.is_none() && own.group.is_some();
+            if is_client && let Some(round) = self.ask_members().await {
                 return round;
             }
-        }
-        let is_client = own.member.is_none() && own.group.is_some();
-        if is_client && let Some(round) = self.ask_members().await {
-            return round;
-        }
-        self.ask_all().await
+            self.ask_all().await
+        })
     }
 
     /// Asks the known members in each heartbeat, until one of them shows a leader or belongs to a refounded group.
@@ -131,64 +135,70 @@ impl Pilot {
 
     /// Looks the replicas up, and asks all of them. Ends early at the answer of this replica's leader, or if
     /// this replica is not a member, at any answer that names the leader.
-    #[boxed]
-    pub(super) async fn ask_all(&mut self) -> Round {
-        let (own, context, failure);
-        self.contacts.searched = Some(Instant::now());
-        (self.contacts.listed, failure) = self.look_up().await;
-        if failure.is_some() {
-            let unlisted =
-                self.course.members().iter().filter(|it| !self.contacts.listed.contains(it));
-            self.contacts.listed.extend(unlisted.cloned().collect::<Vec<_>>());
-        } else {
-            self.contacts.list_history.note(&self.contacts.listed);
-        }
-        (own, context) = (self.presence(), self.context());
-        // Ask the members first, and the others in an order that differs between replicas.
-        let first = self.roster.process as usize % self.contacts.listed.len().max(1);
-        self.contacts.listed.rotate_left(first);
-        sort_by_key(&mut self.contacts.listed, |address| !self.course.members().contains(address));
-        let hint = self.course.leader().cloned();
-        let seeks_address = self.seeks_address();
-        let needs_all = seeks_address || self.has_bad_disk();
-        let doubts_group = self.doubts_group();
-        // Members join without being listed, so a cached list can lack all of them.
-        let mut unlisted = self.course.members().to_vec();
-        let named = hint.clone().filter(|_| doubts_group);
-        // One voter of two ends its group unless the other answers. The record can lack that voter.
-        let anchored = context.iter().filter(|it| it.anchor().is_some());
-        for address in named.into_iter().chain(anchored.flat_map(|it| it.other_addresses())) {
-            if !unlisted.contains(&address) {
-                unlisted.push(address);
+    pub(super) fn ask_all(&mut self) -> BoxFuture<'_, Round> {
+        Box::pin(async move {
+            let (own, context, failure);
+            self.contacts.searched = Some(Instant::now());
+            (self.contacts.listed, failure) = self.look_up().await;
+            if failure.is_some() {
+                let unlisted =
+                    self.course.members().iter().filter(|it| !self.contacts.listed.contains(it));
+                self.contacts.listed.extend(unlisted.cloned().collect::<Vec<_>>());
+            } else {
+                self.contacts.list_history.note(&self.contacts.listed);
             }
-        }
-        unlisted.retain(|it| !self.contacts.listed.contains(it));
-        let addresses = self.contacts.listed.iter().chain(&unlisted);
-        let requests: Vec<_> = addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
-        let count = requests.len();
-        let mut is_enough = |Located { callee, .. }: &Located| {
-            context.iter().for_each(|context| context.note_address(callee));
-            match doubts_group {
-                _ if needs_all => false,
-                true => Self::serves_record(self.roster.anchor.as_deref(), callee),
-                false => !own.leads() && shows_leader(&own, hint.as_ref(), callee),
+            (own, context) = (self.presence(), self.context());
+            // Ask the members first, and the others in an order that differs between replicas.
+            let first = self.roster.process as usize % self.contacts.listed.len().max(1);
+            self.contacts.listed.rotate_left(first);
+            sort_by_key(&mut self.contacts.listed, |address| {
+                !self.course.members().contains(address)
+            });
+            let hint = self.course.leader().cloned();
+            let seeks_address = self.seeks_address();
+            let needs_all = seeks_address || self.has_bad_disk();
+            let doubts_group = self.doubts_group();
+            // Members join without being listed, so a cached list can lack all of them.
+            let mut unlisted = self.course.members().to_vec();
+            let named = hint.clone().filter(|_| doubts_group);
+            // One voter of two ends its group unless the other answers. The record can lack that
+            // voter.
+            let anchored = context.iter().filter(|it| it.anchor().is_some());
+            for address in named.into_iter().chain(anchored.flat_map(|it| it.other_addresses())) {
+                if !unlisted.contains(&address) {
+                    unlisted.push(address);
+                }
             }
-        };
-        let mut asked = self.contacts.locator.ask(requests, &mut is_enough).await;
-        let cut = (asked.len() < count).then(|| "the leader was not reached yet".to_owned());
-        // An unlisted address counts only if another member still answers there.
-        let is_other_member =
-            |it: &Presence| it.member.is_some() && it.name == own.name && it.process != own.process;
-        asked.retain(|(address, answer)| {
-            self.contacts.listed.contains(address)
-                || answer.as_ref().is_ok_and(|it| is_other_member(&it.callee))
-        });
-        let has_asked_all = cut.is_none();
-        let round = Round { has_asked_all, ..Round::new(&own.name, asked, failure.or(cut)) };
-        if seeks_address {
-            self.find_address(&own, &round).await;
-        }
-        round
+            unlisted.retain(|it| !self.contacts.listed.contains(it));
+            let addresses = self.contacts.listed.iter().chain(&unlisted);
+            let requests: Vec<_> =
+                addresses.map(|it| (it.clone(), Locate::of(own.clone()))).collect();
+            let count = requests.len();
+            let mut is_enough = |Located { callee, .. }: &Located| {
+                context.iter().for_each(|context| context.note_address(callee));
+                match doubts_group {
+                    _ if needs_all => false,
+                    true => Self::serves_record(self.roster.anchor.as_deref(), callee),
+                    false => !own.leads() && shows_leader(&own, hint.as_ref(), callee),
+                }
+            };
+            let mut asked = self.contacts.locator.ask(requests, &mut is_enough).await;
+            let cut = (asked.len() < count).then(|| "the leader was not reached yet".to_owned());
+            // An unlisted address counts only if another member still answers there.
+            let is_other_member = |it: &Presence| {
+                it.member.is_some() && it.name == own.name && it.process != own.process
+            };
+            asked.retain(|(address, answer)| {
+                self.contacts.listed.contains(address)
+                    || answer.as_ref().is_ok_and(|it| is_other_member(&it.callee))
+            });
+            let has_asked_all = cut.is_none();
+            let round = Round { has_asked_all, ..Round::new(&own.name, asked, failure.or(cut)) };
+            if seeks_address {
+                self.find_address(&own, &round).await;
+            }
+            round
+        })
     }
 
     fn misses_other_voter(&self) -> bool {

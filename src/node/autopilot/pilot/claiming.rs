@@ -19,7 +19,6 @@ use crate::anchor::rules::{
     ClaimGround, ClaimSource, Claimant, Descent, RecordSwap, Sighting, choose_source, is_needed,
     tail,
 };
-use crate::erased::boxed;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::backup::for_anchor::{ExcerptOptions, verified};
@@ -30,6 +29,7 @@ use crate::node::autopilot::route::CallRoute;
 use crate::raft::identity::{random_u64, random_u128, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::GroupEvent;
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 /// The known bugs that the comparison of a copy with the record would hide from the simulation.
@@ -43,37 +43,43 @@ const HIDDEN_BY_COMPARISON: [Bug; 5] = [
 
 impl Pilot {
     /// Founds a successor if this replica wins the record. Otherwise it goes on as before.
-    #[boxed]
-    pub(super) async fn claim(&mut self, ground: ClaimGround, old: &Sighting) -> Result<()> {
-        let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
-        self.check_room_to_found().await?;
-        let had_others = self.context().is_some_and(|it| !it.other_addresses().is_empty());
-        let outcome = self.win_record(&anchor, ground, old).await;
-        anchor.prompted.notify_one();
-        if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
-            point(Point::ClaimWritten);
-            self.course.note_won_claim();
-            self.shared.route.send_replace(CallRoute::None);
-            self.announce(&record);
-            if had_others && ground != ClaimGround::Closed {
-                self.roster.own().lost_replica = Some(Instant::now());
+    pub(super) fn claim<'a>(
+        &'a mut self,
+        ground: ClaimGround,
+        old: &'a Sighting,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
+            self.check_room_to_found().await?;
+            let had_others = self.context().is_some_and(|it| !it.other_addresses().is_empty());
+            let outcome = self.win_record(&anchor, ground, old).await;
+            anchor.prompted.notify_one();
+            if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
+                point(Point::ClaimWritten);
+                self.course.note_won_claim();
+                self.shared.route.send_replace(CallRoute::None);
+                self.announce(&record);
+                if had_others && ground != ClaimGround::Closed {
+                    self.roster.own().lost_replica = Some(Instant::now());
+                }
+                self.found(Founding { group: new.into(), state, reserved: None }).await?;
+                // A round with the silent members would delay the renewals of this process's
+                // sessions.
+                self.contacts.searched = Some(Instant::now());
+                return Ok(());
             }
-            self.found(Founding { group: new.into(), state, reserved: None }).await?;
-            // A round with the silent members would delay the renewals of this process's sessions.
-            self.contacts.searched = Some(Instant::now());
-            return Ok(());
-        }
-        if self.node.is_none() && self.vacancy.is_none() {
-            self.open().await?;
-        }
-        if let Err(error) = outcome.map_err(|it| anchor.explain(it)) {
-            self.check_start(&error)?;
-            if self.logged.majority_lost.holds().is_some() {
-                tracing::error!(group = self.roster.name, %error, "the replica cannot found a group");
+            if self.node.is_none() && self.vacancy.is_none() {
+                self.open().await?;
             }
-            self.course.note_failed_claim(Instant::now(), error);
-        }
-        Ok(())
+            if let Err(error) = outcome.map_err(|it| anchor.explain(it)) {
+                self.check_start(&error)?;
+                if self.logged.majority_lost.holds().is_some() {
+                    tracing::error!(group = self.roster.name, %error, "the replica cannot found a group");
+                }
+                self.course.note_failed_claim(Instant::now(), error);
+            }
+            Ok(())
+        })
     }
 
     fn check_start(&self, error: &AnchorError) -> Result<()> {
@@ -193,50 +199,51 @@ impl Pilot {
 
     /// Stops `member` for good, and leaves all its data in the anchor. Retries
     /// during an outage of the store, so the caller has to limit the time.
-    #[boxed]
-    pub(super) async fn close(
-        &mut self,
-        anchor: &AnchorLink,
-        member: &MemberContext,
-    ) -> Result<()> {
-        let group = member.origin();
-        let sessions = member.sessions();
-        let bytes_max = anchor.bytes_max;
-        let files = self.files();
-        self.release().await?;
-        let saved = anchor.rules().record().and_then(|it| it.saved_in(group.id));
-        let read = move || {
-            files.excerpt(
-                saved,
-                &ExcerptOptions { is_session: &sessions, bytes_max, known_digest: None },
-            )
-        };
-        let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;
-        if !is_needed(member.identity.node, &copy.voters) {
-            return Err(Reason::MembersAreChanging.into());
-        }
-        let position = CopyPosition::new(group, copy.last_entry);
-        let backup = anchor.backup_at(position, data);
-        while !bug(Bug::ClosesWithoutBackup)
-            && let Err(error) = anchor.store_backup(&backup, true).await
-        {
-            pause_after(anchor, error).await?;
-        }
-        point(Point::ClosingStored);
-        // The record stays open, so that a successor waits until those sessions have ended.
-        if !has_sessions {
-            return Ok(());
-        }
-        let files = self.files();
-        run_blocking(move || files.set_aside()).await??;
-        point(Point::ClosingRetired);
-        loop {
-            match try_closing(anchor, position).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => sleep(anchor.short_pause()).await,
-                Err(error) => pause_after(anchor, error).await?,
+    pub(super) fn close<'a>(
+        &'a mut self,
+        anchor: &'a AnchorLink,
+        member: &'a MemberContext,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let group = member.origin();
+            let sessions = member.sessions();
+            let bytes_max = anchor.bytes_max;
+            let files = self.files();
+            self.release().await?;
+            let saved = anchor.rules().record().and_then(|it| it.saved_in(group.id));
+            let read = move || {
+                files.excerpt(
+                    saved,
+                    &ExcerptOptions { is_session: &sessions, bytes_max, known_digest: None },
+                )
+            };
+            let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;
+            if !is_needed(member.identity.node, &copy.voters) {
+                return Err(Reason::MembersAreChanging.into());
             }
-        }
+            let position = CopyPosition::new(group, copy.last_entry);
+            let backup = anchor.backup_at(position, data);
+            while !bug(Bug::ClosesWithoutBackup)
+                && let Err(error) = anchor.store_backup(&backup, true).await
+            {
+                pause_after(anchor, error).await?;
+            }
+            point(Point::ClosingStored);
+            // The record stays open, so that a successor waits until those sessions have ended.
+            if !has_sessions {
+                return Ok(());
+            }
+            let files = self.files();
+            run_blocking(move || files.set_aside()).await??;
+            point(Point::ClosingRetired);
+            loop {
+                match try_closing(anchor, position).await {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => sleep(anchor.short_pause()).await,
+                    Err(error) => pause_after(anchor, error).await?,
+                }
+            }
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::member::addresses::locator::Locator;
 use crate::node::autopilot::list_history::ListHistory;
-use std::collections::BTreeMap;
+use crate::vec_map::VecMap;
 use tokio::time::Instant;
 
 pub(super) struct Contacts {
@@ -11,7 +11,7 @@ pub(super) struct Contacts {
     pub(super) listed: Vec<String>,
     pub(super) list_history: ListHistory,
     /// When each address has last refused a connection, as long as the replica has not joined.
-    pub(super) refused: BTreeMap<String, Instant>,
+    pub(super) refused: VecMap<String, Instant>,
     /// When this replica has last asked all listed replicas.
     pub(super) searched: Option<Instant>,
     /// Set while this replica's address is a guess: when the list has last lacked this replica.
@@ -24,7 +24,7 @@ impl Contacts {
             locator,
             listed: Vec::new(),
             list_history: ListHistory::default(),
-            refused: BTreeMap::new(),
+            refused: VecMap::new(),
             searched: None,
             guessed_at: None,
         }

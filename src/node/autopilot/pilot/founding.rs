@@ -17,7 +17,6 @@
 use super::Pilot;
 use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Locate, Presence};
-use crate::erased::boxed;
 use crate::error::Result;
 use crate::fault::{Bug, Point, bug, point};
 use crate::node::autopilot::course::steps::Ground;
@@ -30,8 +29,9 @@ use crate::raft::identity::{
 };
 use crate::raft::run_blocking;
 use crate::types::GroupEvent;
+use crate::vec_map::VecMap;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use futures::future::BoxFuture;
 
 /// A new group, of which this replica is the first founder.
 pub(super) struct Founding {
@@ -53,33 +53,38 @@ pub(super) enum FirstState {
 
 impl Pilot {
     /// Tries to found a group. The replica goes on as before if another one comes first.
-    #[boxed]
-    pub(super) async fn try_founding(&mut self, ground: Ground, round: &Round) -> Result<()> {
-        match ground {
-            Ground::AllVacant => match self.reserve(round).await {
-                Some(reserved) => self.found_first(&reserved).await,
-                None => Ok(()),
-            },
-            Ground::Named(record) => {
-                let incarnation = self.roster.own().incarnation;
-                let is_named = record.id_by_incarnation(incarnation).is_some();
-                if is_named && self.roster.commit_to(record.origin(), incarnation) {
-                    self.start(Entrance::Found(record)).await?;
+    pub(super) fn try_founding<'a>(
+        &'a mut self,
+        ground: Ground,
+        round: &'a Round,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match ground {
+                Ground::AllVacant => match self.reserve(round).await {
+                    Some(reserved) => self.found_first(&reserved).await,
+                    None => Ok(()),
+                },
+                Ground::Named(record) => {
+                    let incarnation = self.roster.own().incarnation;
+                    let is_named = record.id_by_incarnation(incarnation).is_some();
+                    if is_named && self.roster.commit_to(record.origin(), incarnation) {
+                        self.start(Entrance::Found(record)).await?;
+                    }
+                    Ok(())
                 }
-                Ok(())
+                Ground::Survivor { group, first_revision, tail } => {
+                    let Err(error) = self.refound(group, first_revision, tail).await else {
+                        return Ok(());
+                    };
+                    // Go on as the old member if its files are still there. Without a volume, an
+                    // exit would lose them.
+                    tracing::error!(%error, "the group could not be founded again");
+                    self.open().await?;
+                    if self.node.is_some() { Ok(()) } else { Err(error) }
+                }
+                Ground::Anchor(ground, old) => self.claim(ground, &old).await,
             }
-            Ground::Survivor { group, first_revision, tail } => {
-                let Err(error) = self.refound(group, first_revision, tail).await else {
-                    return Ok(());
-                };
-                // Go on as the old member if its files are still there. Without a volume, an exit
-                // would lose them.
-                tracing::error!(%error, "the group could not be founded again");
-                self.open().await?;
-                if self.node.is_some() { Ok(()) } else { Err(error) }
-            }
-            Ground::Anchor(ground, old) => self.claim(ground, &old).await,
-        }
+        })
     }
 
     /// Replaces the content of the folder by the first state, and starts the first member.
@@ -136,7 +141,7 @@ impl Pilot {
     /// another attempt or replica interferes.
     async fn reserve(&mut self, round: &Round) -> Option<Round> {
         let own = self.presence();
-        let mut reserved = BTreeMap::new();
+        let mut reserved = VecMap::new();
         let mut requests = Vec::new();
         for (process, (address, located)) in &round.answers {
             let old = located.callee.incarnation;

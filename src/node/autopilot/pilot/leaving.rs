@@ -1,58 +1,62 @@
 //! The shutdown of a replica: its member stays until the group has removed it.
 
 use super::{Pilot, URGENT_ROUNDS, is_removal};
-use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::autopilot::manager::{has_vote, is_last};
 use crate::member::context::MemberContext;
 use crate::node::autopilot::course::leaving::{self, Closable, Parting};
+use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep, timeout};
 
 impl Pilot {
     /// Waits for up to `leave_within` until the group has removed this replica's member. Fails if
     /// other members still count on its vote.
-    #[boxed]
-    pub(super) async fn leave(&mut self) -> Result<()> {
-        let Some(context) = self.context() else { return self.leave_without_copy() };
-        if self.autopilot.is_folder_durable || bug(Bug::LeavesWithoutRemoval) {
-            return Ok(());
-        }
-        self.roster.set_leaving(true);
-        let limit = self.roster.options.leave_within;
-        let node = context.identity.node;
-        tracing::info!(
-            node,
-            ?limit,
-            "the replica leaves its group, when another one has its data and its vote"
-        );
-        let began = Instant::now();
-        if timeout(limit, self.wait_for_removal(&context)).await == Ok(true) || !has_vote(&context)
-        {
-            return Ok(());
-        }
-        tracing::warn!(
-            node,
-            ?limit,
-            "no other replica has taken over: the group still counts on this data folder"
-        );
-        let waited = began.elapsed();
-        if is_last(&context) {
-            let Some(anchor) = context.anchor().filter(|it| !it.is_adopting) else { return Ok(()) };
-            return Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
-                "the last replica has stopped, but could not leave all data in its anchor ({}): \
-                 unsaved writes are only in the folder {}",
-                anchor.status(context.identity.group),
+    pub(super) fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Some(context) = self.context() else { return self.leave_without_copy() };
+            if self.autopilot.is_folder_durable || bug(Bug::LeavesWithoutRemoval) {
+                return Ok(());
+            }
+            self.roster.set_leaving(true);
+            let limit = self.roster.options.leave_within;
+            let node = context.identity.node;
+            tracing::info!(
+                node,
+                ?limit,
+                "the replica leaves its group, when another one has its data and its vote"
+            );
+            let began = Instant::now();
+            if timeout(limit, self.wait_for_removal(&context)).await == Ok(true)
+                || !has_vote(&context)
+            {
+                return Ok(());
+            }
+            tracing::warn!(
+                node,
+                ?limit,
+                "no other replica has taken over: the group still counts on this data folder"
+            );
+            let waited = began.elapsed();
+            if is_last(&context) {
+                let Some(anchor) = context.anchor().filter(|it| !it.is_adopting) else {
+                    return Ok(());
+                };
+                return Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
+                    "the last replica has stopped, but could not leave all data in its anchor ({}): \
+                     unsaved writes are only in the folder {}",
+                    anchor.status(context.identity.group),
+                    self.builder.folder.display()
+                )));
+            }
+            Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
+                "the replica has stopped, but could not give its vote back in {waited:.1?}, so the \
+                 group still counts on member {node}: if the group has no leader now, start a replica \
+                 with the folder {}",
                 self.builder.folder.display()
-            )));
-        }
-        Err(Error::from(Reason::DeadlinePassed { waited }).worded(format!(
-            "the replica has stopped, but could not give its vote back in {waited:.1?}, so the \
-             group still counts on member {node}: if the group has no leader now, start a replica \
-             with the folder {}",
-            self.builder.folder.display()
-        )))
+            )))
+        })
     }
 
     /// `None` unless the member could leave its data in an anchor.

@@ -1,9 +1,9 @@
 //! Notices that the other one of two voters is silent, sooner than the member loses its leader.
 
 use crate::anchor::rules::is_needed;
-use crate::erased::boxed;
 use crate::member::context::MemberContext;
 use crate::node::autopilot::course::SILENT_HEARTBEATS;
+use futures::future::BoxFuture;
 use std::future::pending;
 use std::sync::Weak;
 use std::time::Duration;
@@ -26,19 +26,20 @@ pub(super) fn silence(member: &MemberContext) -> Option<Duration> {
 }
 
 /// Completes when the [`silence`] reaches its limit. Never completes if it has already.
-#[boxed]
-pub(super) async fn until_silent(member: Option<Weak<MemberContext>>) {
-    let left = || {
-        let member = member.as_ref()?.upgrade()?;
-        Some((member.timing.heartbeat * SILENT_HEARTBEATS).saturating_sub(silence(&member)?))
-    };
-    let mut next = left().filter(|it| !it.is_zero());
-    while let Some(pause) = next {
-        if pause.is_zero() {
-            return;
+pub(super) fn until_silent(member: Option<Weak<MemberContext>>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let left = || {
+            let member = member.as_ref()?.upgrade()?;
+            Some((member.timing.heartbeat * SILENT_HEARTBEATS).saturating_sub(silence(&member)?))
+        };
+        let mut next = left().filter(|it| !it.is_zero());
+        while let Some(pause) = next {
+            if pause.is_zero() {
+                return;
+            }
+            sleep(pause).await;
+            next = left();
         }
-        sleep(pause).await;
-        next = left();
-    }
-    pending().await
+        pending().await
+    })
 }

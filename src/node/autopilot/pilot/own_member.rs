@@ -3,7 +3,6 @@
 use super::Pilot;
 use crate::api::founding::Tail;
 use crate::api::locate::LastEntry;
-use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
 use crate::node::autopilot::course::steps::Departure;
@@ -17,6 +16,7 @@ use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{random_incarnation, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::GroupEvent;
+use futures::future::BoxFuture;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,54 +178,60 @@ impl Pilot {
     }
 
     /// Gives up the member and its files. The replica goes on with an empty folder.
-    #[boxed]
-    pub(super) async fn leave_group(&mut self, why: Departure) -> Result<()> {
-        let name = self.roster.name.clone();
-        let (disposal, next) = match &why {
-            Departure::Removed => (Disposal::Delete, self.group()),
-            Departure::RemovedEarlier => (Disposal::Keep, None),
-            Departure::Foreign => (Disposal::KeepForeign, None),
-            Departure::Unfounded => {
-                let context = self.context();
-                self.release().await?;
-                if context.is_some_and(|it| !it.presence().is_blank()) {
-                    // An entry has arrived in the last moment, so the group works.
-                    return self.start(Entrance::Resume).await;
+    pub(super) fn leave_group(&mut self, why: Departure) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let name = self.roster.name.clone();
+            let (disposal, next) = match &why {
+                Departure::Removed => (Disposal::Delete, self.group()),
+                Departure::RemovedEarlier => (Disposal::Keep, None),
+                Departure::Foreign => (Disposal::KeepForeign, None),
+                Departure::Unfounded => {
+                    let context = self.context();
+                    self.release().await?;
+                    if context.is_some_and(|it| !it.presence().is_blank()) {
+                        // An entry has arrived in the last moment, so the group works.
+                        return self.start(Entrance::Resume).await;
+                    }
+                    tracing::warn!(
+                        group = name,
+                        "the founding was not completed, and begins again"
+                    );
+                    self.roster.own().incarnation = random_incarnation();
+                    (Disposal::Delete, None)
                 }
-                tracing::warn!(group = name, "the founding was not completed, and begins again");
-                self.roster.own().incarnation = random_incarnation();
-                (Disposal::Delete, None)
+                Departure::Lost(cause) => {
+                    tracing::warn!(
+                        group = name,
+                        "the replica gives up its group, which has lost its majority, because {cause}"
+                    );
+                    (Disposal::Keep, None)
+                }
+                Departure::Refounded(new) | Departure::Replaced(new, _) => {
+                    (Disposal::Keep, Some(*new))
+                }
+            };
+            if next != self.group() {
+                self.shared.route.send_replace(CallRoute::None);
             }
-            Departure::Lost(cause) => {
-                tracing::warn!(
-                    group = name,
-                    "the replica gives up its group, which has lost its majority, because {cause}"
-                );
-                (Disposal::Keep, None)
+            let has_disk = !self.roster.own().has_no_copy;
+            if has_disk {
+                self.retire(disposal).await?;
             }
-            Departure::Refounded(new) | Departure::Replaced(new, _) => (Disposal::Keep, Some(*new)),
-        };
-        if next != self.group() {
-            self.shared.route.send_replace(CallRoute::None);
-        }
-        let has_disk = !self.roster.own().has_no_copy;
-        if has_disk {
-            self.retire(disposal).await?;
-        }
-        match &why {
-            Departure::Refounded(new) => {
-                self.shared.events.push(GroupEvent::Refounded { group: new.id })
+            match &why {
+                Departure::Refounded(new) => {
+                    self.shared.events.push(GroupEvent::Refounded { group: new.id })
+                }
+                Departure::Replaced(_, record) => self.announce(record),
+                Departure::Lost(_) => self.roster.own().saw_two_groups = None,
+                Departure::Removed
+                | Departure::RemovedEarlier
+                | Departure::Foreign
+                | Departure::Unfounded => {}
             }
-            Departure::Replaced(_, record) => self.announce(record),
-            Departure::Lost(_) => self.roster.own().saw_two_groups = None,
-            Departure::Removed
-            | Departure::RemovedEarlier
-            | Departure::Foreign
-            | Departure::Unfounded => {}
-        }
-        self.set_group(next)?;
-        self.roster.prompted.notify_one();
-        if has_disk { self.vacate().await } else { Ok(()) }
+            self.set_group(next)?;
+            self.roster.prompted.notify_one();
+            if has_disk { self.vacate().await } else { Ok(()) }
+        })
     }
 
     /// Stops the member, and stages its data for a new group. Its log has to have `saved`.

@@ -6,12 +6,12 @@
 
 use super::Pilot;
 use crate::api::locate::Presence;
-use crate::erased::boxed;
 use crate::node::autopilot::course::SETTLED_HEARTBEATS;
 use crate::node::autopilot::rollout::RolloutState::{Holds, Joined, Released};
 use crate::node::autopilot::round::Round;
 use crate::node::autopilot::saved_keys::complete_backup;
 use crate::wire::{PortState, port_state};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,54 +25,58 @@ const CONNECTIONS_AT_ONCE: usize = 8;
 
 impl Pilot {
     /// If the backup lacks saved writes, the rollout could delete the last folder that has them.
-    #[boxed]
-    pub(super) async fn release_rollout(&self, checks_backup: bool) {
-        let Some(anchor) = &self.roster.anchor else { return };
-        if !checks_backup || complete_backup(anchor).await.is_some() {
-            self.shared.rollout.set(Released);
-        }
+    pub(super) fn release_rollout(&self, checks_backup: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(anchor) = &self.roster.anchor else { return };
+            if !checks_backup || complete_backup(anchor).await.is_some() {
+                self.shared.rollout.set(Released);
+            }
+        })
     }
 
-    #[boxed]
-    pub(super) async fn check_rollout(&mut self, round: &Round) {
-        let state = self.shared.rollout.state();
-        let began = Instant::now();
-        self.contacts.refused.retain(|_, at| state == Released && at.elapsed() < DELETED_FOR);
-        let silent = match state != Joined && self.shows_no_member(round) {
-            true => self.silent_addresses(round).await,
-            false => None,
-        };
-        let explains_silence = |deleted: &Vec<String>| {
-            silent.as_ref().is_some_and(|all| all.iter().all(|address| deleted.contains(address)))
-        };
-        let deleted =
-            self.contacts.refused.iter().filter(|(_, at)| **at < began).map(|it| it.0.clone());
-        let own = self.is_list_whole(round).then(|| deleted.collect()).filter(explains_silence);
-        let mut reported = round.reports().filter_map(|it| it.details.deleted.as_ref());
-        let is_vacant = own.is_some() || reported.any(explains_silence);
-        self.roster.own().deleted = own.filter(|_| state == Released);
-        let shown = match state {
-            Joined => return,
-            _ if round.nodes().any(|node| node.leader().is_some()) => Holds,
-            _ if is_vacant => Released,
-            unchanged => unchanged,
-        };
-        // The group can be founded only after the last step of a rollout. The first replicas of a
-        // large service must not give up before that.
-        if self.shared.rollout.note_replicas(round.answers.len()) {
-            self.shared.renew_patience();
-        }
-        let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
-        let has_changed = self.shared.rollout.note_round(shown, settled);
-        if has_changed && shown == Released && !round.unanswered.is_empty() {
-            tracing::warn!(
-                addresses = round.unanswered.join(", "),
-                "the replica lets a rollout go on without a group, because these addresses have \
-                 refused connections. If members have crashed there, use another port, or run behind a \
-                 firewall that rejects this replica, their data is lost when the rollout deletes \
-                 their folders"
-            );
-        }
+    pub(super) fn check_rollout<'a>(&'a mut self, round: &'a Round) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let state = self.shared.rollout.state();
+            let began = Instant::now();
+            self.contacts.refused.retain(|_, at| state == Released && at.elapsed() < DELETED_FOR);
+            let silent = match state != Joined && self.shows_no_member(round) {
+                true => self.silent_addresses(round).await,
+                false => None,
+            };
+            let explains_silence = |deleted: &Vec<String>| {
+                silent
+                    .as_ref()
+                    .is_some_and(|all| all.iter().all(|address| deleted.contains(address)))
+            };
+            let deleted =
+                self.contacts.refused.iter().filter(|(_, at)| **at < began).map(|it| it.0.clone());
+            let own = self.is_list_whole(round).then(|| deleted.collect()).filter(explains_silence);
+            let mut reported = round.reports().filter_map(|it| it.details.deleted.as_ref());
+            let is_vacant = own.is_some() || reported.any(explains_silence);
+            self.roster.own().deleted = own.filter(|_| state == Released);
+            let shown = match state {
+                Joined => return,
+                _ if round.nodes().any(|node| node.leader().is_some()) => Holds,
+                _ if is_vacant => Released,
+                unchanged => unchanged,
+            };
+            // The group can be founded only after the last step of a rollout. The first replicas of
+            // a large service must not give up before that.
+            if self.shared.rollout.note_replicas(round.answers.len()) {
+                self.shared.renew_patience();
+            }
+            let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);
+            let has_changed = self.shared.rollout.note_round(shown, settled);
+            if has_changed && shown == Released && !round.unanswered.is_empty() {
+                tracing::warn!(
+                    addresses = round.unanswered.join(", "),
+                    "the replica lets a rollout go on without a group, because these addresses have \
+                     refused connections. If members have crashed there, use another port, or run behind a \
+                     firewall that rejects this replica, their data is lost when the rollout deletes \
+                     their folders"
+                );
+            }
+        })
     }
 
     /// Whether the lookup has succeeded, and no answer shows a member or a foreign node that this

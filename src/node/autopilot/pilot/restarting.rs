@@ -2,31 +2,33 @@
 
 use super::Pilot;
 use super::own_folder::OwnNotes;
-use crate::erased::boxed;
 use crate::error::Result;
 use crate::node::autopilot::folder_note::{FolderNote, NoteFile, SESSIONS_MAX};
 use crate::node::autopilot::rollout::RolloutState;
 use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
+use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, timeout};
 
 impl Pilot {
-    #[boxed]
-    pub(super) async fn open_after_restart(&mut self) -> Result<()> {
-        let file = Arc::new(Mutex::new(NoteFile::in_folder(&self.builder.folder)));
-        self.notes.file = self.roster.anchor.as_ref().map(|_| file);
-        let file = self.notes.file.clone();
-        let Some(note) = run_blocking(move || file?.lock().ignore_poison().read()).await? else {
-            return self.open().await;
-        };
-        self.roster.own().found_crash = Some(Instant::now());
-        self.roster.own().earlier_sessions = Some((note.incarnation, note.sessions.clone()));
-        self.open().await?;
-        self.notes.knows_store = note.store == self.autopilot.store_checksum
-            && self.context().is_some_and(|it| it.identity.incarnation == note.incarnation);
-        self.notes.written = Some(note);
-        Ok(())
+    pub(super) fn open_after_restart(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let file = Arc::new(Mutex::new(NoteFile::in_folder(&self.builder.folder)));
+            self.notes.file = self.roster.anchor.as_ref().map(|_| file);
+            let file = self.notes.file.clone();
+            let Some(note) = run_blocking(move || file?.lock().ignore_poison().read()).await?
+            else {
+                return self.open().await;
+            };
+            self.roster.own().found_crash = Some(Instant::now());
+            self.roster.own().earlier_sessions = Some((note.incarnation, note.sessions.clone()));
+            self.open().await?;
+            self.notes.knows_store = note.store == self.autopilot.store_checksum
+                && self.context().is_some_and(|it| it.identity.incarnation == note.incarnation);
+            self.notes.written = Some(note);
+            Ok(())
+        })
     }
 
     pub(super) fn update_note(&mut self) {

@@ -12,7 +12,7 @@
 
 use super::Pilot;
 use super::own_member::ATTEMPT_HEARTBEATS;
-use crate::erased::{Tasks, boxed};
+use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb;
 use crate::member::space::quota::has_room;
@@ -23,6 +23,7 @@ use crate::raft::run_blocking;
 use crate::telemetry::meters::Meters;
 use crate::types::{Alarm, GroupEvent};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use std::path::Path;
 use tokio::time::{Instant, sleep};
 
@@ -59,22 +60,25 @@ impl Pilot {
 
     /// Passes an error on, unless the replica can go on without its disk. Other faults than a full
     /// disk end a start, because they usually mean a wrong setting.
-    #[boxed]
-    pub(super) async fn outlast_disk_fault(&mut self, outcome: Result<()>) -> Result<()> {
-        let Err(error) = outcome else { return Ok(()) };
-        if !(is_full(&error) || (is_disk_fault(&error) && self.shared.rollout.has_been_ready())) {
-            return Err(error);
-        }
-        self.disk.group = self.group();
-        self.give_up_copy(error).await;
-        Ok(())
+    pub(super) fn outlast_disk_fault(&mut self, outcome: Result<()>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Err(error) = outcome else { return Ok(()) };
+            if !(is_full(&error) || (is_disk_fault(&error) && self.shared.rollout.has_been_ready()))
+            {
+                return Err(error);
+            }
+            self.disk.group = self.group();
+            self.give_up_copy(error).await;
+            Ok(())
+        })
     }
 
-    #[boxed]
-    pub(super) async fn give_up_bad_disk(&mut self, why: &str) {
-        let detail = format!("{why}, in {}", self.builder.folder.display());
-        self.disk.group = self.group();
-        self.give_up_copy(Reason::DiskFailed { detail }.into()).await;
+    pub(super) fn give_up_bad_disk<'a>(&'a mut self, why: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let detail = format!("{why}, in {}", self.builder.folder.display());
+            self.disk.group = self.group();
+            self.give_up_copy(Reason::DiskFailed { detail }.into()).await;
+        })
     }
 
     async fn give_up_copy(&mut self, fault: Error) {
@@ -129,39 +133,45 @@ impl Pilot {
             && matches!(*self.shared.route.borrow(), CallRoute::Remote(_))
     }
 
-    #[boxed]
-    pub(super) async fn try_disk_again(&mut self) {
-        let Some(error) = &self.disk.fault else { return };
-        if self.logged.no_copy.holds().is_some() {
-            let text =
-                "the replica has no copy of the data, and no vote, until its disk works again";
-            tracing::error!(group = self.roster.name, %error, "{text}");
-        }
-        if self.disk.recovery.join_next().now_or_never().is_none() {
-            return;
-        }
-        // With an anchor, a replica whose files keep failing to open can use the backup.
-        let is_unreadable = self.roster.anchor.is_some()
-            && !matches!(error.reason(), Reason::DiskFailed { .. } | Reason::AlreadyOpen { .. });
-        // If the files are gone, the replica has forgotten its votes, and has to be a new member.
-        self.roster.own().incarnation = random_incarnation();
-        // A repair of the state must not keep the pilot from its rounds for minutes.
-        self.builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
-        self.set_disk_fault(None);
-        self.disk.tested = Some(Instant::now());
-        let is_damaged = self.disk.repeats > 0 && (is_unreadable || self.is_served_remotely());
-        let opened = match is_damaged || self.disk.group != self.group() {
-            true => self.begin_empty().await,
-            false => self.open().await,
-        };
-        match opened {
-            Ok(()) => {
-                self.logged.no_copy.ends();
-                tracing::info!(group = self.roster.name, "the replica uses its disk again");
+    pub(super) fn try_disk_again(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(error) = &self.disk.fault else { return };
+            if self.logged.no_copy.holds().is_some() {
+                let text =
+                    "the replica has no copy of the data, and no vote, until its disk works again";
+                tracing::error!(group = self.roster.name, %error, "{text}");
             }
-            // The threads of the old member may still hold the folder, and a repair needs a group.
-            Err(error) => self.give_up_copy(error).await,
-        }
+            if self.disk.recovery.join_next().now_or_never().is_none() {
+                return;
+            }
+            // With an anchor, a replica whose files keep failing to open can use the backup.
+            let is_unreadable = self.roster.anchor.is_some()
+                && !matches!(
+                    error.reason(),
+                    Reason::DiskFailed { .. } | Reason::AlreadyOpen { .. }
+                );
+            // If the files are gone, the replica has forgotten its votes, and has to be a new
+            // member.
+            self.roster.own().incarnation = random_incarnation();
+            // A repair of the state must not keep the pilot from its rounds for minutes.
+            self.builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
+            self.set_disk_fault(None);
+            self.disk.tested = Some(Instant::now());
+            let is_damaged = self.disk.repeats > 0 && (is_unreadable || self.is_served_remotely());
+            let opened = match is_damaged || self.disk.group != self.group() {
+                true => self.begin_empty().await,
+                false => self.open().await,
+            };
+            match opened {
+                Ok(()) => {
+                    self.logged.no_copy.ends();
+                    tracing::info!(group = self.roster.name, "the replica uses its disk again");
+                }
+                // The threads of the old member may still hold the folder, and a repair needs a
+                // group.
+                Err(error) => self.give_up_copy(error).await,
+            }
+        })
     }
 
     async fn begin_empty(&mut self) -> Result<()> {

@@ -13,6 +13,7 @@
 use crate::api::CursorId;
 use crate::erased::Gather;
 use crate::types::KeyRange;
+use crate::vec_map::VecMap;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -97,19 +98,19 @@ impl<'a> RangeKind<'a> {
 struct ByPrefix<T> {
     entries: HashMap<Bytes, T>,
     /// The number of entries for each length of prefix.
-    lengths: BTreeMap<usize, usize>,
+    lengths: VecMap<usize, usize>,
 }
 
 impl<T> Default for ByPrefix<T> {
     fn default() -> Self {
-        Self { entries: HashMap::new(), lengths: BTreeMap::new() }
+        Self { entries: HashMap::new(), lengths: VecMap::new() }
     }
 }
 
 impl<T: Default> ByPrefix<T> {
     fn entry(&mut self, prefix: &Bytes) -> &mut T {
         self.entries.entry(prefix.clone()).or_insert_with(|| {
-            *self.lengths.entry(prefix.len()).or_default() += 1;
+            *self.lengths.get_or_default(prefix.len()) += 1;
             T::default()
         })
     }
@@ -128,7 +129,7 @@ impl<T: Default> ByPrefix<T> {
     }
 
     fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a T> {
-        let lengths = self.lengths.range(..=key.len()).map(|(length, _)| *length);
+        let lengths = self.lengths.keys().copied().take_while(|length| *length <= key.len());
         lengths.filter_map(|length| self.entries.get(&key[..length]))
     }
 }

@@ -26,7 +26,6 @@ pub(crate) struct Heard {
     /// The lives (processes) that were killed.
     pub(crate) killed: BTreeSet<String>,
     /// The armed points that fired, each with its action.
-    #[cfg(feature = "sim")]
     pub(crate) fired: Vec<(String, String)>,
 }
 
@@ -118,7 +117,6 @@ pub(super) fn hear(heard: &Mutex<Heard>, lines: &Lines, member: usize, said: &st
             let seen = SeenChanges { revision: revision.parse().unwrap(), changes };
             heard.events.entry(member).or_default().push(seen);
         }
-        #[cfg(feature = "sim")]
         "fired" => heard.fired.push((words[0].to_owned(), words[1].to_owned())),
         _ => {
             drop(heard);

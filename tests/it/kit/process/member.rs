@@ -25,7 +25,6 @@ pub(super) const EXITS: &str = "QUORATE_TEST_EXITS";
 #[test]
 fn member_process() {
     let Ok(member) = std::env::var(MEMBER) else { return };
-    #[cfg(feature = "sim")]
     super::points::arm(&told(POINTS), told(SHRINKS) == true.to_string());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -28,8 +28,13 @@ struct Points {
     shrinks_early: bool,
 }
 
-/// Arms the points of this process.
+/// Arms the points of this process. With a hook, the library has the low limits of a simulation.
+/// So the member gets a hook only if it has points or bugs, or if `make crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
+    let is_set = |name| std::env::var_os(name).is_some();
+    if words.is_empty() && !is_set("BUGS") && !is_set("HOOK") {
+        return;
+    }
     let armed = words.split(',').filter(|word| !word.is_empty()).map(|word| {
         let parts: Vec<&str> = word.split(':').collect();
         let point = Point::named(parts[0]).expect("a point of that name");

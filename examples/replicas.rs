@@ -1,8 +1,9 @@
 //! Three identical replicas hold an election. Each leader is killed, and replaced by a replica with a new address and an
 //! empty folder. No operator changes the members.
 //!
-//! `cargo run --example replicas` needs no set-up, and leaves no process and no file behind. The function [`replica`] is
-//! what your service would contain. The rest stands for an orchestrator, and a file stands for its DNS name.
+//! `cargo run -p quorate-replicas --profile demo` needs no set-up, and leaves no process and no file
+//! behind. The function [`replica`] is what your service would contain. The rest stands for an
+//! orchestrator, and a file stands for its DNS name.
 //!
 //! `make replicas` starts this program with the argument `worker`, which runs [`worker`] instead.
 

@@ -11,7 +11,8 @@ TIMED ?=
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
-	book commands picture release-check workflow oldest lints test run-examples quick overload
+	book commands picture release-check workflow oldest lints test run-examples quick overload \
+	script-lints sim-short
 
 # All debug programs. Each command selects the whole workspace and its tests, so that all use the
 # same features and share one build of the library.
@@ -84,6 +85,10 @@ commands:
 picture:
 	$(DEBUG_PROGRAMS)
 	python3 -B examples/tutorial/picture.py $(or $(CARGO_TARGET_DIR),target)/debug/ticker docs/takeover.svg
+
+## Lint the Python and shell files that are newer than 0.1.4 (needs shellcheck)
+script-lints:
+	.ci/script-lints
 
 ## Check the workflow for GitHub (needs actionlint)
 workflow:
@@ -186,7 +191,8 @@ etcd-patroni: etcd-program
 
 # A program that compiles with a released version must compile with this one. `--release-type minor` demands that whatever the
 # version number is. The features `bench`, `fuzz` and `sim` are not part of the API, so they are not compared.
-SEMVER = cargo semver-checks --release-type minor --default-features
+# The comparisons share the builds of their dependencies in one folder.
+SEMVER = CARGO_BUILD_BUILD_DIR=$(CURDIR)/target/semver-build cargo semver-checks --release-type minor --default-features
 # The adapters leave the version of Kubernetes to the application, and k8s-openapi needs one.
 K8S_VERSION = K8S_OPENAPI_ENABLED_VERSION=1.33
 ## Compare the public API with that of each released version (needs cargo-semver-checks)
@@ -213,6 +219,16 @@ SIM_BUILD ?= --profile sim
 sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 		cargo test --locked $(SIM_BUILD) --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
+
+# `cargo test` would wait for a build that runs beside it, so this target calls the program itself.
+SHORT_RUNS = takeover:40 exits:20 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 lasting:24
+## Simulate 20 to 100 seeds of ten scenarios, with the build of CI
+sim-short:
+	set -e -o pipefail; \
+	program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
+		sed -n 's/.*"executable":"\([^"]*\/deps\/sim-[^"]*\)".*/\1/p'); \
+	IMAGES=100 SEEDS=20 "$$program" --nocapture --test-threads 4; \
+	for run in $(SHORT_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} "$$program" --nocapture seeds; done
 
 ## Simulate 5,000 groups whose users and roles change under faults
 sim-auth:

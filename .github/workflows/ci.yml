@@ -10,8 +10,13 @@ permissions:
 
 jobs:
   verify:
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lints, tests, simulation, upgrade]
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
     # .ci/run installs Debian's packages, and makes network namespaces as root.
     container:
       image: rust:1.95-bookworm
@@ -29,5 +34,5 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target
-          key: cargo-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/run', '.ci/rustc', '.github/workflows/ci.yml') }}
-      - run: .ci/run
+          key: cargo-${{ matrix.part }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/shared-build', '.ci/rustc', '.github/workflows/ci.yml') }}
+      - run: .ci/run ${{ matrix.part }}

@@ -17,7 +17,6 @@
 
 use crate::fault::{Bug, bug};
 use crate::types::{Compare, KeyRange, KeyValue, Op, Revision, limits};
-use crate::vec_map::VecMap;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +32,7 @@ pub(super) struct ReadSet {
     /// The mod revision of each key that was read by name.
     keys: BTreeMap<Bytes, Revision>,
     /// The ranges that were read, by their bounds.
-    ranges: VecMap<(Bytes, Option<Bytes>), ReadRange>,
+    ranges: BTreeMap<(Bytes, Option<Bytes>), ReadRange>,
     /// The keys that were found in ranges. The set stops growing when it has more keys than a transaction can compare.
     found: BTreeSet<Bytes>,
 }
@@ -52,8 +51,7 @@ impl ReadSet {
     /// Records a range with all entries that the group has in it.
     pub(super) fn add_range(&mut self, range: &KeyRange, seen: Seen, stored: &[KeyValue]) {
         let read = ReadRange { range: range.clone(), seen, count: stored.len() as u64 };
-        let read =
-            self.ranges.get_or_insert_with((range.start.clone(), range.end.clone()), || read);
+        let read = self.ranges.entry((range.start.clone(), range.end.clone())).or_insert(read);
         read.seen = read.seen.max(seen);
         for kv in stored {
             if self.found.len() > limits::TXN_OPERATIONS_MAX {

@@ -177,6 +177,13 @@ async fn a_member_fails_if_another_process_fills_its_disk() {
     node.shutdown().await.unwrap();
 }
 
+/// Runs `test` in a process that may write no file above `bytes`, a multiple of 512.
+#[cfg(target_os = "linux")]
+fn is_alone_with_file_limit(bytes: u64, test: &str) -> bool {
+    let script = format!(r#"ulimit -f {} && exec "$@""#, bytes / 512);
+    is_alone_by("sh", &["-c", &script, "sh"], test)
+}
+
 /// If a process writes beyond its file size limit, the operating system kills it.
 #[cfg(target_os = "linux")]
 #[tokio::test]
@@ -184,7 +191,7 @@ async fn writes_are_refused_before_a_file_reaches_the_size_limit_of_the_process(
     const NAME: &str =
         "disk::full::writes_are_refused_before_a_file_reaches_the_size_limit_of_the_process";
     let limit = 64 << 20;
-    if !is_alone_by("prlimit", &[&format!("--fsize={limit}")], NAME) {
+    if !is_alone_with_file_limit(limit, NAME) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -207,7 +214,7 @@ async fn writes_are_refused_before_a_file_reaches_the_size_limit_of_the_process(
 async fn a_start_is_refused_if_the_file_size_limit_is_below_the_log_size() {
     const NAME: &str =
         "disk::full::a_start_is_refused_if_the_file_size_limit_is_below_the_log_size";
-    if !is_alone_by("prlimit", &["--fsize=1000000"], NAME) {
+    if !is_alone_with_file_limit(1_024_000, NAME) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -216,7 +223,7 @@ async fn a_start_is_refused_if_the_file_size_limit_is_below_the_log_size() {
     assert_eq!(error.kind(), ErrorKind::Storage);
     let text = "disk full by the limit to the size of files (ulimit -f): cannot write to ";
     assert!(error.to_string().starts_with(text), "{error}");
-    assert!(error.to_string().contains("and 1000000 allowed"), "{error}");
+    assert!(error.to_string().contains("and 1024000 allowed"), "{error}");
     assert!(!data.exists(), "the data folder was created");
 }
 

@@ -26,11 +26,13 @@ verify: lints test run-examples
 
 # Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
 # library alone, as applications build it: with and without the feature `node`.
+# `--all-targets` leaves out the simulation, because that target has `test = false`.
 # One run of rustdoc is enough: with private items, it still refuses public links to them.
 ## First part of verify: formatting, clippy and the documentation
 lints:
 	$(TIMED) cargo fmt --all --check
-	$(TIMED) cargo clippy --locked --workspace --features quorate/fuzz,kubernetes --all-targets --test sim -- -D warnings
+	$(TIMED) cargo clippy --locked --workspace --features quorate/fuzz,kubernetes --all-targets -- -D warnings
+	$(TIMED) cargo clippy --locked --workspace --features quorate/fuzz,kubernetes --test sim -- -D warnings
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
@@ -323,6 +325,7 @@ crash:
 fix:
 	cargo fmt --all
 	cargo clippy --fix --allow-dirty --allow-staged --all-targets
+	cargo clippy --fix --allow-dirty --allow-staged --test sim
 
 ## Check the licences, sources, bans and advisories of the dependencies (needs cargo-deny)
 audit:

@@ -82,7 +82,8 @@ fn failing() {
 }
 
 /// Waits for the simulated disk, of which a process can only have one. Also installs a hook without
-/// faults, with which the library flushes often and does not look at the host's disk.
+/// faults. Only with a hook does the library flush often enough for a fault to hit a flush, and
+/// ignore the free space of the host's disk.
 fn take_disk() -> MutexGuard<'static, ()> {
     static DISK: Mutex<()> = Mutex::new(());
     static HOOK: Once = Once::new();

@@ -133,7 +133,7 @@ def first(source: Path) -> Figures:
     }
 
 
-# `first` deletes the debug builds, and the next two use its dependencies.
+# `first` has to come first: it deletes the debug builds, and `debug` reuses its dependencies.
 ROWS: dict[str, Callable[[Path], Figures]] = {
     "first": first,
     "check": check,

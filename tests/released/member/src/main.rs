@@ -7,6 +7,7 @@
 //! write FOLDER                              makes the data that later versions have to open
 //! write-replicas FOLDER                     adds the data of replicas, users and recipes
 //! write-anchors FOLDER                      adds the records and backups of anchors
+//! write-recovered FOLDER                    adds a backup of format 2
 //! level FOLDER                              prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
 //! app …                                     the same with an `App`: see app.rs

@@ -91,7 +91,9 @@ fn a_user_without_rights_sees_what_is_open_and_is_denied_the_rest_at_once() {
     for line in ["status", "members", "user show app", "check --duration 0 --heartbeat 10s"] {
         app(line).ok();
     }
-    assert!(app("health").exits(7, "").stdout.contains("without TLS"));
+    // A member raises its alarms once in each heartbeat.
+    kit::wait_for("the alarm", || app("health").stdout.contains("without TLS"));
+    app("health").exits(7, "");
     ask(&group, "status").ok();
     ask(&group, "get a").exits(6, "--user or --token-file");
     let began = tokio::time::Instant::now();

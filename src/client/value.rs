@@ -20,7 +20,7 @@ use std::any::type_name;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use unknown::{DECODINGS_MAX, MARK};
+use unknown::DECODINGS_MAX;
 
 /// How typed values are stored.
 ///
@@ -201,8 +201,8 @@ impl Codec {
         [paths, unread.unwrap_or_default()].concat()
     }
 
-    /// Encodes a value that replaces `stored`, and keeps the fields of `stored` that serde
-    /// [reports as ignored](Self::decode_with_ignored). The result decodes as `value` alone would.
+    /// Encodes a value that replaces `stored`, and keeps the fields of `stored` that `T` does not
+    /// know. The result has all fields of `value`, and decodes as `value` alone would.
     /// Also returns the paths of the unknown fields that are dropped, for example because `value`
     /// no longer has the object around them, or `stored` is no `T`.
     ///
@@ -220,23 +220,41 @@ impl Codec {
         };
         let mut ignored = Vec::new();
         let known = self.read::<T>(stored, READ_STACK_MAX, Some(&mut ignored));
-        ignored.retain(|_| known.is_ok());
+        let is_readable = known.is_ok();
+        ignored.retain(|_| is_readable);
         let known = known.ok().and_then(|it| to_json(&it)).unwrap_or_else(|| text.to_owned());
         let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
-        let address = |text: &str| text.as_ptr().addr() as u64;
-        let mut kept = BTreeSet::new();
-        let mut keeps = |name: &str, it: &str| ignored.contains(name) && kept.insert(address(it));
-        let merged = unknown::merge([&old, &known, text], &mut keeps);
-        // A field can have a meaning in the new value, for example in another variant of an enum.
-        let meaning = |json: &str| round_trip::<T>(json).as_deref().map(unknown::unordered);
-        let is_good = !kept.is_empty()
-            && merged.matches(&format!("\":{MARK}")).count() <= DECODINGS_MAX
-            && meaning(&merged) == meaning(text);
         let mut lost = unknown::lost_fields(&old, &known, "");
-        lost.retain(|it| ignored.contains(&it.name) || !it.is_explained);
-        lost.retain(|it| !(is_good && kept.contains(&address(it.value))));
-        let dropped = lost.into_iter().map(|it| it.path).collect();
-        Ok((if is_good { merged.into() } else { new }, dropped))
+        lost.retain(|field| ignored.contains(&field.name) || !field.is_explained);
+        let address = |text: &str| text.as_ptr().addr();
+        // serde does not report a field in a part that it buffers, but the round trip loses it.
+        let unreported = lost.iter().filter(|field| is_readable && !ignored.contains(&field.name));
+        let mut unreported = BTreeSet::from_iter(unreported.map(|field| address(field.value)));
+        let meaning = |json: &str| round_trip::<T>(json).as_deref().map(unknown::unordered);
+        let texts = [old.as_str(), &known, text];
+        let (result, kept) = loop {
+            let mut kept = BTreeSet::new();
+            let mut copies = |name: &str, value: &str, count: usize| {
+                if !ignored.contains(name) && !unreported.contains(&address(value)) {
+                    return 0;
+                }
+                kept.insert(address(value));
+                if ignored.contains(name) { 1 } else { count }
+            };
+            let merged = unknown::merge(texts, &mut |name, value| copies(name, value, 1));
+            // The type may read such a field without writing it. It then refuses a second copy.
+            let checked = unknown::merge(texts, &mut |name, value| copies(name, value, 2));
+            // A field can have a meaning in the new value, as in another variant of an enum.
+            if !kept.is_empty() && meaning(&unknown::unmarked(&checked)) == meaning(text) {
+                break (merged.into(), kept);
+            }
+            if unreported.is_disjoint(&kept) {
+                break (new.clone(), BTreeSet::new());
+            }
+            unreported.clear();
+        };
+        lost.retain(|field| !kept.contains(&address(field.value)));
+        Ok((result, lost.into_iter().map(|field| field.path).collect()))
     }
 
     /// `None` unless `stored` is JSON that can have fields.

@@ -298,17 +298,71 @@ fn a_renamed_field_keeps_the_last_change_of_either_release() {
     }
     let email =
         |it: &str| Codec::Json.decode::<Two>(b"", it.as_bytes()).map(|it| it.email.unwrap());
+    let compact = |json: &str| json.replace([' ', '\t'], "");
     let (stored, dropped) = edited(r#"{"seats":1,"mail":7,"next":1}"#, |it: &mut Two| it.seats = 2);
-    assert_eq!((&*stored, dropped.len()), (r#"{"seats":2,"next":1,"email":7}"#, 0));
+    assert_eq!((&*compact(&stored), dropped.len()), (r#"{"seats":2,"next":1,"email":7}"#, 0));
     let stored = edited(&stored, |it: &mut One| it.seats = 3).0;
-    assert_eq!(stored, r#"{"seats":3,"next":1,"email":7}"#);
+    assert_eq!(compact(&stored), r#"{"seats":3,"next":1,"email":7,"mail":null}"#);
+    assert_eq!(email(&stored).unwrap(), 7);
     let stored = edited(&stored, |it: &mut One| it.mail = Some(8)).0;
     let stored = edited(&stored, |it: &mut One| it.seats = 4).0;
     assert_eq!(email(&stored).unwrap(), 8);
-    assert_eq!(edited(&stored, |_: &mut Two| {}).0, r#"{"seats":4,"next":1,"email":8}"#);
+    assert_eq!(compact(&edited(&stored, |_: &mut Two| {}).0), r#"{"seats":4,"next":1,"email":8}"#);
+    let of_version_0_1_4 = "{\"seats\":4,\"email\":7,\"mail\":\t8}";
+    assert_eq!(email(of_version_0_1_4).unwrap(), 8);
     for ambiguous in [r#""email":1,"email":2"#, r#""email":1,"mail":2"#, r#""mail":1,"email":2"#] {
         email(&format!(r#"{{"seats":1,{ambiguous}}}"#)).unwrap_err();
     }
+}
+
+#[test]
+fn a_write_stores_a_default_beside_an_unknown_field() {
+    #[derive(Serialize, Deserialize)]
+    struct Present {
+        #[serde(default)]
+        payouts: bool,
+    }
+    let (stored, _) = edited(r#"{"beta":true}"#, |value: &mut Present| value.payouts = false);
+    let stored: serde_json::Value = serde_json::from_str(&stored).unwrap();
+    assert_eq!(stored, serde_json::json!({ "beta": true, "payouts": false }));
+}
+
+#[test]
+fn a_write_keeps_unknown_fields_in_tagged_enums_and_beside_flatten() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Limit { rate: u32 },
+        Name(String),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Flat {
+        #[serde(flatten)]
+        inner: Old,
+    }
+    let kept = |json: &str| (json.to_owned(), Vec::new());
+    let plain = r#"{"kind":"Plain","rate":1,"burst":false}"#;
+    assert_eq!(
+        edited(plain, |value| *value = Tagged::Plain { rate: 2 }),
+        kept(r#"{"kind":"Plain","rate":2,"burst":false}"#)
+    );
+    let stored = r#"{"rate":1,"burst":[5]}"#;
+    let expected = kept(r#"{"rate":2,"burst":[5]}"#);
+    assert_eq!(edited(stored, |value: &mut Flat| value.inner.rate = 2), expected);
+    assert_eq!(edited(stored, |value| *value = Untagged::Limit { rate: 2 }), expected);
+}
+
+#[test]
+fn a_write_drops_a_field_that_the_type_reads_and_does_not_write() {
+    #[derive(Serialize, Deserialize)]
+    struct Migrating {
+        rate: u32,
+        #[serde(skip_serializing)]
+        legacy_rate: Option<u32>,
+    }
+    let migrate = |value: &mut Migrating| value.rate = value.legacy_rate.take().unwrap();
+    let written = edited(r#"{"rate":1,"legacy_rate":9,"next":2}"#, migrate);
+    assert_eq!(written, (r#"{"rate":9,"next":2}"#.into(), vec!["legacy_rate".into()]));
 }
 
 #[test]

@@ -7,14 +7,20 @@
 
 use super::parts::{NAME_CHARS_MAX, inner_path, part_at, parts, position};
 use crate::erased::{Gather, sort_by_key};
-use crate::vec_map::VecSet;
 use serde_ignored::Path;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// How often one value is decoded again for a strict check, or for fields with two names.
 pub(super) const DECODINGS_MAX: usize = 64;
-/// Precedes a value that a write has added beside an unknown field, which may be its new name.
-pub(super) const MARK: &str = "\t";
+
+// A write can add a field beside an unknown one that is its new name. The next release would refuse
+// such a value, because it has that field twice. So white space before each added value tells a
+// reader which of two names counts. All other readers ignore it.
+
+/// The caller has changed the added field, so it counts.
+const CHANGED: &str = "\t";
+/// The added field has the default of a missing field, so the other name counts.
+const UNCHANGED: &str = " \t";
 
 /// A field of the stored JSON that its round trip lacks.
 pub(super) struct LostField<'a> {
@@ -62,9 +68,9 @@ pub(super) fn unread_fields(stored: &str, round_trip: fn(&str) -> Option<String>
     lost.into_iter().map(|it| it.path).collect()
 }
 
-/// Returns `new` with the fields of `stored` that `keeps` selects by name and value. The three
-/// texts are the same part of the stored value, its round trip, and the new value.
-pub(super) fn merge(texts: [&str; 3], keeps: &mut dyn FnMut(&str, &str) -> bool) -> String {
+/// Returns `new` with fields of `stored`, each as often as `copies` says for its name and value.
+/// The three texts are the same part of the stored value, its round trip, and the new value.
+pub(super) fn merge(texts: [&str; 3], copies: &mut dyn FnMut(&str, &str) -> usize) -> String {
     let [stored, known, new] = texts;
     if stored == known || stored.get(..1) != new.get(..1) || !new.starts_with(['[', '{']) {
         return new.to_owned();
@@ -75,46 +81,71 @@ pub(super) fn merge(texts: [&str; 3], keeps: &mut dyn FnMut(&str, &str) -> bool)
         for (earlier, item) in matching_items(&new, &known).into_iter().zip(new) {
             let texts = earlier.and_then(|at| Some([*old.get(at)?, known[at], item]));
             let texts = texts.filter(|[old, known, _]| is_same_item(old, known));
-            merged.push(merge(texts.unwrap_or([item; 3]), keeps));
+            merged.push(merge(texts.unwrap_or([item; 3]), copies));
         }
         return format!("[{}]", merged.join(","));
     }
     let [known, mut added] = [known, new].map(parts_by_name);
-    // Two names can be those of one field only if their values have the same type in JSON.
-    let kind = |it: &str| ["n", "tf", "\"", "[", "{"].iter().position(|all| all.contains(&it[..1]));
-    let [mut unknown, mut aliased] = [VecSet::new(), VecSet::new()];
+    let mut has_unknown = false;
     for (name, value) in parts(stored) {
-        let mark = if stored[..position(stored, value)].ends_with(MARK) { MARK } else { "" };
         if let Some(new) = added.remove(&name) {
             let known = known.get(&name).unwrap_or(&value);
-            merged.push(entry(&name, mark, &merge([value, known, new], keeps)));
-        } else if !known.contains_key(&name) && keeps(&name, value) {
-            unknown.insert(kind(value));
-            merged.push(entry(&name, "", value));
-        } else if !known.contains_key(&name) && value != "null" {
-            aliased.insert(kind(value));
+            let mark = match mark_before(stored, value) {
+                UNCHANGED if unordered(known) != unordered(new) => CHANGED,
+                mark => mark,
+            };
+            merged.push(entry(&name, mark, &merge([value, known, new], copies)));
+        } else if !known.contains_key(&name) {
+            let count = copies(&name, value);
+            has_unknown |= count > 0;
+            merged.extend(std::iter::repeat_n(
+                entry(&name, mark_before(stored, value), value),
+                count,
+            ));
         }
     }
     for (name, value) in added {
-        let fits = |it: &_| value == "null" || [kind(value), kind("null")].contains(it);
-        let may_be_renamed = unknown.iter().any(fits) && !aliased.contains(&kind(value));
-        // The default of a missing field must not replace the value under its new name.
-        if !may_be_renamed || known.get(&name) != Some(&value) {
-            merged.push(entry(&name, if may_be_renamed { MARK } else { "" }, value));
-        }
+        let mark = match known.get(&name) {
+            _ if !has_unknown => "",
+            Some(read) if unordered(read) == unordered(value) => UNCHANGED,
+            _ => CHANGED,
+        };
+        merged.push(entry(&name, mark, value));
     }
     format!("{{{}}}", merged.join(","))
 }
 
-/// If `error` is about a field's second name that has the [`MARK`], removes the first name.
+/// `value` is that of a field in `json`.
+fn mark_before(json: &str, value: &str) -> &'static str {
+    let head = &json[..position(json, value)];
+    let marks = |mark: &&str| head.strip_suffix(mark).is_some_and(|head| head.ends_with(':'));
+    [CHANGED, UNCHANGED].into_iter().find(marks).unwrap_or("")
+}
+
+/// Without the marks, a field with two names is an error. No text in JSON contains a tab.
+pub(super) fn unmarked(json: &str) -> String {
+    json.replace('\t', "")
+}
+
+/// If `error` is about a field's second name, and that has a mark, removes the outdated name.
 pub(super) fn without_outdated(json: &[u8], error: &serde_json::Error) -> Option<String> {
     let name = error.to_string().strip_prefix("duplicate field `")?.split('`').next()?.to_owned();
     let json = str::from_utf8(json).ok()?;
     let rest = json.lines().nth(error.line().checked_sub(1)?)?.get(error.column()..)?;
-    let (_, value) = parts(part_at(json, rest)?.1).into_iter().find(|it| it.0 == name)?;
-    let head = json[..position(json, value)].strip_suffix(&entry(&name, "", ""))?;
-    let tail = json[position(json, value) + value.len()..].strip_prefix(',')?;
-    rest.strip_prefix(':')?.starts_with(MARK).then(|| [head, tail].concat())
+    let fields = parts(part_at(json, rest)?.1);
+    let second = fields.iter().find(|(_, value)| value.as_ptr() > rest.as_ptr())?;
+    let (name, value) = match mark_before(json, second.1) {
+        CHANGED => fields.iter().find(|field| field.0 == name && field.0 != second.0)?,
+        UNCHANGED => second,
+        _ => return None,
+    };
+    let head = &json[..position(json, value)];
+    let head = head.strip_suffix(&entry(name, mark_before(json, value), ""))?;
+    let tail = &json[position(json, value) + value.len()..];
+    match tail.strip_prefix(',') {
+        Some(tail) => Some([head, tail].concat()),
+        None => Some([head.strip_suffix(',')?, tail].concat()),
+    }
 }
 
 fn parts_by_name(json: &str) -> BTreeMap<String, &str> {

@@ -4,7 +4,7 @@ use super::participant::Participant;
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
 use crate::backoff::Backoff;
-use crate::client::{Client, Session};
+use crate::client::{Client, Session, Task};
 use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
@@ -24,7 +24,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{OnceCell, oneshot, watch};
 use tokio::time::sleep;
 
 /// The pause between two looks at this process's memory, while a call waits for a change there.
@@ -87,6 +87,8 @@ pub(super) struct AppState {
     pub(super) elections: Mutex<HashMap<String, Arc<KnownElection>>>,
     pub(super) shards: Mutex<HashMap<String, Arc<KnownShards>>>,
     pub(super) configs: Arc<OpenConfigs>,
+    /// Ends the wait of the client's requests for the first group.
+    first_group: OnceLock<Task>,
     session: Mutex<Option<Session>>,
     /// Held while a session is opened, so that all callers share one attempt and one warning.
     opening: tokio::sync::Mutex<LoggedCondition>,
@@ -124,15 +126,17 @@ impl App {
     pub(super) fn new(
         settings: AppSettings,
         runtime: Handle,
-        client: Client,
+        client: &Client,
         read_saved: Option<SavedKeysReader>,
     ) -> Self {
         let awaited = Awaited::default();
         awaited.set("the process is starting".to_owned());
-        Self(Arc::new(AppState {
+        let (served, first_group) = oneshot::channel();
+        let first_group = first_group.map(|ended| ended.unwrap_or_else(|_| Err(stop_error())));
+        let app = Self(Arc::new(AppState {
             settings,
             runtime,
-            client,
+            client: client.awaiting(first_group.boxed().shared()),
             participant: watch::Sender::new(None),
             awaited,
             is_stopping: watch::Sender::new(false),
@@ -145,13 +149,22 @@ impl App {
             elections: Mutex::default(),
             shards: Mutex::default(),
             configs: Arc::new(OpenConfigs { read_saved, ..OpenConfigs::default() }),
+            first_group: OnceLock::new(),
             session: Mutex::default(),
             opening: LoggedCondition::new(Duration::from_secs(30)).into(),
-        }))
+        }));
+        let waiting = app.clone();
+        let task = client.spawn(async move { _ = served.send(waiting.ready().await) });
+        app.0.first_group.get_or_init(|| task);
+        app
     }
 
     /// The client for reads, writes and watches. Its requests wait for the group until their
     /// timeout, which is ten seconds by default.
+    ///
+    /// Until a group has [served](Self::ready) this process for the first time, a request without
+    /// a timeout of its own waits like a lock. If the service stops first, the request fails with
+    /// [`Closed`](Reason::Closed).
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.0.client

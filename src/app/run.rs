@@ -261,12 +261,12 @@ impl RunningApp {
             };
             let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
                 let relay = RelayClient::new(runtime.clone());
-                let app = App::new(settings, runtime, relay.client.clone(), None);
+                let app = App::new(settings, runtime, &relay.client, None);
                 assemble(app, Some(mode), Some(relay))
             } else {
                 let participant = Participant::start(mode, &Awaited::default()).await?;
                 let app =
-                    App::new(settings, runtime, participant.client(), participant.saved_keys());
+                    App::new(settings, runtime, &participant.client(), participant.saved_keys());
                 let mut running = assemble(app, None, None);
                 running.adopt(participant);
                 running

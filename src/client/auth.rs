@@ -145,6 +145,7 @@ impl Auth {
     ) -> Result<()> {
         let request =
             AuthRequest::ChangePassword { old: Secret(old.into()), new: Secret(new.into()) };
+        self.client.sender().await_first_group(None).await?;
         // Send it only once. After a lost answer, the old password would be wrong.
         self.client.sender().call(Request::Auth(Arc::new(request)), None).await.map(drop)
     }

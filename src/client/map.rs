@@ -271,6 +271,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         mut edit: impl FnMut(Option<T>) -> Result<Option<T>> + Send,
     ) -> Result<Option<T>> {
         let key = self.key(key);
+        self.client.sender().await_first_group(None).await?;
         let (began, all) = (Instant::now(), self.client.sender().timeout());
         let of_all = |error| with_total_wait(error, all);
         let mut backoff = Backoff::contention();

@@ -148,6 +148,7 @@ impl Client {
         change: MembershipChange,
         timeout: Option<Duration>,
     ) -> Result<()> {
+        self.sender().await_first_group(timeout).await?;
         let all = timeout.unwrap_or(self.sender().timeout()).min(limits::CALL_TIMEOUT_MAX);
         let began = Instant::now();
         let (mut backoff, mut is_unknown) = (Backoff::retry(), false);
@@ -269,6 +270,7 @@ impl ReplaceMember<'_> {
 
     async fn send(self) -> Result<()> {
         let Self { client, old, new, timeout } = self;
+        client.sender().await_first_group(timeout).await?;
         let (started, timeout) = (Instant::now(), timeout.unwrap_or(client.sender().timeout()));
         let new = match new {
             Some(new) => new,

@@ -359,6 +359,12 @@ impl Client {
         self.status().await.map(drop)
     }
 
+    /// Returns a client whose requests wait for `first_group`, unless they have their own timeout.
+    #[cfg(feature = "node")]
+    pub(crate) fn awaiting(&self, first_group: sender::FirstGroup) -> Self {
+        Self::of(self.sender().awaiting(first_group), Arc::clone(&self.shared.tasks))
+    }
+
     /// Returns a client of the same group without a namespace.
     fn root(&self) -> Self {
         let tasks = Arc::clone(&self.shared.tasks);

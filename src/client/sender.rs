@@ -15,7 +15,8 @@
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
-//!   this process is dropped at the deadline.
+//!   this process is dropped at the deadline. The default timeout of a service begins with its
+//!   [`first_group`].
 //! - Timers belong to the client's runtime, so the application can await a request on any executor. Once that runtime
 //!   has ended, every request fails with [`Reason::Closed`] at once.
 //! - Retries are limited to a fraction of the requests, so that clients do not overload a group that is in trouble.
@@ -25,12 +26,14 @@
 
 mod batches;
 mod builders;
+mod first_group;
 mod queries;
 mod registration;
 mod shared_leases;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
+pub(crate) use first_group::FirstGroup;
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
@@ -108,6 +111,7 @@ struct SenderParts {
     permits: Option<Arc<Semaphore>>,
     retry_budget: Arc<TpsBudget>,
     diagnosis: Option<Diagnosis>,
+    first_group: Option<FirstGroup>,
     /// Set if a node makes the requests for a user. Each write names it, because all clients of the node share batches.
     caller: Option<Caller>,
 }
@@ -184,6 +188,7 @@ impl RequestSender {
             permits: None,
             retry_budget: Arc::new(retry_budget),
             diagnosis: None,
+            first_group: None,
             caller: None,
         }))
     }
@@ -340,9 +345,11 @@ impl RequestSender {
         proposal: Result<EncodedProposal>,
         timeout: Option<Duration>,
     ) -> Result<Applied> {
+        let proposal = proposal?;
+        self.await_first_group(timeout).await?;
         let total = self.timeout_or_default(timeout);
         let mut write =
-            PendingWrite { proposal: proposal?, id: None, total, deadline: Instant::now() + total };
+            PendingWrite { proposal, id: None, total, deadline: Instant::now() + total };
         if self.has_ended() {
             return Err(self.closed());
         }

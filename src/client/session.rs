@@ -187,6 +187,7 @@ impl Client {
         if *self.sender().runtime().are_sessions_over().borrow() {
             return Err(self.sender().closed());
         }
+        self.sender().await_first_group(None).await?;
         let until = Instant::now() + self.sender().timeout();
         let granted = self.grant_for_session(ttl, until).await;
         let granted = granted.map_err(|error| with_total_wait(error, self.sender().timeout()))?;

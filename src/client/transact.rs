@@ -113,6 +113,7 @@ impl Client {
     ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
         Work::new(async move {
             let (sender, mut backoff) = (self.sender(), Backoff::contention());
+            sender.await_first_group(None).await?;
             let deadline = Instant::now() + sender.timeout();
             let mut runs = 0;
             let mut longest = Duration::ZERO;

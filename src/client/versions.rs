@@ -105,6 +105,7 @@ impl VersionsRead<'_> {
 
     async fn send(self) -> Result<KeyVersions> {
         let sender = self.client.sender();
+        sender.await_first_group(self.timeout).await?;
         let total = self.timeout.unwrap_or(sender.timeout()).min(limits::CALL_TIMEOUT_MAX);
         let (deadline, mut backoff) = (Instant::now() + total, Backoff::contention());
         loop {

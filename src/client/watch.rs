@@ -163,8 +163,9 @@ impl<'a> WatchBuilder<'a> {
             Start::At(revision) => (VecDeque::new(), revision),
             // Get the current revision with a linearizable read. A lagging member's own revision may be old, and the
             // watch would then begin in the past.
-            Start::Now => (VecDeque::new(), root.sender().revision(timeout).await?.next()),
+            Start::Now => (VecDeque::new(), client.sender().revision(timeout).await?.next()),
             Start::Existing => {
+                client.sender().await_first_group(timeout).await?;
                 let mut read = root.range(plan.range.clone());
                 if let Some(wait) = timeout {
                     read = read.timeout(wait);

@@ -11,6 +11,7 @@ mod elections;
 mod existing;
 mod failover;
 mod few_replicas;
+mod first_group;
 mod group;
 mod jobs;
 mod kit;

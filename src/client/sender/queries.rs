@@ -42,13 +42,15 @@ impl RequestSender {
         if !self.0.is_remote && self.0.permits.is_none() {
             return self.call(request, timeout).await.map_err(failure);
         }
-        let deadline = Instant::now() + total;
+        let mut deadline = Instant::now() + total;
         let _permit = self.permit(deadline).await?;
         if !self.0.is_remote {
             return self.call(request, Some(time_left(deadline))).await.map_err(failure);
         }
         let mut backoff = Backoff::retry();
         self.0.retry_budget.deposit();
+        // The attempts come before this wait, because a member answers some requests alone.
+        let mut first_group = self.first_group(timeout);
         loop {
             let attempt = attempt_timeout(deadline, total);
             let error = match self.call(request.clone(), Some(attempt)).await {
@@ -58,7 +60,10 @@ impl RequestSender {
             };
             let pause = self.retry_pause(&mut backoff, deadline);
             if !self.has_time_after(pause, deadline) {
-                return Err(failure(error));
+                let Some(first_group) = first_group.take() else { return Err(failure(error)) };
+                first_group.await?;
+                deadline = Instant::now() + total;
+                continue;
             }
             self.sleep(pause).await;
         }

@@ -21,6 +21,7 @@ pub(super) async fn put_for<T, F: Future<Output = Result<T>>>(
     let Some(ttl) = ttl else { return send(put, timeout).await };
     check(client, &put, ttl)?;
     let sender = client.sender();
+    sender.await_first_group(timeout).await?;
     let total = timeout.unwrap_or(sender.timeout()).min(limits::CALL_TIMEOUT_MAX);
     let deadline = Instant::now() + total;
     let left = || deadline.saturating_duration_since(Instant::now());

@@ -11,7 +11,7 @@ use futures::{FutureExt, StreamExt, select_biased, stream};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const WRITES_AT_ONCE: usize = 16;
 /// The pause after the group has refused a report. Each denial is a record in an audit log.
@@ -23,6 +23,10 @@ impl App {
         &self,
         of_participant: Option<String>,
     ) -> Option<String> {
+        // All processes get a wrong value at once, so the service would lose all its traffic.
+        if self.0.configs.was_ready.load(Ordering::Relaxed) {
+            return of_participant;
+        }
         // With only a list of peers, a rollout may have to go on before a group can exist.
         let can_read = self.look(Participant::can_read_configs) == Some(true);
         let table = self.0.configs.table.borrow();
@@ -39,7 +43,17 @@ impl App {
     pub(super) async fn session_for_work(&self) -> Result<Session> {
         let mut table = self.0.configs.table.subscribe();
         _ = table.wait_for(|it| it.unconfirmed.is_empty() && it.blocking.is_empty()).await;
-        self.session().await
+        let session = self.session().await?;
+        self.0.configs.offered_work.get_or_init(Instant::now);
+        Ok(session)
+    }
+
+    /// Waits after a failure of work. The work may have failed because it refuses a value, so a
+    /// correction of any value ends the wait.
+    pub(super) fn pause_of_work(&self, pause: Duration) -> impl Future<Output = ()> + Send + use<> {
+        let mut table = self.0.configs.table.subscribe();
+        let before = table.borrow().corrections;
+        async move { _ = timeout(pause, table.wait_for(|table| table.corrections != before)).await }
     }
 
     /// Waits until the group has confirmed the configurations. Fails if one blocks the work.
@@ -67,7 +81,12 @@ impl App {
         loop {
             _ = table.wait_for(|it| !it.blocking.is_empty()).await;
             if let Err(reason) = self.check_configs().await {
-                tracing::error!("the service is not ready, and does no work: {reason}");
+                match self.0.configs.was_ready.load(Ordering::Relaxed) {
+                    true => tracing::error!("the service does no work: {reason}"),
+                    false => {
+                        tracing::error!("the service is not ready, and does no work: {reason}")
+                    }
+                }
             }
             _ = table.wait_for(|it| it.blocking.is_empty()).await;
         }

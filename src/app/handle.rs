@@ -34,11 +34,6 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 const LAST_SESSION_TIME: Duration = Duration::from_secs(3);
 const STOPPING: &str = "the process is stopping";
 
-tokio::task_local! {
-    /// The name of the supervised work that is being polled.
-    pub(super) static IN_WORK: Arc<str>;
-}
-
 /// A service that runs in a group. Clone it into tasks and handlers.
 /// [A service](crate::_docs::service) explains it.
 ///
@@ -298,9 +293,11 @@ impl App {
     /// with [`Closed`](Reason::Closed).
     ///
     /// - Without a group, it opens from the anchor's backup. Work waits for the group's value.
-    /// - If the process refuses the stored value, and has only its default or an outdated value, it
-    ///   is not ready and does no work. [`allow_fallback`](ConfigBuilder::allow_fallback) lets it.
-    ///   Inside of supervised work, opening then fails with [`ValueRefused`](Reason::ValueRefused).
+    /// - The process may refuse the stored value, and have only its default or an outdated value.
+    ///   During its start, it then does no work and does not become ready. After its start, and
+    ///   inside of supervised work, only this call fails, with
+    ///   [`ValueRefused`](Reason::ValueRefused).
+    ///   [`allow_fallback`](ConfigBuilder::allow_fallback) prevents both.
     /// - [`Client::config_uses`] shows which value the process uses.
     pub fn config<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
     where
@@ -308,7 +305,7 @@ impl App {
     {
         let builder = self.client().config_with(key, default).open_in_outage();
         builder
-            .of_service(Arc::clone(&self.0.configs), IN_WORK.try_with(|_| ()).is_ok())
+            .of_service(Arc::clone(&self.0.configs))
             .unless(self.0.is_stopping.subscribe(), stop_error())
     }
 
@@ -370,7 +367,8 @@ impl App {
     ///
     /// The reason why a rolling update has to wait for this process. A replica or a remote client
     /// that has once been served stays ready in an outage, until it stops. A fixed member is ready
-    /// while it votes in a group that works. A [configuration](Self::config) can be a reason too.
+    /// while it votes in a group that works. A [configuration](Self::config) can be a reason too,
+    /// but only until the process has been ready once.
     pub fn readiness(&self) -> Result<()> {
         let starting = || Some(format!("not ready: {}", self.0.awaited.get()));
         let of_participant = self.look(Participant::unreadiness).unwrap_or_else(starting);

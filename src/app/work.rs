@@ -5,12 +5,13 @@
 //!     ▲─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 
-use super::handle::{App, IN_WORK, KnownShards};
+use super::handle::{App, KnownShards};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
 use crate::meters::HasMetrics;
 use crate::poison::{IgnorePoison, panic_text};
+use crate::recipes::config::IN_WORK;
 use crate::recipes::{Job, JobRun, Leadership, Schedule, Shard};
 use futures::future::{BoxFuture, select};
 use futures::{FutureExt, select_biased};
@@ -254,7 +255,7 @@ impl Supervisor {
                     _ => tracing::warn!(work = name, %error, ?pause, "supervised work has failed"),
                 }
             }
-            _ = self.app.unless_stopping(self.ended_or(sleep(pause))).await;
+            _ = self.app.unless_stopping(self.ended_or(self.app.pause_of_work(pause))).await;
         }
         Ok(())
     }

@@ -25,12 +25,13 @@ mod local;
 mod open_configs;
 mod reload;
 mod rules;
+mod seen_writes;
 mod uses;
 
 pub use builder::ConfigBuilder;
 pub use derived::Derived;
 pub use handle::{Config, ConfigVersion};
-pub(crate) use open_configs::{OpenConfigs, SavedKeysReader};
+pub(crate) use open_configs::{IN_WORK, OpenConfigs, SavedKeysReader};
 pub(crate) use uses::reports_prefix;
 pub use uses::{ConfigRefusal, ConfigUse};
 

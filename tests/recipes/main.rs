@@ -15,6 +15,7 @@ mod first_group;
 mod group;
 mod jobs;
 mod kit;
+mod late_settings;
 mod leases;
 mod numbers;
 mod permissions;

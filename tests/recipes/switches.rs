@@ -196,6 +196,58 @@ async fn a_value_that_was_accepted_just_before_a_shutdown_outlasts_a_mistake() {
 }
 
 #[tokio::test]
+async fn no_work_begins_with_a_value_from_before_one_that_no_process_has_seen() {
+    for has_gap in [false, true] {
+        let mut shop = Shop::start(Release::First).await;
+        shop.turn_off(0, Release::First).await;
+        shop.group.run_for(SECOND).await;
+        shop.group.shutdown(0).await;
+        // A process without the service writes, as an operator does while all processes are down.
+        let tool = shop.group.add_replica(crate::anchor::serve).await.unwrap();
+        if has_gap {
+            shop.turn_off(tool, Release::First).await;
+        }
+        shop.store(tool, json!("a mistake")).await;
+        shop.group.shutdown(tool).await;
+
+        assert_eq!(shop.add(Release::First, 20).await, !has_gap);
+        let next = shop.last_index;
+        if has_gap {
+            assert!(shop.probe(next).await.contains("cannot read all later ones"));
+            assert!(!shop.has_worked(next));
+            shop.turn_off(next, Release::First).await;
+        }
+        shop.group.run_until(|| shop.has_worked(next)).await;
+    }
+}
+
+#[tokio::test]
+async fn mistakes_that_a_process_has_refused_are_no_gap() {
+    let mut shop = Shop::start(Release::First).await;
+    shop.turn_off(0, Release::First).await;
+    for mistake in 0..3 {
+        shop.store(0, json!(mistake)).await;
+    }
+    shop.group.run_for(SECOND).await;
+    shop.group.shutdown(0).await;
+    assert!(shop.add(Release::First, 20).await);
+    shop.group.run_until(|| shop.has_worked(1)).await;
+}
+
+#[tokio::test]
+async fn a_mistake_does_not_hide_a_good_value_that_arrives_with_it() {
+    let group = crate::kit::with_clients(1).await;
+    let limit = group.on(1, async |client| client.config("limit", 1).await).await.unwrap();
+    group.isolate(1).await;
+    for value in ["2", "two"] {
+        group.on(0, async |client| client.put("limit", value).await).await.unwrap();
+    }
+    group.heal().await;
+    group.run_until(|| limit.last_error().is_some()).await;
+    assert_eq!(*limit.get(), 2);
+}
+
+#[tokio::test]
 async fn without_a_group_the_backup_gives_the_last_good_value() {
     let mut shop = Shop::start(Release::First).await;
     let large = json!({ "off": 1, "timeout": 0, "note": "x".repeat(50_000) });
@@ -211,7 +263,7 @@ async fn without_a_group_the_backup_gives_the_last_good_value() {
 }
 
 #[tokio::test]
-async fn reports_follow_the_session_and_a_dropped_default_blocks_unless_allowed() {
+async fn reports_follow_the_session_and_a_refusal_is_reported_until_it_ends() {
     let group = crate::anchor::start(1, &MemoryAnchor::default()).await.unwrap();
     let app = group.app(0).await;
     let reports = async || {
@@ -224,13 +276,13 @@ async fn reports_follow_the_session_and_a_dropped_default_blocks_unless_allowed(
         assert!(*on.get() && app.readiness().is_ok());
         app.config("on", true).await.map(drop)
     });
-    open.await.unwrap();
+    open.await.unwrap_err();
     assert_eq!(reports().await, 1);
     let before = revision(&group).await;
     assert!(reports().await == 1 && revision(&group).await == before);
     group.lose_sessions(0).await;
     assert_eq!(reports().await, 1);
-    group.on(0, async |_| app.readiness()).await.unwrap_err();
+    group.on(0, async |_| app.readiness()).await.unwrap();
     group.on(0, async |it| it.put("on", "false").await).await.unwrap();
     assert_eq!(reports().await, 0);
     group.on(0, async |_| app.readiness()).await.unwrap();
@@ -263,18 +315,15 @@ async fn a_derived_value_goes_back_only_if_the_running_release_does() {
     let open = async |at, limit_max: u32| {
         let app = group.app(at).await;
         let build = move |it: &u32| if *it <= limit_max { Ok(*it) } else { Err("too high") };
-        let opened = group.on(at, async |_| {
-            let limit = app.config("limit", 1).await.unwrap().map(build).await.unwrap();
-            tokio::time::sleep(SECOND * 5).await;
-            (app.readiness().is_ok(), limit)
-        });
+        let opened = group.on(at, async |_| app.config("limit", 1).await.unwrap().map(build).await);
         opened.await
     };
-    let (_, running) = open(0, 100).await;
+    let running = open(0, 100).await.unwrap();
     put("50").await;
     group.run_until(|| *running.get() == 50).await;
     put("500").await;
-    assert_eq!([open(1, 100).await.0, open(2, 10).await.0], [true, false]);
+    assert_eq!(*open(1, 100).await.unwrap().get(), 50);
+    assert!(open(2, 10).await.unwrap_err().to_string().contains("outdated"));
 }
 
 /// Returns how many rollouts have ended, and how many have halted.

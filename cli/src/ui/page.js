@@ -222,7 +222,7 @@ function configs({ configs }) {
     behind: ["warning", "not seen yet"],
     silent: ["warning", "no report"],
     refuses: ["warning", "refused"],
-    blocked: ["bad", "refused: not ready, does no work"],
+    blocked: ["bad", "refused: does no work"],
   };
   const dot = ([level, text]) => element("span", `dot ${level}`, text);
   const summary = (it) => {

@@ -3,8 +3,8 @@
 use super::handle::Config;
 use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueUpdater};
-use super::open_configs::{ConfigRow, OpenConfigs};
-use super::reload::{InOutage, Reload};
+use super::open_configs::{ConfigRow, OpenConfigs, is_in_work};
+use super::reload::{InOutage, Patience, Reload};
 use super::rules::{ValueCheck, ValueRules};
 use crate::client::Client;
 use crate::error::{Error, Reason, Result};
@@ -203,16 +203,16 @@ impl<T> ConfigBuilder<T> {
         self
     }
 
-    /// Lets an `App` be ready and start work although it refuses the stored value, and has only
-    /// its default or an outdated value. Use it for a setting whose default is always safe, or for
-    /// the setting of one tenant. Outside of an `App` it has no effect.
+    /// Lets an `App` use its default or an outdated value if it refuses the stored one. Otherwise
+    /// that blocks its start, or fails the call that opens the configuration later. Use it for a
+    /// setting whose default is always safe. Outside of an `App` it has no effect.
     pub fn allow_fallback(mut self) -> Self {
         self.allows_fallback = true;
         self
     }
 
-    pub(crate) fn of_service(mut self, configs: Arc<OpenConfigs>, is_for_work: bool) -> Self {
-        self.is_for_work = is_for_work;
+    pub(crate) fn of_service(mut self, configs: Arc<OpenConfigs>) -> Self {
+        self.is_for_work = is_in_work();
         self.service = Some(configs);
         self
     }
@@ -253,19 +253,24 @@ where
         let detail = format!("keep({kept}): a configuration keeps at most {KEPT_MAX} values");
         return Err(Reason::BadOption { detail }.into());
     }
-    let history = Arc::new(ValueHistory::new(&client, &key, kept));
+    let history = Arc::new(ValueHistory::new(&client, &key, kept, options.service.is_some()));
     let rules = Arc::new(ValueRules::new(key, checks, options.denies_unknown));
     rules.run_checks(&default, "the default")?;
     let default = Arc::new(default);
     let meters = ConfigMeters::new(&client.metric_store(), label);
-    let row =
-        options.service.clone().map(|it| ConfigRow::new(it, &rules.key, options.allows_fallback));
+    let patience = match &options.service {
+        Some(service) if service.is_group_silent() => Patience::IN_KNOWN_OUTAGE,
+        _ => Patience::USUAL,
+    };
+    let row = options.service.clone().map(|service| {
+        ConfigRow::new(service, &rules.key, options.allows_fallback, options.is_for_work)
+    });
     let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone(), row);
     let reload =
         Reload { client: client.clone(), rules: rules.clone(), history: history.clone(), default };
     let opened = select_biased! {
         opened = reload.read_group(&updater, in_outage).fuse() => Some(opened?),
-        () = reload.open_without_group(&updater, in_outage).fuse() => None,
+        () = reload.open_without_group(&updater, in_outage, patience).fuse() => None,
     };
     updater.set_provisional(opened.is_none());
     let has_anchor = options.service.as_ref().is_some_and(|it| it.read_saved.is_some());
@@ -278,8 +283,6 @@ where
             never = updater.sample_staleness(&own_client).fuse() => match never {},
         }
     });
-    if let Some(service) = options.service.filter(|_| options.is_for_work) {
-        service.check_key(&rules.key).await.map_err(|detail| Reason::ValueRefused { detail })?;
-    }
+    local.admit().await?;
     Ok(Config { local, rules, history, meters })
 }

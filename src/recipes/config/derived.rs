@@ -6,6 +6,7 @@ use super::rules::guarded;
 use crate::error::{Error, Reason, Result};
 use crate::types::Revision;
 use futures::{FutureExt, select_biased};
+use std::any::type_name;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +45,8 @@ impl<T: Send + Sync + 'static> Config<T> {
     /// # Errors
     ///
     /// [`ValueRefused`](Reason::ValueRefused) if `build` fails for all these values. The error of the group if earlier
-    /// values are needed and it does not answer.
+    /// values are needed and it does not answer. In the work of an `App`, and after its start, also
+    /// `ValueRefused` if the earlier value is outdated.
     ///
     /// # Cancel safety
     ///
@@ -69,7 +71,8 @@ impl<T: Send + Sync + 'static> Config<T> {
         let (value, mut seen) = source.current();
         let mut built_from = Arc::downgrade(&value);
         let meters = self.meters.of_derived();
-        let row = source.updater.upgrade().and_then(|it| Some(it.row.as_ref()?.for_derived()));
+        let of_source = source.updater.upgrade();
+        let row = of_source.and_then(|own| Some(own.row.as_ref()?.for_derived(type_name::<U>())));
         let mut updater = match build(&value) {
             Ok(derived) => ValueUpdater::new(derived, seen, meters, row),
             Err(error) => {
@@ -82,6 +85,7 @@ impl<T: Send + Sync + 'static> Config<T> {
                 };
                 let updater = ValueUpdater::new(good.value, good.revision, meters, row);
                 updater.report_refusal(error, seen, 0.into());
+                updater.set_may_lack_later(good.may_lack_later);
                 updater
             }
         };
@@ -127,9 +131,10 @@ impl<T: Send + Sync + 'static> Config<T> {
             };
             select_biased! {
                 () = updater.run_to_end(updates).fuse() => {}
-                never = updater.check_earlier_value(&history, true).fuse() => match never {},
+                never = updater.check_earlier_value(&history).fuse() => match never {},
             }
         });
+        local.admit().await?;
         Ok(Derived { local })
     }
 }

@@ -18,16 +18,24 @@ const READ_PAUSE: Duration = Duration::from_millis(600);
 
 /// Whether another process has accepted a value after that of the revision `earlier`.
 ///
-/// For a derived value only the last reports count. A process accepts a value, in the history and
-/// in its first report, before it derives anything from it.
+/// `derived` is the type of a derived value. Only a process that derives that type can accept a
+/// value for it, so the history does not count. Of the reports only the last ones count, because
+/// version 0.1.4 does not name its derived values, and reports before it has built them.
 pub(super) async fn is_outdated(
     history: &ValueHistory,
     earlier: Revision,
-    is_derived: bool,
+    derived: Option<&str>,
 ) -> bool {
     let ValueHistory { client, key, .. } = history;
+    let is_derived = derived.is_some();
     let (rewritten, _) = answered(client, || history.last_rewrite(earlier)).await;
-    let has_later = |it: &ConfigUse| it.revision > earlier.max(rewritten);
+    let has_later = |report: &ConfigUse| {
+        let has_judged = match (derived, &report.derived) {
+            (Some(own), Some(reported)) => reported.iter().any(|name| name == own),
+            _ => true,
+        };
+        has_judged && report.revision > earlier.max(rewritten)
+    };
     for reads_left in (0..READS).rev() {
         client.sleep(READ_PAUSE).await;
         if is_derived && reads_left > 0 {

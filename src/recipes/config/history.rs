@@ -5,6 +5,7 @@
 //! quorate/config/api%2Flimits/00000000000000000041 = {"burst":20}     api/limits had this value from revision 41 on
 //! quorate/config/api%2Flimits/00000000000000000057 = {"burst":30}
 //! quorate/config/api%2Flimits/00000000000000000057+ = 64              its last rewrite
+//! quorate/config/api%2Flimits/seen                                    [`SeenWrites`]
 //! ```
 //!
 //! Only a process of the application can tell that a value is good, so the readers write the copies. A reader first
@@ -19,6 +20,7 @@
 //! - A failure to write a copy fails no call, and delays no change of the value.
 
 use super::open_configs::SavedKeys;
+use super::seen_writes::SeenWrites;
 use crate::backoff::Backoff;
 use crate::client::{Client, Codec};
 use crate::error::{ErrorKind, Reason, Result};
@@ -27,6 +29,7 @@ use crate::recipes::retry::report_retry;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
 use crate::vec_map::VecMap;
 use bytes::Bytes;
+use futures::TryFutureExt;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Mutex;
@@ -57,6 +60,8 @@ pub(super) struct EarlierValue<T> {
     pub(super) value: T,
     pub(super) revision: Revision,
     pub(super) stored: Bytes,
+    /// Whether the key may have had a later good value, which can no longer be read.
+    pub(super) may_lack_later: bool,
 }
 
 pub(super) struct ValueHistory {
@@ -68,13 +73,23 @@ pub(super) struct ValueHistory {
     /// The newest values that this process has accepted, and whose copies may be missing.
     uncopied: Mutex<Values>,
     accepted: Notify,
+    /// Only a service records the writes that it has seen, and looks for gaps.
+    is_of_service: bool,
+    seen: Mutex<Option<SeenWrites>>,
 }
 
 impl ValueHistory {
-    pub(super) fn new(client: &Client, key: &str, kept: usize) -> Self {
-        let (prefix, key) = (recipe_prefix("config", key), key.to_owned());
-        let (uncopied, accepted) = (Mutex::default(), Notify::new());
-        Self { client: client.clone(), key, prefix, kept, uncopied, accepted }
+    pub(super) fn new(client: &Client, key: &str, kept: usize, is_of_service: bool) -> Self {
+        Self {
+            client: client.clone(),
+            key: key.to_owned(),
+            prefix: recipe_prefix("config", key),
+            kept,
+            uncopied: Mutex::default(),
+            accepted: Notify::new(),
+            is_of_service,
+            seen: Mutex::default(),
+        }
     }
 
     /// Fails if the keys of the copies would be too long. That depends on the client's namespace, so the client decides.
@@ -115,6 +130,21 @@ impl ValueHistory {
         self.accepted.notify_one();
     }
 
+    /// Notes that this process has judged a write. A good one has to be [remembered](Self::remember)
+    /// before.
+    pub(super) fn note_seen(&self, entry: &KeyValue, is_good: bool) {
+        if self.kept == 0 || !self.is_of_service {
+            return;
+        }
+        let write = SeenWrites::of(entry);
+        let mut seen = self.seen.lock().ignore_poison();
+        *seen = match seen.and_then(|before| before.joined(write)) {
+            None if is_good => Some(write),
+            joined => joined,
+        };
+        self.accepted.notify_one();
+    }
+
     /// Writes the missing copies without a delay. After a failure they are left to `copy_in_background`.
     pub(super) async fn copy_now(&self) {
         let values = self.uncopied.lock().ignore_poison().clone();
@@ -127,9 +157,11 @@ impl ValueHistory {
         let mut was_reported = false;
         loop {
             self.accepted.notified().await;
+            // This comes first, so that the record is never ahead of the copies.
+            let seen = *self.seen.lock().ignore_poison();
             // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
             let values = self.uncopied.lock().ignore_poison().clone();
-            if values.is_empty() {
+            if values.is_empty() && seen.is_none() {
                 continue;
             }
             // The backup of an anchor has no other history, and its replicas are few.
@@ -138,7 +170,7 @@ impl ValueHistory {
             }
             let mut pauses = Backoff::outage();
             let copied = loop {
-                match self.copy_missing(&values).await {
+                match self.copy_missing(&values).and_then(|()| self.record_seen(seen)).await {
                     Err(error) if error.is_retryable() => {
                         report_retry(&self.client, &error);
                         self.client.sleep(pauses.next()).await;
@@ -148,6 +180,8 @@ impl ValueHistory {
             };
             self.settle(&values);
             let Err(error) = copied else { continue };
+            // A good value has no copy, so the history has a gap.
+            *self.seen.lock().ignore_poison() = None;
             if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut was_reported, true) {
                 let key = &self.key;
                 tracing::warn!(key, %error, "this process cannot add to the history of a configuration");
@@ -192,6 +226,23 @@ impl ValueHistory {
         Ok(())
     }
 
+    async fn record_seen(&self, own: Option<SeenWrites>) -> Result<()> {
+        let Some(own) = own else { return Ok(()) };
+        loop {
+            let entry = self.client.get(self.seen_key()).await?;
+            let new = match entry.as_ref().and_then(seen_in) {
+                Some(stored) if stored.last >= own.last => return Ok(()),
+                Some(stored) => stored.joined(own).unwrap_or(own),
+                None => own,
+            };
+            let written = entry.map_or(0.into(), |entry| entry.mod_revision);
+            let new = Codec::Json.encode(&new)?;
+            if self.client.update_if(self.seen_key(), written, new).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
     async fn note_rewrite(&self, copy: Revision, revision: Revision) -> Result<()> {
         loop {
             let (last, written) = self.last_rewrite(copy).await?;
@@ -217,14 +268,24 @@ impl ValueHistory {
         Ok(self.revisions(Consistency::Linearizable).await?.0.last() > Some(&revision))
     }
 
-    /// `entry` as it was with its last accepted value, according to the keys of a backup.
-    pub(super) fn newest_in(&self, saved: &SavedKeys, entry: &KeyValue) -> Option<KeyValue> {
-        let [first, last] =
-            [entry.create_revision, u64::MAX.into()].map(|it| Bytes::from(self.key_of(it)));
-        saved.1.range(first..=last).rev().filter(|_| self.kept > 0).find_map(|(_, copy)| {
-            let mod_revision = self.revision_of(copy)?;
-            Some(KeyValue { mod_revision, value: copy.value.clone(), ..entry.clone() })
-        })
+    /// The last accepted value before `entry`, according to the keys of a backup.
+    pub(super) fn newest_in(
+        &self,
+        saved: &SavedKeys,
+        entry: &KeyValue,
+    ) -> Option<EarlierValue<()>> {
+        if self.kept == 0 {
+            return None;
+        }
+        let first = Bytes::from(self.key_of(entry.create_revision));
+        let last = Bytes::from(self.key_of(u64::MAX.into()));
+        let copies = saved.1.range(first..=last).filter_map(|(_, copy)| self.revision_of(copy));
+        let copies = BTreeSet::from_iter(copies);
+        let revision = *copies.last()?;
+        let stored = saved.1.get(self.key_of(revision).as_bytes())?.value.clone();
+        let seen = saved.1.get(self.seen_key().as_bytes()).and_then(seen_in);
+        let may_lack_later = seen.is_some_and(|seen| seen.has_gap(&copies, revision, entry));
+        Some(EarlierValue { value: (), revision, stored, may_lack_later })
     }
 
     /// The revisions that have a copy, and the revision of the read.
@@ -280,38 +341,47 @@ impl ValueHistory {
             return Ok(None);
         }
         let accepted = |revision, stored: Bytes| {
-            Some(EarlierValue { value: accept(&stored).ok()?, revision, stored })
+            let value = accept(&stored).ok()?;
+            Some(EarlierValue { value, revision, stored, may_lack_later: false })
         };
         // The group's own history comes first. It also has a value whose copy is not written yet, and it needs only the
         // permission to read the key.
-        let mut refused = entry.mod_revision;
+        let mut refused = entry.clone();
         for _ in 0..LOOK_BACK_MAX {
-            if refused <= entry.create_revision {
+            if refused.mod_revision <= entry.create_revision {
                 return Ok(None);
             }
-            let before = match self.client.get(&self.key).at((refused.get() - 1).into()).await {
+            let previous = Revision::from(refused.mod_revision.get() - 1);
+            let before = match self.client.get(&self.key).at(previous).await {
                 Err(error) if error.kind() == ErrorKind::Compacted => None,
                 before => before?,
             };
             let Some(before) = before else { break };
-            refused = before.mod_revision;
-            if let Some(good) = accepted(before.mod_revision, before.value) {
+            if let Some(good) = accepted(before.mod_revision, before.value.clone()) {
                 return Ok(Some(good));
             }
+            refused = before;
         }
         let copies = match self.revisions(Consistency::Linearizable).await {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
             copies => copies?.0,
         };
-        for &revision in
-            copies.range(..refused).rev().take_while(|it| **it >= entry.create_revision)
-        {
-            if let Some(good) = self.copy_of(revision).await?.and_then(|it| accepted(revision, it))
+        for &revision in copies.range(entry.create_revision..refused.mod_revision).rev() {
+            let copy = self.copy_of(revision).await?;
+            let Some(mut good) = copy.and_then(|copy| accepted(revision, copy)) else { continue };
+            if self.is_of_service
+                && let Some(seen) =
+                    self.client.get(self.seen_key()).await?.as_ref().and_then(seen_in)
             {
-                return Ok(Some(good));
+                good.may_lack_later = seen.has_gap(&copies, revision, &refused);
             }
+            return Ok(Some(good));
         }
         Ok(None)
+    }
+
+    fn seen_key(&self) -> String {
+        format!("{}seen", self.prefix)
     }
 
     fn all_keys(&self) -> KeyRange {
@@ -330,6 +400,12 @@ impl ValueHistory {
         let revision = Revision::from(digits.parse::<u64>().ok()?);
         (revision < entry.mod_revision && entry.key == self.key_of(revision)).then_some(revision)
     }
+}
+
+/// `None` for a record that claims a later revision than its own, and so is from another group.
+fn seen_in(entry: &KeyValue) -> Option<SeenWrites> {
+    let seen: SeenWrites = Codec::Json.decode(b"", &entry.value).ok()?;
+    (seen.last < entry.mod_revision).then_some(seen)
 }
 
 /// Turns a random number into a delay. Short delays are exponentially rare, so the first reader has usually written the

@@ -7,11 +7,13 @@ use super::history::ValueHistory;
 use super::open_configs::{ConfigRow, SavedKeysReader, ValueStanding, ValueStatus};
 use super::uses::ConfigRefusal;
 use crate::client::{Client, Task};
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge};
 use crate::recipes::range_watch::{end_of_copy, next_change, until_end};
 use crate::types::Revision;
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -161,6 +163,7 @@ impl<T> ValueUpdater<T> {
             state.last_error = None;
             state.refusing = None;
             state.status.refused = None;
+            state.status.may_lack_later = false;
             state.status.unknown_fields = origin.unknown_fields;
             if let ValueStanding::Earlier | ValueStanding::Outdated = state.status.standing {
                 state.status.standing = ValueStanding::Confirmed;
@@ -182,7 +185,10 @@ impl<T> ValueUpdater<T> {
     /// Reports that the value of `revision` has no effect.
     pub(super) fn report_refusal(&self, error: Error, revision: Revision, known_at: Revision) {
         let in_use = self.sender.borrow().status.revision;
+        let is_derived = self.row.as_ref().is_some_and(|row| row.derived.is_some());
+        let subject = if is_derived { "derived refusal" } else { "refusal" };
         match in_use.get() {
+            _ if !self.may_log(subject, revision) => {}
             0 => tracing::warn!(%error, "a stored value is refused; only the default is left"),
             _ => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
         }
@@ -207,6 +213,19 @@ impl<T> ValueUpdater<T> {
     pub(super) fn report_unstored_default(&self, error: Error) {
         tracing::warn!(%error, "a default value cannot be stored, so only this process uses it");
         self.change_silently(|state| state.last_error = Some(error));
+    }
+
+    pub(super) fn may_log(&self, subject: &'static str, revision: Revision) -> bool {
+        self.row.as_ref().is_none_or(|row| row.may_log(subject, revision))
+    }
+
+    /// Has no effect once the group has confirmed a value: a running process keeps its value.
+    pub(super) fn set_may_lack_later(&self, may_lack_later: bool) {
+        self.change_silently(|State { status, .. }| {
+            if let ValueStanding::Opening | ValueStanding::Provisional = status.standing {
+                status.may_lack_later = may_lack_later;
+            }
+        });
     }
 
     pub(super) fn set_fits_backup(&self, fits_backup: bool) {
@@ -249,20 +268,21 @@ impl<T> ValueUpdater<T> {
     }
 
     /// If the process has started with an earlier value, decides whether that is outdated.
-    pub(super) async fn check_earlier_value(
-        &self,
-        history: &ValueHistory,
-        is_derived: bool,
-    ) -> Infallible {
+    pub(super) async fn check_earlier_value(&self, history: &ValueHistory) -> Infallible {
         let mut writes = self.sender.borrow().writes.subscribe();
         while self.sender.borrow().status.standing == ValueStanding::Provisional {
             _ = writes.changed().await;
         }
         let status = self.sender.borrow().status.clone();
-        if status.standing == ValueStanding::Earlier {
-            let standing = match Box::pin(is_outdated(history, status.revision, is_derived)).await {
-                true => ValueStanding::Outdated,
-                false => ValueStanding::Confirmed,
+        if let Some(row) = &self.row
+            && status.standing == ValueStanding::Earlier
+        {
+            let is_outdated =
+                Box::pin(is_outdated(history, status.revision, row.derived.as_deref()));
+            let standing = match row.known_standing(&status) {
+                Some(known) => known,
+                None if is_outdated.await => ValueStanding::Outdated,
+                None => ValueStanding::Confirmed,
             };
             self.change_silently(|State { status, .. }| {
                 if status.standing == ValueStanding::Earlier {
@@ -336,7 +356,7 @@ pub(super) struct LocalValue<T> {
     pub(super) updater: Weak<ValueUpdater<T>>,
     pub(super) is_provisional: Arc<AtomicBool>,
     /// Owns the task that updates the state.
-    _task: Arc<Task>,
+    task: Arc<Task>,
     /// Whether the application has written the value through this clone.
     pub(super) has_written: AtomicBool,
     /// Whether `changed` has returned a value on this clone.
@@ -353,7 +373,7 @@ impl<T> Clone for LocalValue<T> {
             state,
             updater: self.updater.clone(),
             is_provisional: self.is_provisional.clone(),
-            _task: self._task.clone(),
+            task: self.task.clone(),
             has_written: false.into(),
             has_reported: false,
         }
@@ -368,20 +388,31 @@ impl<T> LocalValue<T> {
         task: impl FnOnce(Arc<ValueUpdater<T>>) -> F,
     ) -> Self
     where
+        T: Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let updater = Arc::new(updater);
         let state = updater.sender.subscribe();
-        let task = Arc::new(client.spawn(task(Arc::clone(&updater))));
-        updater.row.iter().for_each(|row| row.keep_open(&task));
+        let updates = Box::pin(task(Arc::clone(&updater)));
+        let task = Arc::new(client.spawn(run_task(client.clone(), Arc::clone(&updater), updates)));
         Self {
             client: client.clone(),
             state,
             updater: Arc::downgrade(&updater),
             is_provisional: updater.is_provisional.clone(),
-            _task: task,
+            task,
             has_written: false.into(),
             has_reported: false,
+        }
+    }
+
+    /// In a service, fails if the application must not get the value.
+    pub(super) async fn admit(&self) -> Result<()> {
+        let Some(updater) = self.updater.upgrade() else { return Ok(()) };
+        let Some(row) = &updater.row else { return Ok(()) };
+        select_biased! {
+            admitted = row.admit(&self.task).fuse() => admitted,
+            () = self.client.sleep(Duration::MAX).fuse() => Err(Reason::Closed.into()),
         }
     }
 
@@ -427,5 +458,17 @@ impl<T> LocalValue<T> {
         }
         let next = next_change(&mut self.state, &self.client, |it| &it.end, |it| it.value.clone());
         next.await.inspect(|_| self.has_reported = true)
+    }
+}
+
+async fn run_task<T>(
+    client: Client,
+    updater: Arc<ValueUpdater<T>>,
+    updates: BoxFuture<'static, ()>,
+) {
+    let Some(row) = &updater.row else { return updates.await };
+    select_biased! {
+        () = updates.fuse() => {}
+        never = row.report_if_lasting(&client).fuse() => match never {},
     }
 }

@@ -1,16 +1,44 @@
 //! The configurations and derived values that one service has open. The service reads from this
 //! table whether it is ready, whether work may start, and what it has to report.
+//!
+//! A value is *unfit* if the process refuses the stored one, and has only its default or an earlier
+//! value that may be outdated. What follows depends on when the application opens it:
+//!
+//! | opened | an unfit value |
+//! |---|---|
+//! | during the start, outside of work | blocks all work, and the first readiness |
+//! | later, or by work | fails the call that opens it |
+//!
+//! A later value that was opened in an outage can turn out to be unfit. The application may have
+//! given it to its work by then, so it blocks all work while it is open.
 
 use super::uses::{ConfigRefusal, ConfigUse};
-use crate::client::Task;
+use crate::client::{Client, Task};
+use crate::error::{Reason, Result};
 use crate::types::{KeyValue, Revision};
 use crate::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A process that answers no probes has started this long after it has first offered to work.
+/// The application may spawn its work just before it opens its configurations.
+const START_AFTER_WORK: Duration = Duration::from_secs(1);
+/// A good value that is opened after the start is reported only if it stays open this long. Each
+/// request of a handler that opens one would cause two writes otherwise.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// The name of the supervised work that is being polled.
+    pub(crate) static IN_WORK: Arc<str>;
+}
 
 /// The revision and the keys of an anchor's backup.
 pub(crate) type SavedKeys = Arc<(Revision, BTreeMap<Bytes, KeyValue>)>;
@@ -47,28 +75,65 @@ pub(super) struct ValueStatus {
     pub(super) unknown_fields: Option<String>,
     /// Whether the anchor's backup had no better value at the latest read.
     pub(super) fits_backup: bool,
+    /// Whether the process has started with an earlier value, and cannot read all later ones.
+    pub(super) may_lack_later: bool,
 }
 
 struct OpenValue {
     status: ValueStatus,
     /// For a derived value, the id of its configuration.
     source: Option<u64>,
+    /// For a derived value, the name of its type.
+    derived: Option<String>,
     allows_fallback: bool,
-    /// Whether it was opened before the service was first ready.
     is_of_start: bool,
-    /// Keeps a blocking value open, because the application may have read it once and dropped it.
+    /// Whether all work of the process waits until this value is confirmed and fit.
+    guards_work: bool,
+    /// Whether the report includes the value also if it refuses nothing.
+    is_lasting: bool,
+    /// Keeps the value open after the application has dropped it.
     task: Option<Arc<Task>>,
 }
 
 impl OpenValue {
-    fn is_fit(&self) -> bool {
-        self.status.standing == ValueStanding::Confirmed && self.blocking_refusal().is_none()
+    fn is_confirmed_and_fit(&self) -> bool {
+        self.status.standing == ValueStanding::Confirmed && self.unfitness().is_none()
     }
 
-    fn blocking_refusal(&self) -> Option<&ConfigRefusal> {
-        let ValueStatus { standing, revision, refused, .. } = &self.status;
-        let is_unfit = revision.get() == 0 || *standing == ValueStanding::Outdated;
-        refused.as_ref().filter(|_| is_unfit && !self.allows_fallback)
+    /// The application may have read a value of the start once, and passed it to its work. A later
+    /// value stays open for its report, and for the next call that opens it.
+    fn stays_open(&self) -> bool {
+        match self.is_of_start {
+            true => !self.allows_fallback && !self.is_confirmed_and_fit(),
+            false => self.status.refused.is_some(),
+        }
+    }
+
+    /// What the process has in place of the stored value, if that is unfit.
+    fn unfitness(&self) -> Option<&'static str> {
+        let status = &self.status;
+        if self.allows_fallback || status.refused.is_none() {
+            None
+        } else if status.revision.get() == 0 {
+            Some("has only its default")
+        } else if status.standing == ValueStanding::Outdated {
+            Some("its earlier value is outdated, because another process has accepted a later one")
+        } else if status.may_lack_later {
+            Some("its earlier value may be outdated, because it cannot read all later ones")
+        } else {
+            None
+        }
+    }
+
+    fn explain_unfitness(&self, key: &str) -> Option<String> {
+        let lack = self.unfitness()?;
+        let reason = &self.status.refused.as_ref()?.reason;
+        let key = key.escape_debug();
+        Some(format!(
+            "this process refuses the configuration {key}, and {lack}: {reason}. Let this release \
+             read the stored value, as with `#[serde(default)]` on a new field, or store one that \
+             it accepts with `quorate config set {key}`"
+        ))
     }
 }
 
@@ -77,7 +142,7 @@ impl OpenValue {
 pub(crate) struct ConfigTable {
     values: BTreeMap<String, VecMap<u64, OpenValue>>,
     last_id: u64,
-    /// The reasons why the service is not ready, and does no work.
+    /// The reasons why the service does no work, and does not become ready.
     pub(crate) blocking: BTreeMap<String, String>,
     /// The start of work waits for these.
     pub(crate) unconfirmed: BTreeSet<String>,
@@ -85,7 +150,12 @@ pub(crate) struct ConfigTable {
     pub(crate) awaited: BTreeSet<String>,
     /// The report may have changed.
     pub(crate) unreported: BTreeSet<String>,
-    has_logged_default: BTreeSet<String>,
+    /// These were opened without the group, which has not answered since.
+    provisional: BTreeSet<String>,
+    /// How often a good value has replaced a refused one.
+    pub(crate) corrections: u64,
+    /// The revision about which each kind of message was last logged.
+    logged: BTreeMap<String, VecMap<&'static str, Revision>>,
 }
 
 impl ConfigTable {
@@ -94,6 +164,7 @@ impl ConfigTable {
         self.blocking.remove(key);
         self.unconfirmed.remove(key);
         self.awaited.remove(key);
+        self.provisional.remove(key);
         self.unreported.insert(key.to_owned());
         let Some(values) = self.values.get(key).filter(|it| !it.is_empty()) else {
             self.values.remove(key);
@@ -101,6 +172,12 @@ impl ConfigTable {
         };
         for value in values.values() {
             let ValueStatus { standing, revision, refused, .. } = &value.status;
+            if *standing == ValueStanding::Provisional {
+                self.provisional.insert(key.to_owned());
+            }
+            if !value.guards_work {
+                continue;
+            }
             let is_default = revision.get() == 0;
             let seen = refused.as_ref().map_or(*revision, |it| it.revision);
             let source = value.source.and_then(|id| values.get(&id));
@@ -120,21 +197,28 @@ impl ConfigTable {
             self.awaited.extend(
                 (delays_start && !fits_backup && value.is_of_start).then(|| key.to_owned()),
             );
-            if let Some(refusal) = value.blocking_refusal() {
-                self.blocking.insert(key.to_owned(), explain(key, is_default, refusal));
+            if let Some(reason) = value.explain_unfitness(key) {
+                self.blocking.insert(key.to_owned(), reason);
             }
         }
     }
 
     /// The report for all values of `key`, without the names of the process.
     pub(crate) fn use_of(&self, key: &str) -> Option<ConfigUse> {
-        let all = || self.values.get(key).into_iter().flat_map(VecMap::values).map(|it| &it.status);
-        let opened = || all().filter(|it| it.standing != ValueStanding::Opening);
+        let is_reported = |value: &&OpenValue| {
+            value.status.standing != ValueStanding::Opening
+                && (value.is_lasting || value.status.refused.is_some())
+        };
+        let values = Vec::from_iter(self.values.get(key)?.values().filter(is_reported));
+        let statuses = || values.iter().map(|value| &value.status);
+        let refusals = statuses().filter_map(|status| status.refused.clone());
+        let derived = BTreeSet::from_iter(values.iter().filter_map(|value| value.derived.clone()));
         Some(ConfigUse {
-            revision: opened().map(|it| it.revision).min()?,
-            refused: opened().filter_map(|it| it.refused.clone()).max_by_key(|it| it.revision),
+            revision: statuses().map(|status| status.revision).min()?,
+            refused: refusals.max_by_key(|refusal| refusal.revision),
             is_blocked: self.blocking.contains_key(key),
-            unknown_fields: opened().find_map(|it| it.unknown_fields.clone()),
+            unknown_fields: statuses().find_map(|status| status.unknown_fields.clone()),
+            derived: Some(Vec::from_iter(derived)),
             ..ConfigUse::default()
         })
     }
@@ -144,34 +228,25 @@ impl ConfigTable {
     }
 }
 
-fn explain(key: &str, is_default: bool, refusal: &ConfigRefusal) -> String {
-    let key = key.escape_debug();
-    let lack = match is_default {
-        true => "has only its default",
-        false => "its earlier value is outdated, because another process has accepted a later one",
-    };
-    format!(
-        "this process refuses the configuration {key}, and {lack}: {}. Let this release read the \
-         stored value, as with `#[serde(default)]` on a new field, or store one that it accepts \
-         with `quorate config set {key}`",
-        refusal.reason
-    )
-}
-
 #[derive(Default)]
 pub(crate) struct OpenConfigs {
     pub(crate) table: watch::Sender<ConfigTable>,
+    /// Whether the process has passed a readiness probe.
     pub(crate) was_ready: AtomicBool,
+    /// When the process first had a session for its work.
+    pub(crate) offered_work: OnceLock<Instant>,
     pub(crate) read_saved: Option<SavedKeysReader>,
 }
 
 impl OpenConfigs {
-    /// Waits until work may use the values of `key`. Fails with the reason if one blocks it.
-    pub(super) async fn check_key(&self, key: &str) -> Result<(), String> {
-        let mut table = self.table.subscribe();
-        let table =
-            table.wait_for(|it| !it.unconfirmed.contains(key) || it.blocking.contains_key(key));
-        table.await.ok().and_then(|it| it.blocking.get(key).cloned()).map_or(Ok(()), Err)
+    fn is_starting(&self) -> bool {
+        let works = self.offered_work.get().is_some_and(|since| since.elapsed() > START_AFTER_WORK);
+        !works && !self.was_ready.load(Ordering::Relaxed)
+    }
+
+    /// Whether another configuration has waited for the group in vain, and still does.
+    pub(super) fn is_group_silent(&self) -> bool {
+        !self.table.borrow().provisional.is_empty()
     }
 }
 
@@ -179,15 +254,33 @@ impl OpenConfigs {
 pub(super) struct ConfigRow {
     pub(super) configs: Arc<OpenConfigs>,
     pub(super) allows_fallback: bool,
+    /// For a derived value, the name of its type.
+    pub(super) derived: Option<String>,
+    is_of_start: bool,
+    /// Whether supervised work opens the value, and may use it at once.
+    is_for_work: bool,
     key: String,
     id: u64,
 }
 
 impl ConfigRow {
-    pub(super) fn new(configs: Arc<OpenConfigs>, key: &str, allows_fallback: bool) -> Self {
-        let is_of_start = !configs.was_ready.load(Ordering::Relaxed);
-        let status = ValueStatus::default();
-        let value = OpenValue { status, source: None, allows_fallback, is_of_start, task: None };
+    pub(super) fn new(
+        configs: Arc<OpenConfigs>,
+        key: &str,
+        allows_fallback: bool,
+        is_for_work: bool,
+    ) -> Self {
+        let is_of_start = !is_for_work && configs.is_starting();
+        let value = OpenValue {
+            status: ValueStatus::default(),
+            source: None,
+            derived: None,
+            allows_fallback,
+            is_of_start,
+            guards_work: is_of_start,
+            is_lasting: is_of_start,
+            task: None,
+        };
         let mut id = 0;
         configs.table.send_modify(|table| {
             table.last_id += 1;
@@ -195,39 +288,127 @@ impl ConfigRow {
             table.values.entry(key.to_owned()).or_default().insert(id, value);
             table.note_change(key);
         });
-        Self { configs, allows_fallback, key: key.to_owned(), id }
+        let key = key.to_owned();
+        Self { configs, allows_fallback, derived: None, is_of_start, is_for_work, key, id }
     }
 
-    pub(super) fn for_derived(&self) -> Self {
-        let row = Self::new(Arc::clone(&self.configs), &self.key, self.allows_fallback);
-        row.edit_values(|all| all.get_mut(&row.id).map(|it| it.source = Some(self.id)));
+    pub(super) fn for_derived(&self, type_name: &str) -> Self {
+        let configs = Arc::clone(&self.configs);
+        let mut row = Self::new(configs, &self.key, self.allows_fallback, is_in_work());
+        row.derived = Some(without_modules(type_name));
+        row.edit(|value| {
+            value.source = Some(self.id);
+            value.derived.clone_from(&row.derived);
+        });
         row
     }
 
     pub(super) fn publish(&self, status: ValueStatus) {
-        self.edit_values(|all| {
-            let value = all.get_mut(&self.id)?;
+        let mut is_corrected = false;
+        self.edit(|value| {
+            is_corrected = value.status.refused.is_some() && status.refused.is_none();
             value.status = status;
-            let is_fit = value.is_fit();
-            value.task.take_if(|_| is_fit)
+            if !value.is_of_start && value.is_confirmed_and_fit() {
+                value.guards_work = false;
+            }
+            if value.stays_open() { None } else { value.task.take() }
         });
+        if is_corrected {
+            self.configs.table.send_modify(|table| table.corrections += 1);
+        }
     }
 
-    /// Keeps `task` running until the value is confirmed and blocks nothing. One value of a key is
-    /// enough for that.
-    pub(super) fn keep_open(&self, task: &Arc<Task>) {
+    /// Decides whether the application gets the value that `task` keeps current. During the start
+    /// it always does.
+    pub(super) async fn admit(&self, task: &Arc<Task>) -> Result<()> {
+        if self.is_of_start {
+            self.keep_open(task);
+            return Ok(());
+        }
+        let is_decided = |value: &OpenValue| match value.status.standing {
+            _ if value.unfitness().is_some() => true,
+            ValueStanding::Provisional
+                if value.allows_fallback && value.status.refused.is_some() =>
+            {
+                true
+            }
+            ValueStanding::Provisional => !self.is_for_work,
+            ValueStanding::Opening | ValueStanding::Earlier => false,
+            ValueStanding::Outdated | ValueStanding::Confirmed => true,
+        };
+        let mut table = self.configs.table.subscribe();
+        _ = table.wait_for(|table| self.value_in(table).is_none_or(is_decided)).await;
+        let mut refusal = None;
+        let mut guards_work = false;
+        self.edit(|value| {
+            refusal = value.explain_unfitness(&self.key);
+            guards_work = refusal.is_none() && !value.is_confirmed_and_fit();
+            value.guards_work = guards_work;
+        });
+        if !guards_work {
+            self.keep_open(task);
+        }
+        match refusal {
+            Some(detail) => Err(Reason::ValueRefused { detail }.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Keeps `task` running while the value has to stay open, unless a similar value does so.
+    fn keep_open(&self, task: &Arc<Task>) {
+        let is_similar = |other: &OpenValue| {
+            other.is_of_start == self.is_of_start
+                && other.allows_fallback == self.allows_fallback
+                && other.derived == self.derived
+        };
         self.edit_values(|all| {
-            let is_first = all.values().all(|it| it.task.is_none());
-            let value = all.get_mut(&self.id).filter(|it| is_first && !it.allows_fallback)?;
-            let is_fit = value.is_fit();
-            value.task = (!is_fit).then(|| Arc::clone(task));
-            Some(())
+            let is_first = !all.values().any(|other| other.task.is_some() && is_similar(other));
+            if let Some(value) = all.get_mut(&self.id)
+                && is_first
+                && value.stays_open()
+            {
+                value.task = Some(Arc::clone(task));
+            }
         });
     }
 
-    /// Returns `true` once for each key.
-    pub(super) fn may_log_default(&self) -> bool {
-        self.configs.table.send_if_modified(|it| it.has_logged_default.insert(self.key.clone()))
+    /// The standing of another open value that has the same earlier value, for the same reason.
+    pub(super) fn known_standing(&self, own: &ValueStatus) -> Option<ValueStanding> {
+        let table = self.configs.table.borrow();
+        let same = table.values.get(&self.key)?.values().filter(|other| {
+            !other.allows_fallback
+                && other.derived == self.derived
+                && other.status.revision == own.revision
+                && other.status.refused == own.refused
+        });
+        let mut standings = same.map(|other| other.status.standing);
+        standings
+            .find(|standing| matches!(standing, ValueStanding::Outdated | ValueStanding::Confirmed))
+    }
+
+    pub(super) async fn report_if_lasting(&self, client: &Client) -> Infallible {
+        if !self.is_of_start {
+            client.sleep(REPORT_AFTER).await;
+            self.edit(|value| value.is_lasting = true);
+        }
+        pending().await
+    }
+
+    /// Returns `true` once for each key, `subject` and `revision`. A handler may open the key for
+    /// each request.
+    pub(super) fn may_log(&self, subject: &'static str, revision: Revision) -> bool {
+        self.configs.table.send_if_modified(|table| {
+            let logged = table.logged.entry(self.key.clone()).or_default();
+            logged.insert(subject, revision) != Some(revision)
+        })
+    }
+
+    fn value_in<'a>(&self, table: &'a ConfigTable) -> Option<&'a OpenValue> {
+        table.values.get(&self.key)?.get(&self.id)
+    }
+
+    fn edit<R>(&self, edit: impl FnOnce(&mut OpenValue) -> R) {
+        self.edit_values(|all| all.get_mut(&self.id).map(edit));
     }
 
     /// The result of `edit` is dropped after the lock, because the end of a task removes its row.
@@ -245,4 +426,14 @@ impl Drop for ConfigRow {
     fn drop(&mut self) {
         self.edit_values(|all| all.remove(&self.id));
     }
+}
+
+pub(super) fn is_in_work() -> bool {
+    IN_WORK.try_with(|_| ()).is_ok()
+}
+
+/// The module of a type can differ between releases, and between versions of Rust.
+fn without_modules(type_name: &str) -> String {
+    let words = type_name.split_inclusive(['<', '(', '[', '&', ' ']);
+    words.filter_map(|word| word.rsplit("::").next()).collect()
 }

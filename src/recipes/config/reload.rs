@@ -1,6 +1,6 @@
 //! Stores the default of a configuration, finds its first value, and keeps the value current.
 
-use super::history::ValueHistory;
+use super::history::{EarlierValue, ValueHistory};
 use super::local::{ValueOrigin, ValueUpdater};
 use super::open_configs::SavedKeys;
 use super::rules::{Decoded, ValueRules, guarded};
@@ -23,6 +23,20 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(2);
 /// The timeout of a read of the member's copy, and the pause before the next one.
 const COPY_TIME: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long opening waits for the group, and then for the first read of the member's copy.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    group: Duration,
+    member: Duration,
+}
+
+impl Patience {
+    pub(super) const USUAL: Self = Self { group: OUTAGE_AFTER, member: COPY_TIME };
+    /// A service opens its configurations one after the other, so the usual waits would add up.
+    pub(super) const IN_KNOWN_OUTAGE: Self =
+        Self { group: Duration::from_millis(50), member: Duration::from_millis(50) };
+}
 
 /// What opening does if the group does not answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,33 +129,44 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
     }
 
     /// Completes when `in_outage` allows the configuration to open with its present value.
-    pub(super) async fn open_without_group(&self, updater: &ValueUpdater<T>, in_outage: InOutage) {
+    pub(super) async fn open_without_group(
+        &self,
+        updater: &ValueUpdater<T>,
+        in_outage: InOutage,
+        patience: Patience,
+    ) {
         if in_outage == InOutage::Fail {
             return pending().await;
         }
-        self.client.sleep(OUTAGE_AFTER).await;
+        self.client.sleep(patience.group).await;
         if in_outage == InOutage::TakeCopyOrDefault {
             // A store that does not answer must not delay the default.
             return select_biased! {
-                _ = self.take_copy(updater).fuse() => {}
+                _ = self.take_copy(updater, patience.member).fuse() => {}
                 () = self.client.sleep(COPY_TIME + COPY_TIME / 10).fuse() => {}
             };
         }
+        let mut timeout = patience.member;
         while self.client.ended().is_none() {
-            if self.take_copy(updater).await {
+            if self.take_copy(updater, timeout).await {
                 return;
             }
-            self.client.sleep(COPY_TIME).await;
+            self.client.sleep(timeout).await;
+            timeout = COPY_TIME;
         }
         pending().await
     }
 
     /// Takes the value from the member's copy or the anchor's backup, whichever is newer. Returns
     /// whether the configuration can open. With an answer of the anchor it always can.
-    fn take_copy<'a>(&'a self, updater: &'a ValueUpdater<T>) -> BoxFuture<'a, bool> {
-        let of_member = async {
+    fn take_copy<'a>(
+        &'a self,
+        updater: &'a ValueUpdater<T>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, bool> {
+        let of_member = async move {
             let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
-            let Ok(Some(entry)) = read.timeout(COPY_TIME).await else { return false };
+            let Ok(Some(entry)) = read.timeout(timeout).await else { return false };
             self.take_entry(&entry, None, updater).await
         };
         join(of_member, self.take_backup(updater))
@@ -204,13 +229,15 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             Err(_) => return false,
         };
         let mut has_value = false;
-        if let Some(earlier) = saved.and_then(|it| self.history.newest_in(it, entry))
+        if let Some(copy) = saved.and_then(|it| self.history.newest_in(it, entry))
+            && let earlier = earlier_entry(entry, &copy)
             && let Ok(Ok(decoded)) = self.decode_in_background(&earlier).await
         {
             has_value = true;
             if earlier.mod_revision > updater.revision() {
                 self.put_into_effect(&earlier, decoded, known_at, updater);
             }
+            updater.set_may_lack_later(copy.may_lack_later);
         }
         if !updater.has_refused(entry.mod_revision) {
             updater.report_refusal(error, entry.mod_revision, known_at);
@@ -229,7 +256,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             Some(opened) => Ok(opened),
             None => select_biased! {
                 opened = self.read_group(updater, InOutage::TakeCopy).fuse() => opened,
-                never = self.open_without_group(updater, InOutage::TakeCopy).then(|()| pending()) => never,
+                never = self.open_without_group(updater, InOutage::TakeCopy, Patience::USUAL).then(|()| pending()) => never,
             },
         };
         let (range, seen) = match opened {
@@ -237,7 +264,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             Err(error) => return error,
         };
         updater.set_provisional(false);
-        let check = updater.check_earlier_value(&self.history, false);
+        let check = updater.check_earlier_value(&self.history);
         select_biased! {
             error = self.keep_current(range, seen, updater).fuse() => error,
             never = check.fuse() => match never {},
@@ -262,12 +289,16 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             return Ok(());
         };
         let accept = |stored: &[u8]| self.rules.decode_stored(stored);
-        if let Some(good) = self.history.newest_before(entry, accept).await? {
+        // Without an earlier value the process may still have a copy from the outage, of any age.
+        let mut may_lack_later = true;
+        if let Some(good) = self.history.newest_before(entry, accept).await?
+            && good.revision >= updater.revision()
+        {
+            may_lack_later = good.may_lack_later;
             self.history.remember(good.revision, entry.create_revision, &good.stored);
-            let earlier =
-                KeyValue { mod_revision: good.revision, value: good.stored, ..entry.clone() };
-            self.put_into_effect(&earlier, good.value, read_at, updater);
+            self.put_into_effect(&earlier_entry(entry, &good), good.value, read_at, updater);
         }
+        updater.set_may_lack_later(may_lack_later);
         updater.report_refusal(error, entry.mod_revision, read_at);
         Ok(())
     }
@@ -284,7 +315,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         };
         if let Some(row) = &updater.row
             && parts(stored) != parts(&self.default)
-            && row.may_log_default()
+            && row.may_log("default", 0.into())
         {
             let key = &self.rules.key;
             tracing::info!(
@@ -303,30 +334,54 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         updater: &ValueUpdater<T>,
     ) -> Error {
         loop {
-            let (entry, known_at) = match range.next().await {
-                Ok(RangeUpdate::Reread(mut entries, read_at)) => (entries.pop(), read_at),
-                Ok(RangeUpdate::Changes(mut changes)) => match changes.events.pop() {
-                    Some(Event::Put { kv, .. }) => (Some(kv), changes.revision),
-                    Some(Event::Delete { .. }) => (None, changes.revision),
-                    None => continue,
-                },
+            // `None` stands for a deletion.
+            let (writes, known_at) = match range.next().await {
+                Ok(RangeUpdate::Reread(mut entries, read_at)) => (vec![entries.pop()], read_at),
+                Ok(RangeUpdate::Changes(changes)) => {
+                    (Vec::from_iter(changes.events.into_iter().map(entry_of)), changes.revision)
+                }
                 Err(error) => return error,
             };
+            let Some(last) = writes.last() else { continue };
             // A read after a compaction can return the same value again, whose refusal must not count twice.
-            let written = entry.as_ref().map(|entry| entry.mod_revision);
+            let written = last.as_ref().map(|entry| entry.mod_revision);
             if std::mem::replace(&mut seen, written) == written && updater.is_refusing() {
                 continue;
             }
-            let Some(entry) = entry else {
-                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
-                continue;
-            };
-            match self.decode_in_background(&entry).await {
-                Ok(Ok(value)) => self.adopt(&entry, value, known_at, updater),
-                Ok(Err(refusal)) => updater.report_refusal(refusal, entry.mod_revision, known_at),
-                Err(closed) => return closed,
+            if let Err(closed) = self.take_newest_good(writes, known_at, updater).await {
+                return closed;
             }
         }
+    }
+
+    /// A good value and a mistake can arrive together. The mistake must not hide the good value.
+    async fn take_newest_good(
+        &self,
+        writes: Vec<Option<KeyValue>>,
+        known_at: Revision,
+        updater: &ValueUpdater<T>,
+    ) -> Result<()> {
+        let mut refused = Vec::new();
+        for write in writes.into_iter().rev() {
+            let Some(entry) = write else {
+                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
+                break;
+            };
+            match self.decode_in_background(&entry).await? {
+                Ok(value) => {
+                    self.adopt(&entry, value, known_at, updater);
+                    break;
+                }
+                Err(refusal) => refused.push((entry, refusal)),
+            }
+        }
+        for (entry, _) in refused.iter().rev() {
+            self.history.note_seen(entry, false);
+        }
+        if let Some((newest, refusal)) = refused.into_iter().next() {
+            updater.report_refusal(refusal, newest.mod_revision, known_at);
+        }
+        Ok(())
     }
 
     /// Decodes and checks a value. The outer error means that the client has ended.
@@ -351,6 +406,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
     ) {
         // The application may ask for the history as soon as it sees the value, so this comes first.
         self.history.remember(entry.mod_revision, entry.create_revision, &entry.value);
+        self.history.note_seen(entry, true);
         self.put_into_effect(entry, value, known_at, updater);
     }
 
@@ -365,9 +421,22 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         origin.unknown_fields.clone_from(&unknown);
         if updater.take_effect(Arc::new(value), origin)
             && let Some(fields) = unknown
+            && updater.may_log("unknown fields", entry.mod_revision)
         {
             let key = &self.rules.key;
             tracing::warn!(key, fields, "a configuration has unknown fields, which have no effect");
         }
     }
+}
+
+fn entry_of(event: Event) -> Option<KeyValue> {
+    match event {
+        Event::Put { kv, .. } => Some(kv),
+        Event::Delete { .. } => None,
+    }
+}
+
+/// `entry` as it was with an earlier value.
+fn earlier_entry<T>(entry: &KeyValue, earlier: &EarlierValue<T>) -> KeyValue {
+    KeyValue { mod_revision: earlier.revision, value: earlier.stored.clone(), ..entry.clone() }
 }

@@ -23,10 +23,13 @@ pub struct ConfigUse {
     pub revision: Revision,
     /// A later value that the process refuses.
     pub refused: Option<ConfigRefusal>,
-    /// Whether that refusal keeps the process from being ready, and from starting work.
+    /// Whether that refusal keeps the process from working, and from becoming ready.
     pub is_blocked: bool,
     /// The fields of the value in use that have no effect, because the type lacks them.
     pub unknown_fields: Option<String>,
+    /// The types of the process's [derived values](super::Config::map), without their modules.
+    /// `None` if the process has version 0.1.4.
+    pub derived: Option<Vec<String>>,
 }
 
 /// A stored value that a process refuses.
@@ -50,7 +53,8 @@ impl ConfigUse {
 impl Client {
     /// Lists the processes that have opened this key with `App::config`, in the order of their
     /// names. A process is missing while it has no session, if it has version 0.1.3, and if it
-    /// [may not write](crate::_docs::configuration#permissions) its report.
+    /// [may not write](crate::_docs::configuration#permissions) its report. After its start, a
+    /// process reports a key only if it keeps that open for a second, or refuses its value.
     ///
     /// # Errors
     ///

@@ -1,0 +1,65 @@
+//! Shows whether the history of a configuration has a gap.
+//!
+//! ```text
+//! quorate/config/api%2Flimits/seen = {"created":41,"first":41,"first_version":1,…}
+//! ```
+//!
+//! A value gets no copy if an operator replaces it while no process runs. After a compaction or a
+//! recovery, only the version of the key shows that there was such a write. It may have turned a
+//! switch off, so a service must not start work with a copy from before it.
+
+use crate::types::{KeyValue, Revision};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Consecutive writes of a key. Processes have accepted the first one, and have accepted or refused
+/// each further one.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SeenWrites {
+    created: Revision,
+    first: Revision,
+    first_version: u64,
+    pub(super) last: Revision,
+    last_version: u64,
+}
+
+impl SeenWrites {
+    pub(super) fn of(entry: &KeyValue) -> Self {
+        Self {
+            created: entry.create_revision,
+            first: entry.mod_revision,
+            first_version: entry.version,
+            last: entry.mod_revision,
+            last_version: entry.version,
+        }
+    }
+
+    /// Both series as one. `None` if a write lies between them.
+    pub(super) fn joined(self, later: Self) -> Option<Self> {
+        if self.created != later.created
+            || later.first_version > self.last_version.saturating_add(1)
+        {
+            return None;
+        }
+        Some(Self { last: later.last, last_version: later.last_version, ..self })
+    }
+
+    /// Whether a write may lie between the copy `earlier` and the write `refused` that no process
+    /// has seen.
+    pub(super) fn has_gap(
+        &self,
+        copies: &BTreeSet<Revision>,
+        earlier: Revision,
+        refused: &KeyValue,
+    ) -> bool {
+        if self.created != refused.create_revision {
+            return false;
+        }
+        let begins_later = copies.iter().any(|copy| earlier < *copy && *copy <= self.first);
+        // A tool or an older version adds copies, and leaves this record as it is.
+        let added =
+            copies.iter().filter(|copy| self.last < **copy && **copy < refused.mod_revision);
+        let seen = self.last_version.saturating_add(added.count() as u64);
+        begins_later || refused.version.saturating_sub(seen) > 1
+    }
+}

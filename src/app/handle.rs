@@ -433,6 +433,14 @@ impl App {
         self.0.participant.borrow().as_deref().map(read)
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn with_replica<T>(&self, read: impl FnOnce(&crate::Replica) -> T) -> Option<T> {
+        match self.0.participant.borrow().as_deref()? {
+            Participant::Replica(replica) => Some(read(replica)),
+            _ => None,
+        }
+    }
+
     async fn when_started<T>(&self, read: fn(&Participant) -> T) -> T {
         let mut participant = self.0.participant.subscribe();
         loop {

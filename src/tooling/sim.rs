@@ -8,10 +8,12 @@
 //! and simulations share one build.
 
 use crate::api::{Command, Proposal, RequestOrigin};
+use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::Result;
 pub use crate::fault::{Bug, Point};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
+use crate::node::{Replica, StartMode};
 use crate::types::TxnOp;
 use crate::world::network::INSTALLED;
 pub use crate::world::network::{Io, Port, World};
@@ -70,4 +72,14 @@ pub async fn write_with_id(client: &Client, id: u64, sequence: u64) -> Result<()
     let proposal = Proposal { origin: Some(origin), command: Command::Txn(TxnOp::default()) };
     let outcomes = client.sender().propose_all(vec![proposal.into()], None).await?;
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
+}
+
+/// The builder of a service that runs on `replica`.
+pub fn service_of(replica: Replica) -> AppBuilder {
+    AppBuilder::new(StartMode::TestReplica(Box::pin(std::future::ready(Ok(replica)))))
+}
+
+/// Reads from the replica of a service. `None` from its shutdown on.
+pub fn with_replica<T>(app: &App, read: impl FnOnce(&Replica) -> T) -> Option<T> {
+    app.with_replica(read)
 }

@@ -17,6 +17,7 @@ mod lasting;
 mod operator;
 mod process;
 mod saves;
+mod settings;
 mod store;
 mod traps;
 

@@ -54,7 +54,7 @@ pub fn run(seed: u64) -> Report {
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "lasting") {
         return crate::replicas::anchored::run_lasting(seed, root.path(), &book);
     }
-    if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "anchor") {
+    if std::env::var("SCENARIO").is_ok_and(|name| matches!(name.trim(), "anchor" | "settings")) {
         return crate::replicas::anchored::run(seed, root.path(), &book);
     }
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "replicas") {

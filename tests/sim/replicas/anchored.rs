@@ -21,6 +21,7 @@ use quorate::KeyRange;
 use quorate::anchor::AnchorSlot;
 use quorate::sim::Point;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -72,6 +73,10 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
         done: Arc::default(),
         is_outsider: false,
         is_tool: false,
+        has_settings: matches!(
+            std::env::var("SCENARIO").unwrap_or_default().trim(),
+            "settings" | "slow"
+        ),
     });
     plot(&mut run);
     run.await_healing();
@@ -84,6 +89,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
     let done = done.lock().unwrap();
     counts.insert("saved writes".to_owned(), done.saved.len() as u64);
     counts.insert("slots".to_owned(), done.slots.len() as u64);
+    counts.insert("refused settings".to_owned(), done.refused_settings.load(Ordering::Relaxed));
     run.report(seed, name.to_owned(), counts)
 }
 

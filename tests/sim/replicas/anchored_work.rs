@@ -1,13 +1,16 @@
 //! The application in a replica with an anchor. It holds a lock, runs a job, and saves writes.
 
 use super::process::{Ack, HEARTBEAT, Process};
+use super::settings::Settings;
 use super::store::{Store, StoreClient};
 use crate::history::Moment;
 use crate::net::HostId;
+use futures::future::OptionFuture;
 use quorate::recipes::Schedule;
 use quorate::{Autopilot, Client, Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
@@ -29,6 +32,8 @@ pub struct AnchoredWork {
     pub is_outsider: bool,
     /// Whether the process is an operator's tool, and no replica.
     pub is_tool: bool,
+    /// Whether the replicas also run a service with [`Settings`].
+    pub has_settings: bool,
 }
 
 #[derive(Default)]
@@ -44,6 +49,7 @@ pub struct Done {
     pub is_wiped: bool,
     /// Jobs go on unsaved while the data is too large.
     pub may_repeat_slots: bool,
+    pub refused_settings: Arc<AtomicU64>,
 }
 
 impl AnchoredWork {
@@ -59,7 +65,16 @@ impl AnchoredWork {
             Err(error) => return process.seen.lock().unwrap().ended = Some(Err(error)),
         };
         let client = replica.client();
-        process.seen.lock().unwrap().replica = Some(replica);
+        let mut settings = None;
+        if self.has_settings && !self.is_outsider {
+            let service = quorate::sim::service_of(replica).address(format!("h{}", process.host));
+            let app = service.start().await.unwrap();
+            process.seen.lock().unwrap().app = Some(app.clone());
+            let refusals = Arc::clone(&self.done.lock().unwrap().refused_settings);
+            settings = Some(Settings { app, process: process.clone(), refusals }.run());
+        } else {
+            process.seen.lock().unwrap().replica = Some(replica);
+        }
         if self.is_outsider {
             return repeat(4, || process.write(&client)).await;
         }
@@ -68,6 +83,7 @@ impl AnchoredWork {
             repeat(15, || self.save(&process, &client)),
             repeat(1, || self.hold(&process, &client)),
             repeat(1, || self.run_job(&process, &client)),
+            OptionFuture::from(settings),
         );
     }
 

@@ -68,7 +68,11 @@ pub struct Fleet {
 impl Pod {
     fn with<T>(&self, look: impl FnOnce(&Replica) -> T) -> Option<T> {
         let _context = self.host.runtime.as_ref()?.enter();
-        self.seen.lock().unwrap().replica.as_ref().map(look)
+        let seen = self.seen.lock().unwrap();
+        match &seen.app {
+            Some(app) => quorate::sim::with_replica(app, look),
+            None => seen.replica.as_ref().map(look),
+        }
     }
 
     /// The status after the latest write, if that write began at `since` or later.
@@ -233,11 +237,17 @@ impl Fleet {
     pub fn shut_down(&mut self, host: HostId) {
         self.book.say(|| format!("h{host} shuts down"));
         let pod = self.pod(host);
-        let (replica, seen) = (pod.seen.lock().unwrap().replica.take(), Arc::clone(&pod.seen));
-        let Some((replica, runtime)) = replica.zip(pod.host.runtime.as_ref()) else {
+        let seen = Arc::clone(&pod.seen);
+        let replica = seen.lock().unwrap().replica.take();
+        let app = seen.lock().unwrap().app.take();
+        let shutdown = match app {
+            Some(app) => Some(async move { app.shutdown().await }.boxed()),
+            None => replica.map(|replica| replica.shutdown().boxed()),
+        };
+        let Some((shutdown, runtime)) = shutdown.zip(pod.host.runtime.as_ref()) else {
             return self.remove(host, End::Kill);
         };
-        runtime.spawn(replica.shutdown().map(move |it| seen.lock().unwrap().ended = Some(it)));
+        runtime.spawn(shutdown.map(move |it| seen.lock().unwrap().ended = Some(it)));
         pod.is_leaving = true;
         self.lost_folders += 1;
     }

@@ -5,7 +5,7 @@ use crate::book::Book;
 use crate::dice::Dice;
 use crate::history::Moment;
 use crate::net::HostId;
-use quorate::{Autopilot, Client, Error, Node, Replica, Status};
+use quorate::{App, Autopilot, Client, Error, Node, Replica, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -49,6 +49,8 @@ pub struct Shared {
 #[derive(Default)]
 pub struct Seen {
     pub replica: Option<Replica>,
+    /// Set in place of `replica` if a service owns the replica.
+    pub app: Option<App>,
     /// The result of a start that has failed, or of a shutdown.
     pub ended: Option<Result<(), Error>>,
     /// The start of the latest acknowledged write, and the status after it.

@@ -269,6 +269,7 @@ impl<T> Config<T> {
             updater.take_effect(Arc::new(value), origin);
         }
         self.local.has_written.store(true, Ordering::Relaxed);
+        self.history.note_own_write(revision).await;
         self.history.copy_now().await;
         self.local.client.saved(revision).report_not_saved().await?;
         Ok(revision)

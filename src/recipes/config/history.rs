@@ -133,11 +133,15 @@ impl ValueHistory {
     /// Notes that this process has judged a write. A good one has to be [remembered](Self::remember)
     /// before.
     pub(super) fn note_seen(&self, entry: &KeyValue, is_good: bool) {
-        if self.kept == 0 || !self.is_of_service {
+        if !self.records_seen() {
             return;
         }
         let write = SeenWrites::of(entry);
         let mut seen = self.seen.lock().ignore_poison();
+        // The watch reports a write of this process after that was noted.
+        if seen.is_some_and(|before| before.last >= write.last) {
+            return;
+        }
         *seen = match seen.and_then(|before| before.joined(write)) {
             None if is_good => Some(write),
             joined => joined,
@@ -145,11 +149,27 @@ impl ValueHistory {
         self.accepted.notify_one();
     }
 
+    /// Notes a write before the watch reports it, so that one save has the value and its history.
+    pub(super) async fn note_own_write(&self, revision: Revision) {
+        if self.records_seen()
+            && let Ok(Some(entry)) = self.client.get(&self.key).await
+            && entry.mod_revision == revision
+        {
+            self.note_seen(&entry, true);
+        }
+    }
+
+    fn records_seen(&self) -> bool {
+        self.kept > 0 && self.is_of_service
+    }
+
     /// Writes the missing copies without a delay. After a failure they are left to `copy_in_background`.
     pub(super) async fn copy_now(&self) {
+        let seen = *self.seen.lock().ignore_poison();
         let values = self.uncopied.lock().ignore_poison().clone();
         if self.copy_missing(&values).await.is_ok() {
             self.settle(&values);
+            _ = self.record_seen(seen).await;
         }
     }
 

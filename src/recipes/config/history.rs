@@ -130,8 +130,8 @@ impl ValueHistory {
         self.accepted.notify_one();
     }
 
-    /// Notes that this process has judged a write. A good one has to be [remembered](Self::remember)
-    /// before.
+    /// Notes that this process has accepted or refused a write. Call `remember` for a good one
+    /// before this.
     pub(super) fn note_seen(&self, entry: &KeyValue, is_good: bool) {
         if !self.records_seen() {
             return;

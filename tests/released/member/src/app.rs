@@ -33,7 +33,7 @@ pub(crate) async fn run(shared: &Path, name: &str) -> Result<(), Box<dyn Error>>
         while app.readiness().is_err() {
             sleep(Duration::from_millis(20)).await;
         }
-        // From 0.1.4 on, the probe also passes while the replicas wait for their first permit.
+        // In 0.1.4 the probe passes before the first permit, and requests do not wait for that.
         app.ready().await.map_err(|error| error.to_string())?;
         serve(app.client(), name).await.map_err(|error| error.to_string())
     });

@@ -80,6 +80,8 @@ use tokio::time::timeout;
 
 /// The maximum number of concurrent long reads (reads of ranges or of many keys). Each of them occupies a thread.
 const LONG_READS_MAX: usize = 8;
+/// How long the other founders of `form` leave the first election to the first founder.
+const HEAD_START: Duration = Duration::from_secs(5);
 
 /// A running member. Dropping it ends its tasks.
 #[derive(Debug)]
@@ -156,6 +158,8 @@ impl RaftMember {
             log.measure_with(state.meters.clone());
             let level = GroupLevel::new(Arc::clone(&state), level);
             let last = log.ends().1.map(|last| last.index);
+            bootstrap.store_first_entry(&log).await?;
+            let awaits_first_founder = bootstrap.is_later_founder() && log.vote().is_none();
             let refusals = Refusals::default();
             let rate_limiter = RateLimiter::new(snapshot_rate);
             let source =
@@ -219,7 +223,15 @@ impl RaftMember {
                 calls::shutdown(&local.raft).await;
                 return Err(error);
             }
-            local.raft.runtime_config().elect(true);
+            let mut tasks = Tasks::default();
+            if awaits_first_founder {
+                // Replicas must elect long before they would give the founding up.
+                let head_start =
+                    if local.roster.is_some() { timing.patience() } else { HEAD_START };
+                tasks.spawn(allow_elections_after(head_start, local.raft.clone()));
+            } else {
+                local.raft.runtime_config().elect(true);
+            }
             let context = Arc::new(MemberContext {
                 local: Arc::clone(&local),
                 renewals: Default::default(),
@@ -243,7 +255,6 @@ impl RaftMember {
                     profiles: Arc::clone(&profiles),
                 },
             });
-            let mut tasks = Tasks::default();
             let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
             let stopped = Box::new(move || local.stopped());
             let read_index_context = ReadIndexContext {
@@ -348,6 +359,21 @@ impl RaftMember {
             (self.log.clone(), Arc::clone(&self.context.state))
         })
     }
+}
+
+/// Lets a founder campaign once it has voted, or the first founder has missed its `head_start`.
+/// An earlier campaign could depose the first leader right after its election.
+async fn allow_elections_after(head_start: Duration, raft: Raft) {
+    let mut metrics = raft.server_metrics();
+    let has_voted = async {
+        while metrics.borrow_watched().vote.leader_id.term == 0 {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    _ = timeout(head_start, has_voted).await;
+    raft.runtime_config().elect(true);
 }
 
 /// Stops this member after its first fault, and publishes the fault.

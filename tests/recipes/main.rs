@@ -12,6 +12,7 @@ mod existing;
 mod failover;
 mod few_replicas;
 mod first_group;
+mod founding;
 mod group;
 mod jobs;
 mod kit;

@@ -13,10 +13,15 @@
 //! first founder again:             all answer with the record ─▶ the group is founded: initialize Raft
 //! ```
 //!
+//! The other founders write the first entry of the log themselves. So they know the voters, and can
+//! elect a leader if the first founder fails before it has sent that entry.
+//!
 //! A node that enters an existing group uses [`join`] instead.
 //!
 //! Invariants
-//! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
+//! - The record exists only if all founders have answered with the same list. A founder votes only
+//!   with the record on its disk, and never takes a second one. So only one record gets a majority.
+//! - The first entry follows from the record alone, and has the same log id on all founders.
 //! - A founder that holds a record never founds another group.
 //! - If two founders have different lists of founders, both fail, no matter which of them sends its request first.
 //! - Both also fail if they begin with different states, for example if only one has restored a backup. The log of the
@@ -32,20 +37,22 @@ pub(crate) use crate::mvcc::set_first_revision;
 
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
-use crate::erased::join_all;
+use crate::erased::{Gather, join_all};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
 use crate::poison::IgnorePoison;
-use crate::raft::Peer;
 use crate::raft::identity::{
     Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock,
 };
 use crate::raft::log::LogStore;
+use crate::raft::{Entry, EntryPayload, LogId, Membership, Peer, Vote};
 use crate::vec_map::VecMap;
 use crate::wire::RpcClient;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use openraft::storage::{IOFlushed, RaftLogStorage};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -269,10 +276,30 @@ impl BootstrapState {
     }
 
     /// Whether this member is the first founder, and so must initialize Raft. Call this only after this member's
-    /// bootstrap is complete, because Raft must not be initialized before all founders hold the record.
+    /// bootstrap is complete.
     pub(crate) fn initializes(&self) -> bool {
         let records = self.records();
         self.is_first(&records) && records.joined.is_none()
+    }
+
+    /// Whether this member is a founder, but not the first one.
+    pub(crate) fn is_later_founder(&self) -> bool {
+        !self.has_joined() && self.founding().is_some() && !self.initializes()
+    }
+
+    /// Gives the pristine log of a later founder the entry that openraft's `initialize` writes on
+    /// the first founder. Call this before Raft starts. A call of `initialize` on this member would
+    /// give the entry another log id, and begin a second election.
+    pub(crate) async fn store_first_entry(&self, log: &LogStore) -> Result<(), Fault> {
+        if !self.is_later_founder() || !log.is_pristine() {
+            return Ok(());
+        }
+        let founders: BTreeMap<u64, Peer> = self.members().gather();
+        let id = LogId::new(Vote::new(0, 1).leader_id, 0);
+        let entry = Entry::new(id, EntryPayload::Membership(Membership::from(founders)));
+        // A failed append makes the log fail, and `flush` returns that fault.
+        _ = log.clone().append([entry], IOFlushed::noop()).await;
+        log.flush().await
     }
 
     /// Whether this member is the first founder, which creates the record and initializes Raft. If a record exists, its

@@ -177,6 +177,10 @@ async fn campaign(local: &LocalMember, lost: Option<Vote>) -> Option<()> {
     let until = Instant::now() + local.timing.election_max();
     let turn = turn(local, lost.map(|vote| vote.leader_id.node_id))?;
     let mut vote = calls::current_vote(&local.raft).await.ok()?;
+    if vote.leader_id.term == 0 {
+        // The group is new, and its first founder begins the first election.
+        return None;
+    }
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
     // Keep checking after a leader is elected, because a second election may be needed. A voter whose pre-vote was

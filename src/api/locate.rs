@@ -103,7 +103,7 @@ pub(crate) struct ReplicaPresence {
     pub(crate) clock: u64,
     /// The revision of the restored backup in the replica's folder, or 0.
     pub(crate) restored: u64,
-    /// For how long the replica has been leaving the group.
+    /// For how long the replica has been leaving the group. Zero until its shutdown begins.
     pub(crate) leaving_for: Option<Duration>,
     /// For how long the replica has found no leader.
     pub(crate) leaderless_for: Duration,

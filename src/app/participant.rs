@@ -144,6 +144,12 @@ impl Participant {
         })
     }
 
+    pub(super) fn begin_drain(&self) {
+        if let Self::Replica(replica) = self {
+            replica.begin_drain();
+        }
+    }
+
     pub(super) fn shutdown(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             match self {

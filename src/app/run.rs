@@ -1,8 +1,9 @@
 //! Starts a service, and ends it in the same order on every path.
 //!
 //! ```text
-//! `stop`, a signal, or a failed member ─▶ asks the work to stop ─▶ drops it after `stop_within`
-//! `shutdown` ─▶ the same ─▶ ends the sessions ─▶ hands the vote over ─▶ returns the first error
+//! `stop`, a signal, or a failed member ─▶ offers the vote to other replicas
+//!     ─▶ asks the work to stop ─▶ drops it after `stop_within`
+//! `shutdown` ─▶ the same ─▶ ends the sessions ─▶ leaves the group ─▶ returns the first error
 //! ```
 //!
 //! `start` spawns these steps as a task. `run` polls them beside the application, so that dropping
@@ -198,6 +199,7 @@ fn serve<'a>(app: &'a App, stops: Vec<BoxFuture<'static, ()>>) -> BoxFuture<'a, 
             tracing::error!(error = with_causes(error), "all work stops: restart the process");
         }
         let saving = app.look(save_in_background).flatten();
+        app.look(Participant::begin_drain);
         let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
         let limit = app.0.settings.stop_within;
         if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {

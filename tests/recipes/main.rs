@@ -7,6 +7,7 @@ mod anchor;
 mod config;
 mod cron;
 mod discovery;
+mod draining;
 mod elections;
 mod existing;
 mod failover;

@@ -10,8 +10,8 @@ use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
 use crate::member::local_member::LocalMember;
 use crate::member::membership::changes::{self, follows, lag, metrics, settled};
-use crate::member::roster::Roster;
 use crate::member::roster::place::Place;
+use crate::member::roster::{Roster, is_draining};
 use crate::raft::Types;
 use crate::telemetry::meters::names::Count;
 use crate::types::{AutopilotStatus, GroupEvent};
@@ -37,9 +37,10 @@ pub(crate) fn manage_members(
         while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
             note_longest_session(&context, &roster);
             let metrics = metrics(&context.raft);
-            let situation = situation(&context, &roster, &metrics);
-            let is_busy =
-                situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
+            let situation = situation(&context, &roster, &metrics).for_changes();
+            let changes_soon =
+                |seat: &Seat| (seat.is_leaving() && !seat.is_draining()) || !seat.has_caught_up;
+            let is_busy = situation.seats.iter().any(changes_soon);
             let pause = if is_busy { timing.heartbeat / BUSY_PLANS } else { timing.heartbeat };
             let Some((step, why)) = situation.next_step() else {
                 failing.ends();
@@ -247,7 +248,9 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
         }
         roster.reports().clients.remove(&caller.process);
         roster.note_member(id, report);
-        return situation().instruct_member(id);
+        // A new member is not surplus beside members that drain, also before it has caught up.
+        let situation = if is_draining(report) { situation().for_changes() } else { situation() };
+        return situation.instruct_member(id);
     }
     if caller.faults().lacks_disk {
         roster.own().heard_no_copy = Some(Instant::now());
@@ -262,7 +265,16 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
         return Some(Instruction::Join);
     }
     let place = Place::of(Some(report));
-    let instruction = situation().instruct_client(&place, known_for);
+    let mut situation = situation();
+    if is_draining(report) {
+        if situation.has_staying_replica() {
+            // The voters that drain must not wait for this replica as their successor.
+            roster.reports().clients.remove(&caller.process);
+        }
+        // It takes only a free place. Otherwise all clients that drain would join.
+        situation = situation.without_drains();
+    }
+    let instruction = situation.instruct_client(&place, known_for);
     if instruction == Some(Instruction::Join) {
         roster.reports().invited.insert(caller.incarnation, (place, Instant::now()));
     }

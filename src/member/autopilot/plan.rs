@@ -14,6 +14,10 @@
 //! | a learner's zone has two voters fewer than another zone | exchanges it for a voter of that zone |
 //! | the same holds for hosts, and the zones stay as even | exchanges it for a voter of that host |
 //!
+//! A member that *drains* is leaving, but its process still needs the group. It gives up its vote
+//! like any leaving member, and stays a learner until its shutdown. While no other replica can take
+//! over, it counts as staying. So it gets a vote back if the other members shut down first.
+//!
 //! Invariants
 //! - Without an anchor, silence never lowers the number of voters. A silent voter may have a copy that the group will need.
 //! - Only a learner that answers and has caught up becomes a voter.
@@ -24,8 +28,8 @@
 
 use crate::api::locate::{Instruction, ReplicaFaults, ReplicaPresence};
 use crate::fault::{Bug, bug};
-use crate::member::roster::REPORT_HEARTBEATS;
 use crate::member::roster::place::{HOST, Place, ZONE};
+use crate::member::roster::{REPORT_HEARTBEATS, is_draining};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,6 +105,10 @@ impl Seat {
         self.report.as_ref().is_some_and(|report| report.leaving_for.is_some())
     }
 
+    pub(super) fn is_draining(&self) -> bool {
+        self.report.as_ref().is_some_and(is_draining)
+    }
+
     /// Whether the member is leaving and has used up three quarters of its time for that.
     fn must_leave_soon(&self) -> bool {
         let is_late =
@@ -110,6 +118,26 @@ impl Seat {
 }
 
 impl Situation {
+    /// Whether a replica that stays has a vote, or can get one now.
+    pub(super) fn has_staying_replica(&self) -> bool {
+        self.working_voters().any(|seat| seat.report.is_some()) || self.successor().is_some()
+    }
+
+    /// The same situation, in which the members that drain count as staying.
+    pub(super) fn without_drains(mut self) -> Self {
+        for report in self.seats.iter_mut().filter_map(|seat| seat.report.as_mut()) {
+            if is_draining(report) {
+                report.leaving_for = None;
+            }
+        }
+        self
+    }
+
+    /// The situation from which the next change follows.
+    pub(super) fn for_changes(self) -> Self {
+        if self.has_staying_replica() { self } else { self.without_drains() }
+    }
+
     /// The wanted numbers of voters and learners: the largest that a staying replica asks for. So a rolling update can
     /// raise or lower them.
     pub(super) fn wanted(&self) -> (usize, usize) {
@@ -217,7 +245,8 @@ impl Situation {
     }
 
     fn remove_learner(&self) -> Option<(Step, String)> {
-        if let Some(Seat { id, .. }) = self.learners().find(|seat| seat.is_leaving()) {
+        let shuts_down = |seat: &&Seat| seat.is_leaving() && !seat.is_draining();
+        if let Some(Seat { id, .. }) = self.learners().find(shuts_down) {
             return Some((Step::Remove(*id), format!("removes member {id}, which is leaving")));
         }
         // A learner without a report counts here, because a dead replica never reports to a new leader.
@@ -285,9 +314,14 @@ impl Situation {
             || self.seats.iter().any(|seat| {
                 !seat.is_voter && self.stays(seat, SILENT_HEARTBEATS) && self.may_vote(seat)
             });
+        // Without an anchor, two voters survive no crash. So a voter that drains keeps its vote if
+        // the others are a majority: its kill does no harm, and until then it helps.
+        let others_suffice = self.working_voters().count() * 2 > self.voters().count();
+        let keeps_draining = others_suffice && self.permit.is_none();
         let goes = |seat: &&Seat| {
             seat.id != self.leader
                 && seat.is_leaving()
+                && !(seat.is_draining() && keeps_draining)
                 && (!is_successor_near || seat.must_leave_soon())
         };
         let id = self.voters().find(goes)?.id;
@@ -416,7 +450,8 @@ impl Situation {
         }
         let is_needed = |learner: &Seat| {
             let answers = |it: &&Seat| !it.is_leaving() && it.silent_for <= learner.known_for;
-            self.voters().filter(answers).count() < self.wanted().0 && self.may_vote(learner)
+            let lacks_voters = self.voters().filter(answers).count() < self.wanted().0;
+            lacks_voters && !learner.is_leaving() && self.may_vote(learner)
         };
         let waits = self.is_changing || self.learners().any(|it| it.id == id && is_needed(it));
         (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)

@@ -32,6 +32,13 @@ const INVITED_HEARTBEATS: u32 = 25;
 pub(crate) const REMEMBERED_HEARTBEATS: u32 = 3 * SEARCH_HEARTBEATS;
 /// A crash, and the loss of a replica, count for this many heartbeats: ten minutes by default.
 const FAULT_HEARTBEATS: u32 = 3000;
+/// The least time that a replica reports from its shutdown on. Messages have no smaller unit.
+const LEAVING_MIN: Duration = Duration::from_millis(1);
+
+/// Whether the replica *drains*: it will leave, but still needs the group until its shutdown.
+pub(super) fn is_draining(report: &ReplicaPresence) -> bool {
+    report.leaving_for == Some(Duration::ZERO)
+}
 
 /// The options and the state of this replica, and the latest reports of the others.
 #[derive(Debug)]
@@ -65,6 +72,8 @@ pub(crate) struct OwnState {
     /// The revision of the restored backup in the data folder, or 0.
     pub(crate) restored: u64,
     pub(crate) leaving_since: Option<Instant>,
+    /// Set when the service has stopped its work. See [`is_draining`].
+    pub(crate) is_draining: bool,
     pub(crate) leaderless_since: Option<Instant>,
     /// Set while this replica reaches no majority of the voters: how many of the reached replicas have a copy.
     pub(crate) majority_lost: Option<u32>,
@@ -225,14 +234,16 @@ impl Roster {
         let (own, remembered) = (self.own(), self.heartbeats(REMEMBERED_HEARTBEATS));
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < remembered);
         let crashed_ago = own.found_crash.map(|at| at.elapsed());
+        let leaving_for = match own.leaving_since {
+            Some(_) if own.must_leave_now => Some(self.options.leave_within.max(LEAVING_MIN)),
+            Some(since) => Some(since.elapsed().max(LEAVING_MIN)),
+            None => own.is_draining.then_some(Duration::ZERO),
+        };
         ReplicaPresence {
             options: self.options.clone(),
             clock: wall_clock(),
             restored: own.restored,
-            leaving_for: own.leaving_since.map(|since| match own.must_leave_now {
-                true => self.options.leave_within,
-                false => since.elapsed(),
-            }),
+            leaving_for,
             leaderless_for: own.leaderless_since.map_or(Duration::ZERO, |since| since.elapsed()),
             sees_two_groups: is_recent(own.saw_two_groups),
             is_told_to_refound: is_recent(own.told_to_refound),
@@ -310,6 +321,13 @@ impl Roster {
         self.reported.notify_one();
     }
 
+    /// Tells the leader that this replica [drains](is_draining).
+    pub(crate) fn begin_drain(&self) {
+        self.own().is_draining = true;
+        self.reported.notify_one();
+        self.prompted.notify_one();
+    }
+
     /// Forgets the reports, after this replica's member has stopped. The ids in them may belong to another group.
     pub(crate) fn forget_reports(&self) {
         *self.reports() = Reports::default();
@@ -362,7 +380,8 @@ impl Roster {
     /// Records the report of a member.
     pub(crate) fn note_member(&self, id: u64, report: &ReplicaPresence) {
         let before = self.reports().members.insert(id, report.clone());
-        if before.is_none_or(|it| it.leaving_for.is_some() != report.leaving_for.is_some()) {
+        let phase = |report: &ReplicaPresence| report.leaving_for.map(|time| time.is_zero());
+        if before.is_none_or(|before| phase(&before) != phase(report)) {
             self.reported.notify_one();
         }
     }

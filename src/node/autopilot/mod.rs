@@ -95,6 +95,7 @@ struct ReplicaParts {
     patience: Duration,
     /// How long the destructor waits for the group to remove the member.
     drop_within: Duration,
+    is_folder_durable: bool,
     task: JoinSet<Result<()>>,
     runtime: PrivateRuntime,
 }
@@ -219,7 +220,8 @@ impl Replica {
         let client =
             Client::of_replica(service, clients.clone(), TIMEOUT, Some(Arc::new(diagnosis)));
         clients.set_group(0);
-        let drop_within = match autopilot.is_folder_durable {
+        let is_folder_durable = autopilot.is_folder_durable;
+        let drop_within = match is_folder_durable {
             true => Duration::ZERO,
             false => shared.roster.options.leave_within.min(DROP_WITHIN),
         };
@@ -232,6 +234,7 @@ impl Replica {
             clients,
             patience,
             drop_within,
+            is_folder_durable,
             task,
             runtime,
         })))
@@ -406,6 +409,14 @@ impl Replica {
             return restart(cause);
         }
         shared.rollout.probe().then(|| shared.awaited.get())
+    }
+
+    /// Offers the vote to the replicas that stay, because this process may be killed before its
+    /// shutdown. The client goes on. A replica with a durable folder returns, and keeps its vote.
+    pub(crate) fn begin_drain(&self) {
+        if !self.0.is_folder_durable {
+            self.0.shared.roster.begin_drain();
+        }
     }
 
     /// Whether a working group has served this replica at some time.

@@ -1,7 +1,7 @@
 //! Tests of the rules. A member is written as its role (`v` or `l`), its zone, and flags: `-` leaving, `!` leaving for
 //! long, `?` silent, `x` silent for an hour, `<` behind, `+` just known to the leader. The ids count from 1,
 //! and member 1 leads. A digit names the host. `c` has just crashed, `e` has crashed a minute
-//! earlier, and `s` lacks the store.
+//! earlier, `s` lacks the store, and `~` drains.
 
 use super::*;
 use crate::api::locate::{AnchorReport, ReplicaDetails, ReplicaOptions};
@@ -13,7 +13,7 @@ fn group(members: &str) -> Situation {
         let options =
             ReplicaOptions { voters: 3, learners: 1, zone, leave_within, ..Default::default() };
         let flag = |flag, time| text.contains(flag).then(|| seconds(time));
-        let leaving_for = flag('-', 0).or(flag('!', 15));
+        let leaving_for = flag('~', 0).or(flag('-', 1)).or(flag('!', 15));
         let host = text.matches(char::is_numeric).collect();
         let faults = ReplicaFaults {
             crashed_ago: flag('c', 1).or(flag('e', 60)),
@@ -40,6 +40,24 @@ fn group(members: &str) -> Situation {
         permit: members.starts_with("vAs").then(|| seconds(30)),
         permit_left: seconds(18),
         ..Default::default()
+    }
+}
+
+#[test]
+fn a_member_that_drains_gives_its_vote_only_to_a_replica_that_stays() {
+    let voters = |ids: &[u64]| Some(Step::SetVoters(ids.iter().copied().collect()));
+    for (members, expected) in [
+        ("vA vA vA~ lA", voters(&[1, 2, 4])),
+        ("vA vA vA lA~", None),
+        ("vA vA vA~", None),
+        ("vA vA~", voters(&[1])),
+        ("vA~ vA", Some(Step::HandOver(2))),
+        ("vA~ vA~ vA~ lA<", None),
+        ("vA- lA~", voters(&[1, 2])),
+        ("vA- lA~ lA<", voters(&[1, 2])),
+    ] {
+        let step = group(members).for_changes().next_step().map(|(step, _)| step);
+        assert_eq!(step, expected, "{members}");
     }
 }
 

@@ -182,7 +182,13 @@ impl Pilot {
         Box::pin(async move {
             let name = self.roster.name.clone();
             let (disposal, next) = match &why {
-                Departure::Removed => (Disposal::Delete, self.group()),
+                Departure::Removed => {
+                    // A leader of 0.1.4 removes a member that drains, and would do so after each
+                    // new join. So the replica joins as one that stays.
+                    let mut own = self.roster.own();
+                    own.is_draining &= own.leaving_since.is_some();
+                    (Disposal::Delete, own.group)
+                }
                 Departure::RemovedEarlier => (Disposal::Keep, None),
                 Departure::Foreign => (Disposal::KeepForeign, None),
                 Departure::Unfounded => {

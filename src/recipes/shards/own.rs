@@ -113,7 +113,7 @@ impl Shards {
         Self { label: label.to_owned(), ..self }
     }
 
-    /// Restarts failed work after a pause. Only a failure of all its shards then drains the process.
+    /// Restarts failed work after a pause. Only a failure of most of its shards then drains the process.
     pub(crate) fn restart_failed(self) -> Self {
         Self { restarts_failed: true, ..self }
     }
@@ -217,15 +217,17 @@ impl Shards {
                 let ((claimed, mut to_start), (has_ended, ended)) =
                     (mpsc::unbounded(), mpsc::unbounded());
                 let (assign, assigned) = watch::channel(BTreeSet::new());
+                let (pass_on, to_pass_on) = mpsc::unbounded();
                 let taking_part = self.take_part(
                     &session,
                     name,
                     draining,
                     assign,
+                    to_pass_on,
                     WorkChannels { claimed, ended },
                 );
                 let mut taking_part = session.run(taking_part.boxed()).boxed().fuse();
-                let failures = ShardFailures::new(assigned);
+                let failures = ShardFailures::new(self.count, assigned, pass_on);
                 let mut working = FuturesUnordered::new();
                 loop {
                     // The work comes last. If it is always ready, it uses up tokio's budget for this task, and the
@@ -310,6 +312,7 @@ impl Shards {
             }
             _ => {}
         }
+        failures.note_end(shard.index());
         claimed
     }
 
@@ -320,6 +323,7 @@ impl Shards {
         name: &str,
         draining: &Draining,
         assign: watch::Sender<BTreeSet<u32>>,
+        to_pass_on: mpsc::UnboundedReceiver<u32>,
         work: WorkChannels,
     ) -> Result<()> {
         let own = &select_biased! {
@@ -329,7 +333,7 @@ impl Shards {
         let assigned = assign.subscribe();
         let planning = async move {
             let follow = async {
-                Planner::new(&self.keys, self.count, self.settle_after, own)
+                Planner::new(&self.keys, self.count, self.settle_after, own, to_pass_on)
                     .await?
                     .follow(&assign)
                     .await

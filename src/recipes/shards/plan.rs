@@ -5,6 +5,7 @@
 //! | a process leaves | spreads its shards over the others, and remembers them as a *vacancy* |
 //! | a process joins, and the newest vacancy suits it | gives it exactly the shards of that vacancy |
 //! | no process has joined or left for a while | moves the fewest shards that make the shares follow the weights |
+//! | a shard keeps failing in a process | gives it to the next process, and then balances |
 //!
 //! So in a rolling update a shard moves from the old process to a stand-in, and from there to the new process. The
 //! stand-in has none of these shards left when it is replaced itself.
@@ -79,6 +80,18 @@ impl ShardPlan {
             remembered -= self.vacancies.remove(0).shards.len().max(1);
         }
         self
+    }
+
+    /// Gives those of `shards` that `process` has to the next live process, in a circle. They come
+    /// first in its share, so that `balance` takes other shards from it.
+    pub(super) fn pass_on(&mut self, process: u64, shards: &BTreeSet<u32>, live: &Weights) {
+        let others = self.shares.keys().filter(|id| **id != process && live.contains_key(id));
+        let Some(&next) = others.min_by_key(|id| id.wrapping_sub(process)) else { return };
+        let Some(own) = self.shares.get_mut(&process) else { return };
+        let (passed, kept): (Vec<u32>, _) =
+            own.shards.iter().partition(|shard| shards.contains(shard));
+        own.shards = kept;
+        self.share(next, live).shards.splice(..0, passed);
     }
 
     /// Gives each newcomer the shards of the newest vacancy. They come from `free`, or from their stand-ins.

@@ -16,7 +16,8 @@ use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{KeyRange, KeyValue, Op, Revision};
-use futures::{FutureExt, select_biased};
+use futures::channel::mpsc::UnboundedReceiver;
+use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -28,6 +29,8 @@ const TURN: Duration = Duration::from_millis(100);
 /// If processes keep joining and leaving, the planner balances after this many times `settle_after`. Otherwise one
 /// process in a crash loop would prevent the first plan.
 const SETTLE_TIMES_MAX: u32 = 5;
+/// One plan passes on all shards that are reported within this time.
+const PASSES_JOINED: Duration = Duration::from_secs(1);
 
 pub(super) struct Planner<'a> {
     keys: &'a ShardKeys,
@@ -46,6 +49,9 @@ pub(super) struct Planner<'a> {
     unsettled: (Instant, Instant),
     /// When the oldest process should next check the plan.
     due: Option<Instant>,
+    to_pass_on: UnboundedReceiver<u32>,
+    /// The shards from `to_pass_on` that no plan has passed on yet.
+    unwanted: BTreeSet<u32>,
 }
 
 impl<'a> Planner<'a> {
@@ -54,6 +60,7 @@ impl<'a> Planner<'a> {
         count: u32,
         settle_after: Duration,
         own: &'a SessionKey,
+        to_pass_on: UnboundedReceiver<u32>,
     ) -> Result<Self> {
         Ok(Self {
             keys,
@@ -67,6 +74,8 @@ impl<'a> Planner<'a> {
             has_seen_owner: false,
             unsettled: (Instant::now(), Instant::now()),
             due: None,
+            to_pass_on,
+            unwanted: BTreeSet::new(),
         })
     }
 
@@ -87,12 +96,12 @@ impl<'a> Planner<'a> {
             self.has_seen_owner |= self.plan.as_ref().is_some_and(has_owner);
             // If this process is not listed any more, the watch of its key ends this future.
             let Some(due) = self.due.filter(|_| self.live.contains_key(&id)) else {
-                self.copy.changed().await?;
+                self.changed().await?;
                 continue;
             };
             let delay = TURN * self.live.before(&id).count() as u32;
             select_biased! {
-                changed = self.copy.changed().fuse() => { changed?; continue }
+                changed = self.changed().fuse() => { changed?; continue }
                 () = client.sleep((due + delay).saturating_duration_since(Instant::now())).fuse() => {}
             }
             let is_settled = Instant::now() >= self.unsettled.1 + delay;
@@ -106,6 +115,18 @@ impl<'a> Planner<'a> {
                     client.sleep(pauses.next()).await;
                 }
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Waits for a change of the stored keys, or for a shard that should be passed on.
+    async fn changed(&mut self) -> Result<()> {
+        select_biased! {
+            changed = self.copy.changed().fuse() => changed,
+            shard = self.to_pass_on.select_next_some() => {
+                self.unwanted.insert(shard);
+                self.due.get_or_insert(Instant::now() + PASSES_JOINED);
+                Ok(())
             }
         }
     }
@@ -143,10 +164,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Writes the next plan if it differs. If another process was faster, its plan arrives through the watch.
-    async fn write_next(&self, is_settled: bool) -> Result<()> {
+    async fn write_next(&mut self, is_settled: bool) -> Result<()> {
         let next = match &self.plan {
             Some(plan) if self.has_seen_owner => {
-                plan.clone().next(self.count, &self.live, is_settled)
+                let mut plan = plan.clone();
+                plan.pass_on(self.own.created().get(), &self.unwanted, &self.live);
+                plan.next(self.count, &self.live, is_settled)
             }
             _ if is_settled => ShardPlan::first(self.count, &self.live),
             // Wait for the other processes that are starting, or the first one would get all shards.
@@ -155,8 +178,11 @@ impl<'a> Planner<'a> {
         if self.plan.as_ref() != Some(&next) {
             let txn = self.own.session().client().txn().when(self.own.held());
             let put = Op::put(&self.keys.plan, Codec::Json.encode(&next)?);
-            txn.when(self.copy.unchanged(&self.keys.plan)).then(put).await?;
+            if !txn.when(self.copy.unchanged(&self.keys.plan)).then(put).await?.succeeded {
+                return Ok(());
+            }
         }
+        self.unwanted.clear();
         Ok(())
     }
 }

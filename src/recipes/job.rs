@@ -39,6 +39,7 @@ mod run_warnings;
 mod runner;
 mod schedule;
 mod state;
+mod unused_start;
 
 pub use runner::{Job, JobRun};
 pub use schedule::{Missed, Schedule};

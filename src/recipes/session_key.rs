@@ -233,6 +233,10 @@ impl SessionKey {
         }
     }
 
+    pub(super) fn is_created(&self) -> bool {
+        self.created.is_some()
+    }
+
     pub(super) fn created(&self) -> Revision {
         // The application gets a guard only after `created` is set, so the fallback is never used. It is `u64::MAX` and
         // not 0 to be safe: a missing key has create revision 0, so with 0 `held()` would be true for a missing key.

@@ -7,6 +7,7 @@ use super::meters::JobMeters;
 use super::run_warnings::{RunWarnings, slot_text};
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
 use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun, order_of_run};
+use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::fault::{Bug, bug};
@@ -18,13 +19,13 @@ use crate::recipes::lost_session::{Recovery, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
-use crate::types::{Compare, FencingToken, KeyRange, Op, Revision};
+use crate::types::{Compare, FencingToken, KeyRange, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -84,15 +85,12 @@ struct Runner<'a> {
     recovery: Recovery,
     /// By how much this process tries each slot too late.
     delay: Duration,
-    unsaved_start: Mutex<Option<UnsavedStart>>,
+    unused_start: Mutex<Option<UnusedStart>>,
+    precondition: Option<Precondition>,
 }
 
-/// A start whose work has not begun, because the anchor does not have the start yet.
-struct UnsavedStart {
-    revision: Revision,
-    record_key: String,
-    record: StoredRun,
-}
+/// Makes a future that completes when the work of a run may begin.
+type Precondition = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A run that is due, by the keys in `copy`.
 struct DueRun {
@@ -179,7 +177,8 @@ impl Job {
 
     /// Runs `work` for each slot that this process wins. When `shutdown` completes,
     /// [asks a run to stop](JobRun::stop_requested), waits for it, and returns. The
-    /// [record of the runs](crate::Client::job_status) shows the process as `name`.
+    /// [record of the runs](crate::Client::job_status) shows the process as `name`. A slot whose
+    /// work has not begun by then is left to another process.
     ///
     /// An error or a panic of `work` is recorded and logged, and the job goes on with its next slot.
     /// If the session is lost, `work` is
@@ -200,9 +199,21 @@ impl Job {
         &self,
         name: impl Into<String>,
         shutdown: impl Future,
+        work: impl AsyncFnMut(Arc<JobRun>) -> Result<(), E>,
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+        self.run_when(name.into(), None, shutdown, work)
+    }
+
+    /// Like `run_until`, but each run first waits for `precondition`. A shutdown during that wait
+    /// gives the slot back.
+    pub(crate) fn run_when<E: Into<AnyError>>(
+        &self,
+        process: String,
+        precondition: Option<Precondition>,
+        shutdown: impl Future,
         mut work: impl AsyncFnMut(Arc<JobRun>) -> Result<(), E>,
     ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
-        let (process, session) = (name.into(), self.session.clone());
+        let session = self.session.clone();
         let mut runner = Runner {
             job: self,
             process,
@@ -211,7 +222,8 @@ impl Job {
             warned: None,
             recovery: Recovery::new(&self.session, &self.name),
             delay: Duration::ZERO,
-            unsaved_start: Mutex::default(),
+            unused_start: Mutex::default(),
+            precondition,
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
@@ -250,7 +262,7 @@ impl Job {
                     Err(loss) => runner.warn(&format!("a run is lost: {loss}")),
                 }
             }
-            runner.give_back_unsaved_start().boxed().await;
+            runner.give_back_unused_start().await;
             Ok(())
         }))
     }
@@ -275,18 +287,27 @@ impl Runner<'_> {
                 let half = self.job.stop_within.map_or(START_WAIT_MAX, |it| it / 2);
                 self.session.client().sleep(half.min(START_WAIT_MAX)).await;
             };
-            let start: BoxFuture<'_, _> = async { self.start(due?).await }.boxed();
+            let mut start: BoxFuture<'_, _> = async { self.start(due?).await }.boxed();
             let started = select_biased! {
-                started = start.fuse() => started,
-                () = overdue.fuse() => break,
+                started = start.as_mut().fuse() => started,
+                () = overdue.fuse() => Ok(None),
             };
+            if shutdown.is_terminated() || shutdown.as_mut().now_or_never().is_some() {
+                // `start` or `started` still has the key, so no later slot can start meanwhile.
+                self.give_back_unused_start().await;
+                break;
+            }
+            drop(start);
             match started {
-                Ok(Some(run)) => return Ok(Some(run)),
-                Err(error) if !shutdown.is_terminated() => select_biased! {
+                Ok(Some(run)) => {
+                    *self.unused_start() = None;
+                    return Ok(Some(run));
+                }
+                Err(error) => select_biased! {
                     () = shutdown => {}
                     recovered = self.recovery.after(error, &mut self.session).fuse() => recovered?,
                 },
-                _ => {}
+                Ok(None) => {}
             }
         }
         Ok(None)
@@ -390,8 +411,8 @@ impl Runner<'_> {
         let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
         let run: StoredRun = from_json(newest).ok()?;
         let is_too_late = self.is_too_late(run.slot_ms);
-        let unsaved = self.unsaved_start.lock().ignore_poison().as_ref().map(|it| it.revision);
-        let has_begun = unsaved != Some(newest.mod_revision);
+        let unused = self.unused_start().as_ref().and_then(|start| start.revision);
+        let has_begun = unused != Some(newest.mod_revision);
         let may_repeat = !has_begun || run.attempt <= self.job.retries;
         let next = (run.slot_ms, run.attempt.saturating_add(has_begun.into()));
         (run.took_ms.is_none() && may_repeat && !is_too_late).then_some(next)
@@ -428,23 +449,35 @@ impl Runner<'_> {
             vec![Compare::absent(KeyRange::prefix(&keys.running))]
         };
         conditions.extend((!bug(Bug::JobOnlyLocks)).then(|| copy.unchanged(&keys.state)));
-        let running = (&keys.running[..], self.process.clone().into());
-        let Some(key) = SessionKey::create(&self.session, running, &conditions, writes).await?
-        else {
-            return Ok(None);
-        };
-        *self.unsaved_start.lock().ignore_poison() = Some(UnsavedStart {
-            revision: key.created(),
+        let mut key = SessionKey::new(&self.session, &keys.running);
+        writes.push(key.put(self.process.clone().into()));
+        let unused = |revision, is_newest| UnusedStart {
+            revision,
+            is_newest,
             record_key: record_key.clone(),
             record: record.clone(),
-        });
+        };
+        // The shutdown may come before the answer. The key then shows that the start was applied.
+        self.forget_unanswered_start();
+        self.unused_start().get_or_insert(unused(None, Compare::exists(key.key())));
+        key.insert(&conditions, writes).await?;
+        if !key.is_created() {
+            self.forget_unanswered_start();
+            return Ok(None);
+        }
+        // Each start writes the state. Unlike the key, this condition outlasts the session.
+        let is_newest = Compare::mod_revision(&keys.state).equals(key.created());
+        *self.unused_start() = Some(unused(Some(key.created()), is_newest));
         // After a recovery from an older backup, another process would run this slot again.
         if !bug(Bug::JobStartIsNotSaved) && !self.save_start(&key).await? {
             return Ok(None);
         }
-        *self.unsaved_start.lock().ignore_poison() = None;
+        if let Some(precondition) = &self.precondition {
+            self.session.run(precondition()).await?;
+        }
         // An outage can have delayed the answer.
         if cause != RunCause::Request && self.is_too_late(slot_ms) {
+            *self.unused_start() = None;
             return Ok(None);
         }
         let is_stop_requested = watch::Sender::new(false);
@@ -506,20 +539,23 @@ impl Runner<'_> {
         }
     }
 
-    /// Takes the attempt of an unsaved start back, so that another process runs the slot.
-    async fn give_back_unsaved_start(&self) {
-        let Some(mut start) = self.unsaved_start.lock().ignore_poison().take() else { return };
-        start.record.attempt = start.record.attempt.saturating_sub(1);
-        // Each start writes the state, so this fails if another process has started a run since.
-        let is_newest = Compare::mod_revision(&self.job.keys.state).equals(start.revision);
-        let write = async {
-            let put = Op::put(&start.record_key, Codec::Json.encode(&start.record)?);
-            self.session.client().txn().when(is_newest).then(put).timeout(START_WAIT_MAX).await
-        };
-        if let Err(error) = write.await {
+    fn unused_start(&self) -> MutexGuard<'_, Option<UnusedStart>> {
+        self.unused_start.lock().ignore_poison()
+    }
+
+    fn forget_unanswered_start(&self) {
+        self.unused_start().take_if(|start| start.revision.is_none());
+    }
+
+    fn give_back_unused_start(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(start) = self.unused_start().take() else { return };
             let slot = slot_text(start.record.slot_ms);
-            tracing::warn!(job = self.job.name, slot, %error, "a slot may be lost before its run");
-        }
+            if let Err(error) = start.give_back(self.session.client(), START_WAIT_MAX).await {
+                let job = &self.job.name;
+                tracing::warn!(job, slot, %error, "a slot may be lost before its run");
+            }
+        })
     }
 
     fn next_slot_in(&self) -> Duration {

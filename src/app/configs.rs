@@ -39,10 +39,16 @@ impl App {
         unreadiness
     }
 
-    /// Waits until work may start with the open configurations, and then for a session.
-    pub(super) async fn session_for_work(&self) -> Result<Session> {
+    /// Completes when work may start with the open configurations.
+    pub(super) fn configs_allow_work(&self) -> BoxFuture<'static, ()> {
         let mut table = self.0.configs.table.subscribe();
-        _ = table.wait_for(|it| it.unconfirmed.is_empty() && it.blocking.is_empty()).await;
+        Box::pin(async move {
+            _ = table.wait_for(|it| it.unconfirmed.is_empty() && it.blocking.is_empty()).await;
+        })
+    }
+
+    pub(super) async fn session_for_work(&self) -> Result<Session> {
+        self.configs_allow_work().await;
         let session = self.session().await?;
         self.0.configs.offered_work.get_or_init(Instant::now);
         Ok(session)

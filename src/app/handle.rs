@@ -310,7 +310,8 @@ impl App {
     }
 
     /// Asks the service to stop in order. Does not wait. After [`start`](super::AppBuilder::start)
-    /// this ends only the work, and locks go on until [`shutdown`](Self::shutdown).
+    /// this ends only the work, and locks go on until [`shutdown`](Self::shutdown). A replica
+    /// gives up its vote as soon as other replicas can take it.
     pub fn stop(&self) {
         if !self.0.is_stopping.send_replace(true) {
             tracing::info!("stopping");

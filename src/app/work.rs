@@ -96,8 +96,9 @@ impl App {
     /// [asked to stop](Shard::stop_requested).
     ///
     /// If the work for one shard fails or panics, it starts again with a new token, after the pause
-    /// of [`spawn_leader`](Self::spawn_leader). The other shards go on. If all shards of this
-    /// process are failing, they go to the other processes for such a pause.
+    /// of [`spawn_leader`](Self::spawn_leader). The other shards go on. After a minute of
+    /// failures, another process gets the shard. If most shards of this process are failing, all
+    /// go to the other processes for such a pause.
     pub fn spawn_shards<S, F, E>(
         &self,
         name: impl Into<String>,
@@ -315,7 +316,11 @@ impl Supervisor {
     async fn run_job(self, job: Job, work: BoxedWork<JobRun>) -> Result<()> {
         let address = self.app.address().to_owned();
         let stop = self.ended_or(self.app.work_stopping());
-        job.run_until(address, stop, async move |run| self.call(&work, run).await).await
+        // A wait or a failure in `call` would use up the slot, although the work has not begun.
+        let app = self.app.clone();
+        let configs = Box::new(move || app.configs_allow_work());
+        job.run_when(address, Some(configs), stop, async move |run| self.call(&work, run).await)
+            .await
     }
 }
 

@@ -2,13 +2,16 @@
 
 use crate::kit::warnings;
 use futures::FutureExt;
+use quorate::recipes::job::RunOutcome;
 use quorate::recipes::{JobRun, Schedule};
 use quorate::testing::{self, AnchorFault, Group, GroupBuilder, MemoryAnchor};
 use quorate::{App, AppBuilder, Result};
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -130,7 +133,7 @@ async fn one_failing_shard_does_not_slow_the_others_and_recovers() {
 #[tokio::test]
 async fn a_run_that_a_shutdown_drops_or_stops_is_repeated_on_request_and_always_named() {
     static DONE: AtomicU32 = AtomicU32::new(0);
-    async fn bill(watches_stop: bool, run: std::sync::Arc<JobRun>) -> anyhow::Result<()> {
+    async fn bill(watches_stop: bool, run: Arc<JobRun>) -> anyhow::Result<()> {
         for _ in 0..15 {
             anyhow::ensure!(!watches_stop || !run.is_stop_requested(), "stopped");
             sleep(SECOND).await;
@@ -193,4 +196,119 @@ async fn a_run_that_blocks_later_slots_is_warned_of_less_and_less_often() {
     let group = start(Group::builder(1), spawn).await;
     group.run_for(400 * SECOND).await;
     assert_eq!(warnings("hanging job").len(), 3);
+}
+
+/// Lets the slot come, and calls `interrupt` in its winner while that waits for the anchor.
+async fn runs_once_after(interrupt: impl AsyncFnOnce(App)) {
+    let spawn = |app: &App| {
+        app.spawn_job("nightly", daily(), (), async |(), run| {
+            anyhow::ensure!(!run.is_stop_requested(), "stopped before its first step");
+            Ok(())
+        });
+    };
+    let anchor = MemoryAnchor::default();
+    let group = start(Group::builder(2).anchor(anchor.clone()), spawn).await;
+    group.on(0, async |client| client.put("limit", "a typo").await).await.unwrap();
+    let runs = async || {
+        let status = group.on(0, async |client| client.job_status("nightly").await).await;
+        status.unwrap().unwrap().runs
+    };
+    anchor.set_fault(Some(AnchorFault::Slow(SECOND / 2)));
+    group.set_clocks(SystemTime::now() + DAY).await;
+    while runs().await.is_empty() {
+        group.run_for(SECOND / 100).await;
+    }
+    let winner = index_of(&runs().await[0].process);
+    let app = group.app(winner).await;
+    group.on(winner, async |_| interrupt(app).await).await;
+    group.run_for(20 * SECOND).await;
+    let outcomes = Vec::from_iter(runs().await.into_iter().map(|run| (run.attempt, run.outcome)));
+    assert_eq!(outcomes, [(1, RunOutcome::Succeeded)]);
+}
+
+#[tokio::test]
+async fn a_slot_runs_once_if_its_start_is_saved_after_a_request_to_stop() {
+    runs_once_after(async |app| assert!(app.end_work("nightly").await)).await;
+    runs_once_after(async |app| {
+        let _limit = app.config("limit", 1).await;
+        sleep(5 * SECOND).await;
+    })
+    .await;
+    runs_once_after(async |app| app.stop()).await;
+}
+
+/// The work of two processes on eight shards.
+#[derive(Default)]
+struct Consumers {
+    /// The shards that fail in process 0.
+    failing: Mutex<Vec<u32>>,
+    /// For each shard, the seconds in which it has worked.
+    seconds: [AtomicU32; 8],
+}
+
+impl Consumers {
+    async fn start(fails_everywhere: bool) -> (Group, Arc<Self>) {
+        let consumers = Arc::<Self>::default();
+        let state = Arc::clone(&consumers);
+        let service = async move |process, builder: AppBuilder| {
+            let app = builder.start().await?;
+            app.spawn_shards("orders", 8, state, move |state, shard| async move {
+                while timeout(SECOND, shard.stop_requested()).await.is_err() {
+                    let is_listed = state.failing.lock().unwrap().contains(&shard.index());
+                    anyhow::ensure!(!is_listed || (process != 0 && !fails_everywhere), "broken");
+                    state.seconds[shard.index() as usize].fetch_add(1, Relaxed);
+                }
+                Ok(())
+            });
+            pending().await
+        };
+        let group = Group::builder(2).start_service(service).await.unwrap();
+        group.run_for(10 * SECOND).await;
+        (group, consumers)
+    }
+
+    /// Makes `count` of the four shards of process 0 fail, and returns them.
+    async fn break_shards(&self, group: &Group, count: usize) -> Vec<u32> {
+        let app = group.app(0).await;
+        let own = async |_| Vec::from_iter((0..100u8).filter_map(|key| app.shard("orders", [key])));
+        let own = BTreeSet::from_iter(group.on(0, own).await.iter().map(|shard| shard.index()));
+        assert_eq!(own.len(), 4);
+        let failing = Vec::from_iter(own.into_iter().take(count));
+        self.failing.lock().unwrap().clone_from(&failing);
+        failing
+    }
+
+    async fn seconds_of_work(&self, group: &Group, seconds: u32) -> [u32; 8] {
+        self.seconds.iter().for_each(|counter| counter.store(0, Relaxed));
+        group.run_for(seconds * SECOND).await;
+        self.seconds.each_ref().map(|counter| counter.load(Relaxed))
+    }
+}
+
+#[tokio::test]
+async fn if_most_shards_fail_in_a_process_they_soon_work_in_another_one() {
+    let (group, consumers) = Consumers::start(false).await;
+    consumers.break_shards(&group, 3).await;
+    let worked = consumers.seconds_of_work(&group, 50).await;
+    assert!(worked.iter().all(|seconds| *seconds > 20), "{worked:?}");
+}
+
+#[tokio::test]
+async fn if_few_shards_fail_in_a_process_they_move_to_another_one_and_stay_there() {
+    for count in [1, 2] {
+        let (group, consumers) = Consumers::start(false).await;
+        consumers.break_shards(&group, count).await;
+        group.run_for(80 * SECOND).await;
+        let worked = consumers.seconds_of_work(&group, 30).await;
+        assert!(worked.iter().all(|seconds| *seconds >= 29), "{worked:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_shard_that_fails_in_every_process_hardly_delays_the_others() {
+    let (group, consumers) = Consumers::start(true).await;
+    let bad = consumers.break_shards(&group, 1).await;
+    let mut worked = consumers.seconds_of_work(&group, 300).await.to_vec();
+    assert_eq!(worked.remove(bad[0] as usize), 0);
+    assert!(worked.iter().all(|seconds| *seconds >= 294), "{worked:?}");
 }

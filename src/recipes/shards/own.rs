@@ -113,7 +113,7 @@ impl Shards {
         Self { label: label.to_owned(), ..self }
     }
 
-    /// Restarts failed work after a pause. Only a failure of most of its shards then drains the process.
+    /// Restarts failed work after a pause. The process then drains only if most of its shards fail.
     pub(crate) fn restart_failed(self) -> Self {
         Self { restarts_failed: true, ..self }
     }

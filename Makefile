@@ -12,7 +12,7 @@ TIMED ?=
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
 	book commands picture release-check workflow oldest lints test run-examples quick overload \
-	script-lints sim-short
+	script-lints sim-short old-tests
 
 # All debug programs. Each command selects the whole workspace and its tests, so that all use the
 # same features and share one build of the library.
@@ -395,6 +395,11 @@ upgrade-run:
 		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
 			cargo test --locked --workspace --test upgrade -- --ignored --nocapture --test-threads $(UPGRADE_THREADS) $$skip; \
 	done
+
+# `tests/old/run --help` explains ONLY, as in ONLY='tests/recipes config::'.
+## Run the tests and examples of each release since 0.1.3 against this library (needs PostgreSQL)
+old-tests:
+	tests/old/run $(if $(ONLY),--only '$(ONLY)') $(RELEASED)
 
 ## Print the commit of the newest released version
 newest-release:

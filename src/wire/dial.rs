@@ -2,7 +2,10 @@
 //! group id and node id, and the *format levels* (protocol versions) that the caller accepts.
 //!
 //! All errors in this file occur before a request is sent, so a write that fails here was certainly not applied.
+//!
+//! Each step has a time limit of its own, so that slow steps do not add up to a failure.
 
+use super::limits::STEP_TIMEOUT;
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, PreambleStatus,
     no_common_level,
@@ -16,6 +19,7 @@ use futures::future::BoxFuture;
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// Opens connections to one address.
 #[derive(Clone, Debug)]
@@ -102,7 +106,7 @@ impl Dialer {
 
     /// Builds the `Unreachable` error for a request that could not be sent before its deadline.
     pub(super) fn timed_out(&self) -> Error {
-        self.unreachable(&io::Error::from(io::ErrorKind::TimedOut))
+        tcp::timed_out(&self.address)
     }
 }
 
@@ -167,8 +171,9 @@ async fn exchange_preambles(
         socket.write_all(&preamble.encode()).await?;
         socket.flush().await
     };
-    let sent = sent.await;
-    match (sent, read_reply(socket).await) {
+    let sent = timeout(STEP_TIMEOUT, sent).await.map_err(|_| io::ErrorKind::TimedOut)?;
+    let reply = timeout(STEP_TIMEOUT, read_reply(socket)).await;
+    match (sent, reply.map_err(|_| io::ErrorKind::TimedOut)?) {
         (Ok(()), Ok(reply)) => Ok(reply),
         (_, Err(alert)) if alert.kind() == io::ErrorKind::InvalidData => Err(alert),
         (Err(error), _) | (Ok(()), Err(error)) => Err(error),

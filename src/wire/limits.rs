@@ -21,10 +21,15 @@ pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The largest hello (the handshake frame between members), with space for fields that later versions add.
 pub(crate) const HELLO_BYTES_MAX: usize = 4096;
 
-/// The timeout for connecting, including the handshake. A caller with an earlier deadline stops waiting sooner.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of each step of a handshake: TLS, the preamble, the hello and the login. A caller
+/// with an earlier deadline stops waiting sooner.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of the lookup of a host name. A resolver asks its second server only after 5 s.
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a TCP connect to one IP address. A host name may resolve to several addresses.
-pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(4);
+/// What a short timeout has to add if it covers the opening of a connection. The manual allows 3 s.
+pub(crate) const OPENING_TIME: Duration = Duration::from_secs(4);
 /// If a host name has several addresses: how long the caller waits for one address before it also tries the next. This
 /// is short, so that a Raft call can try several addresses within its timeout of one second.
 pub(super) const CANDIDATE_HEAD_START: Duration = Duration::from_millis(200);

@@ -19,6 +19,7 @@
 //!   always answers too late, which would slow that member down further.
 //! - The caller closes the connection after an error, and if a request was sent only in part. It also closes it if too
 //!   many calls are [unanswered](Unanswered), or if nothing arrived for the whole timeout of a call.
+//!   A connection that was slow to open gets as much further time as a new one would need.
 //! - If a request could not be sent, the call fails with [`Reason::Unreachable`], or with the reason for which the
 //!   callee refused the handshake. If the request was sent and not answered, the call fails with
 //!   [`Reason::ConnectionLost`] or [`Reason::DeadlinePassed`].
@@ -32,7 +33,7 @@ use super::dial::Dialer;
 use super::frame::{Frame, FrameLimits, FrameType};
 use super::handler::{Handler, ShutdownSignal, panicked};
 use super::limits::{
-    CONNECT_TIMEOUT, HELLO_BYTES_MAX, RAFT_BYTES_MAX, SNAPSHOT_BYTES_MAX, STALL, ServerLimits,
+    HELLO_BYTES_MAX, RAFT_BYTES_MAX, SNAPSHOT_BYTES_MAX, STALL, STEP_TIMEOUT, ServerLimits,
 };
 use super::preamble::{ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, PeerKind, PreambleStatus};
 use super::security::Security;
@@ -52,7 +53,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Returns the caller's handshake data, with the ids of both members. `PeerClient` calls it for each new connection,
 /// because the ids change when a group is founded or joined.
@@ -60,6 +61,10 @@ pub(crate) type Introduce = Arc<dyn Fn() -> (Endpoint, Hello) + Send + Sync>;
 
 /// The caller reconnects once it has cancelled this many calls that the callee has still not answered.
 const UNANSWERED_MAX: u64 = 4;
+
+/// A connection counts as slow if it takes longer than this to open. Members on different
+/// continents need less, unless they use TLS.
+const SLOW_OPENING: Duration = Duration::from_millis(500);
 
 /// The first byte of a response: `FAILED` if an encoded error follows, `DONE` if the body follows.
 const FAILED: u8 = 0;
@@ -103,6 +108,8 @@ pub(crate) struct PeerClient {
     /// the attempt. If each call started over, a handshake with a distant member might never finish, because it can
     /// take longer than the timeout of a heartbeat.
     connecting: Mutex<Option<(Instant, Connecting)>>,
+    /// How long the latest connection has taken to open, if it was slow.
+    slow_opening: Option<Duration>,
     next_id: u64,
     unanswered: Unanswered,
 }
@@ -164,6 +171,7 @@ impl PeerClient {
             level,
             supported,
             connecting,
+            slow_opening: None,
             next_id,
             unanswered,
         }
@@ -183,11 +191,26 @@ impl PeerClient {
         }
     }
 
-    /// Connects before the first call. If connecting fails or is cancelled, the next call connects instead.
-    pub(crate) fn connect_ahead(&mut self) -> BoxFuture<'_, ()> {
+    /// Connects if necessary, so that the timeout of the next call need not cover that.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the next call continues the attempt.
+    pub(crate) fn open(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.connection = self.connect().await.ok();
+            self.connection = match self.take_open() {
+                None => Some(self.connect().await?),
+                open => open,
+            };
+            Ok(())
         })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.connection.is_some()
+    }
+
+    pub(crate) fn was_slow_to_open(&self) -> bool {
+        self.slow_opening.is_some()
     }
 
     /// Closes the connection if the callee does not support this format level. The next call then makes a new
@@ -225,10 +248,7 @@ impl PeerClient {
             let mut connection = match self.take_open() {
                 Some(connection) => connection,
                 None => match timeout_at(deadline, self.connect()).await {
-                    Ok(connection) => {
-                        self.unanswered.answered(self.next_id - 1);
-                        connection?
-                    }
+                    Ok(connection) => connection?,
                     Err(_) => return Err(self.dialer.timed_out()),
                 },
             };
@@ -246,12 +266,14 @@ impl PeerClient {
                 .await
                 .map_err(|_| late())?
                 .map_err(lost)?;
-            self.unanswered.silent_until.get_or_insert(deadline);
+            let silent_until = deadline + self.slow_opening.unwrap_or_default();
+            self.unanswered.silent_until.get_or_insert(silent_until);
             let connection = self.connection.insert(connection);
             let answer =
                 timeout_at(deadline, receive_response(connection, &request, &mut self.unanswered))
                     .await;
-            if !matches!(answer, Ok(Ok(_))) {
+            let may_still_answer = answer.is_err() && self.slow_opening.is_some();
+            if !may_still_answer && !matches!(answer, Ok(Ok(_))) {
                 self.connection = None;
             }
             answer.map_err(|_| late())?.map_err(lost)?
@@ -270,18 +292,20 @@ impl PeerClient {
         (!self.unanswered.is_broken(self.next_id - 1)).then_some(connection)
     }
 
-    /// Resumes the pending attempt to connect. Starts a new attempt if none is pending, or if it has timed out.
+    /// Resumes the pending attempt to connect. Starts a new attempt if none is pending.
     async fn connect(&mut self) -> Result<Connection<Socket>, Error> {
-        let is_late = |(began, _): &mut (Instant, Connecting)| began.elapsed() > CONNECT_TIMEOUT;
         let connecting = self.connecting.get_mut().ignore_poison();
-        drop(connecting.take_if(is_late));
         let begin = || {
             let attempt = connect_and_greet(self.kind, self.dialer.clone(), (self.introduce)());
             (Instant::now(), attempt.boxed())
         };
-        let connected = (&mut connecting.get_or_insert_with(begin).1).await;
+        let (began, attempt) = connecting.get_or_insert_with(begin);
+        let connected = attempt.await;
+        let took = began.elapsed().min(STEP_TIMEOUT);
         *connecting = None;
         let (connection, callee) = connected?;
+        self.slow_opening = (took > SLOW_OPENING).then_some(took);
+        self.unanswered.answered(self.next_id - 1);
         let holds = callee.features & HOLDS_LEVEL != 0;
         self.supported = callee.levels.highest;
         self.level = if holds { Level::FIRST } else { self.supported };
@@ -308,7 +332,8 @@ fn connect_and_greet(
             connection.send(&Frame { payload, ..Frame::bare(FrameType::Hello) }).await?;
             expect(FrameType::Hello, connection.next().await?)
         };
-        let answer = hello_answered.await.map_err(|error| dialer.unreachable(&error))?;
+        let answer = timeout(STEP_TIMEOUT, hello_answered).await.map_err(|_| dialer.timed_out())?;
+        let answer = answer.map_err(|error| dialer.unreachable(&error))?;
         check(PreambleStatus::from_payload(answer.payload)?)?;
         connection.set_limits(kind.frame_limits(), TIMEOUTS);
         Ok((connection, callee))

@@ -151,6 +151,22 @@ impl RpcClient {
         self.0.sender.received()
     }
 
+    /// Opens the connection for ordinary calls, so that the timeout of the next call need not
+    /// cover that. Each step of the handshake has its own time limit.
+    pub(crate) fn open(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.0.sender.connect(false)
+    }
+
+    /// Whether an attempt to connect is under way. It goes on after the timeout of the call that
+    /// has begun it, but ends with this client.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.0.sender.is_opening()
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.received().iter().any(Option::is_some)
+    }
+
     /// Whether only watches and renewals are in flight, and no other call has recently had a large answer.
     pub(crate) fn is_quiet(&self) -> bool {
         self.0.sender.is_quiet()

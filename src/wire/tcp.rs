@@ -6,7 +6,7 @@
 //! Nagle's algorithm is off on both sides. It would hold back each small message until the previous one is
 //! acknowledged.
 
-use super::limits::{CANDIDATE_HEAD_START, CANDIDATE_TIMEOUT};
+use super::limits::{CANDIDATE_HEAD_START, CANDIDATE_TIMEOUT, LOOKUP_TIMEOUT, STEP_TIMEOUT};
 use super::security::Security;
 use super::shortage::{self, Spares};
 use super::socket::{Listener, Socket, Stream};
@@ -19,7 +19,7 @@ use crate::vec_map::VecSet;
 use futures::future::BoxFuture;
 use futures::future::select_all;
 use futures::stream::StreamExt;
-use futures::{FutureExt, TryFutureExt};
+use futures::{FutureExt, TryFutureExt, select_biased};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -74,7 +74,9 @@ pub(super) fn candidates<'a>(
     security: &'a Security,
 ) -> BoxFuture<'a, Result<Vec<SocketAddr>, Error>> {
     Box::pin(async move {
-        let resolved = resolve(address).await.map_err(|error| not_connected(address, &error))?;
+        let resolved = timeout(LOOKUP_TIMEOUT, resolve(address)).await;
+        let resolved = resolved.map_err(|_| timed_out(address))?;
+        let resolved = resolved.map_err(|error| not_connected(address, &error))?;
         check_resolved(address, &resolved, security)?;
         Ok(resolved)
     })
@@ -91,7 +93,8 @@ pub(super) fn connect_next<'a>(
         let (position, stream) = connected.map_err(|error| not_connected(address, &error))?;
         let peer = candidates[position];
         candidates.drain(..=position);
-        match security.connect(stream, address).await {
+        let secured = timeout(STEP_TIMEOUT, security.connect(stream, address)).await;
+        match secured.map_err(|_| timed_out(address))? {
             // TLS is optional, and the peer has closed the connection instead of answering the
             // handshake.
             Err(error) if security.allows_plain() && error.is_retryable() => {
@@ -101,6 +104,11 @@ pub(super) fn connect_next<'a>(
             connected => connected,
         }
     })
+}
+
+/// Builds the `Unreachable` error for a request that could not be sent in time.
+pub(super) fn timed_out(address: &str) -> Error {
+    unreachable(address, &io::ErrorKind::TimedOut.into())
 }
 
 fn not_connected(address: &str, error: &io::Error) -> Error {
@@ -116,6 +124,16 @@ fn connect_one(peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
     })
 }
 
+/// Begins a second attempt beside a slow one. The kernel repeats a lost request to connect after
+/// ever longer pauses, so the first attempt alone would notice late that a host has returned.
+async fn connect_twice(peer: SocketAddr) -> io::Result<Stream> {
+    let second = sleep(CANDIDATE_TIMEOUT / 2).then(|()| connect_one(peer));
+    select_biased! {
+        connected = connect_one(peer).fuse() => connected,
+        connected = second.fuse() => connected,
+    }
+}
+
 /// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
 /// next address is tried in parallel. If the attempts ran strictly in turn, an address that drops all packets would use
 /// up the whole timeout of a Raft call. Also returns the position of the address that has answered.
@@ -126,7 +144,7 @@ fn connect_first(candidates: Vec<SocketAddr>) -> BoxFuture<'static, io::Result<(
         let mut attempts = Unordered::new();
         loop {
             if let Some((position, address)) = candidates.next() {
-                let attempt = connect_one(address).map_ok(move |socket| (position, socket));
+                let attempt = connect_twice(address).map_ok(move |socket| (position, socket));
                 attempts.push(timeout(CANDIDATE_TIMEOUT, attempt));
             }
             let ended = match candidates.peek() {
@@ -479,7 +497,7 @@ mod tests {
         }
         let found = connect_first(vec![address(&silent), address(&alive)]);
         let found =
-            timeout(CANDIDATE_TIMEOUT / 2, found).await.expect("the next is tried").unwrap();
+            timeout(CANDIDATE_TIMEOUT / 4, found).await.expect("the next is tried").unwrap();
         drop(found);
         // If the first address refuses the connection, `connect_first` goes on to the next address.
         let refusing = free_address().parse().unwrap();

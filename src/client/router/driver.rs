@@ -97,13 +97,7 @@ impl RouterDriver {
         match action {
             RouterAction::Ask(ask) => {
                 let stub = self.stub(&ask.link).clone();
-                self.spawn(async move {
-                    let answer = answer(&stub, &ask).await;
-                    let Some(driver) = driver.upgrade() else { return };
-                    driver.handle(|it| {
-                        it.take_answer(ask, answer, driver.stub(&it.current).is_quiet())
-                    });
-                });
+                self.spawn(run_question(driver, stub, ask));
             }
             RouterAction::LookUp(phase) => {
                 let lookup = self.connector.lookup.clone();
@@ -187,6 +181,39 @@ async fn run_timer(driver: Weak<RouterDriver>, new_deadline: Arc<Notify>) {
         let pause = deadline.unwrap_or(Duration::MAX).saturating_sub(driver.started.elapsed());
         drop(driver);
         _ = timeout(pause, new_deadline.notified()).await;
+    }
+}
+
+/// Asks a question, and passes the answer to the state machine.
+///
+/// A question usually has a new link, so its timeout would end a slow attempt to connect.
+async fn run_question(driver: Weak<RouterDriver>, stub: RpcClient, ask: Ask) {
+    let mut result = answer(&stub, &ask).await;
+    let mut is_connecting = result.is_err() && stub.is_opening();
+    if is_connecting && ask.can_wait() {
+        is_connecting = false;
+        if stub.open().await.is_ok() {
+            result = answer(&stub, &ask).await;
+        }
+    }
+    let link = ask.link.clone();
+    let may_end_search = is_connecting && matches!(ask.purpose, AskPurpose::Phase(_));
+    if let Some(driver) = driver.upgrade() {
+        driver.handle(|routing| {
+            routing.take_answer(ask, result, driver.stub(&routing.current).is_quiet());
+        });
+    }
+    if !may_end_search || stub.open().await.is_err() {
+        return;
+    }
+    let late = stub.call(Call { request: Request::Status, timeout: ASK_TIMEOUT }).await;
+    if let (Ok(Response::Status(status)), Some(driver)) = (late, driver.upgrade()) {
+        driver.handle(|routing| {
+            // The client would otherwise give up one slow connection for the next, again and again.
+            if !driver.stub(&routing.current).is_open() {
+                routing.take_late_status(link, &status);
+            }
+        });
     }
 }
 

@@ -117,6 +117,18 @@ pub(super) struct Ask {
     pub(super) timeout: Duration,
 }
 
+impl Ask {
+    /// Whether the question may wait beyond its timeout for a slow connection. The other questions
+    /// find out whether a member is gone, so such a wait would delay a failover.
+    pub(super) fn can_wait(&self) -> bool {
+        match self.purpose {
+            AskPurpose::Phase(_) => self.question == Question::Quorum,
+            AskPurpose::Reachability => true,
+            AskPurpose::DirectWrites | AskPurpose::Ping => false,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum AskPurpose {
     /// The answer counts only while the state machine is in the phase with this number.

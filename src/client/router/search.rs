@@ -87,6 +87,13 @@ impl Routing {
         }
     }
 
+    /// A member has answered after its question had timed out, because it was slow to connect to.
+    pub(super) fn take_late_status(&mut self, link: EndpointLink, status: &Status) {
+        if self.lacks_member && status.health.as_ref().is_none_or(|health| health.is_ready) {
+            self.end_search(link, status);
+        }
+    }
+
     fn end_search(&mut self, found: EndpointLink, status: &Status) {
         self.lacks_member = false;
         self.found = (self.phase_number, found.address().to_owned());

@@ -1,16 +1,21 @@
 //! Sends the request `Locate` to many addresses at once.
+//!
+//! A round is short, because a replica concludes from it that another one has died. A connection can
+//! take longer to open. The locator keeps such an attempt, so that a later round gets the answer.
 
 use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::raft::config::Timing;
 use crate::vec_map::VecMap;
+use crate::wire::limits::OPENING_TIME;
 use crate::wire::{Endpoint, LOCATES, RpcClient, Security};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// The time limit for an answer is this many heartbeats, but at least [`TIMEOUT_MIN`]. It includes a handshake, and the
 /// callee's check of the caller's old address.
@@ -24,15 +29,27 @@ const CALLS_AT_ONCE: usize = 8;
 /// its processes.
 const KEPT_MAX: usize = 32;
 
+/// For how long a slow connection stays open after its last request. Rounds with the leader, with
+/// the members and with all replicas take turns, and must not close each other's connections.
+const SLOW_KEPT_FOR: Duration = Duration::from_secs(15);
+
 /// The address that was asked, and its answer.
 pub(crate) type Asked = (String, Result<Located, Error>);
 
-/// Keeps the connections to the first addresses that have answered its latest round of requests.
+/// Keeps the connections to the first addresses of its latest round, and those that were slow.
 #[derive(Debug)]
 pub(crate) struct Locator {
     security: Security,
     timeout: Duration,
-    clients: VecMap<String, RpcClient>,
+    clients: VecMap<String, KeptClient>,
+}
+
+#[derive(Debug)]
+struct KeptClient {
+    client: RpcClient,
+    asked: Instant,
+    /// Whether a round has ended before the connection was open.
+    is_slow: bool,
 }
 
 impl Locator {
@@ -54,29 +71,13 @@ impl Locator {
         arrived: &'a mut (dyn FnMut(&Located) -> bool + Send),
     ) -> BoxFuture<'a, Vec<Asked>> {
         Box::pin(async move {
-            let mut open = std::mem::take(&mut self.clients);
-            let (security, timeout) = (&self.security, self.timeout);
-            let call = |(address, locate): (String, Locate)| {
-                let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
-                let client = open.remove(&address).unwrap_or_else(|| {
-                    RpcClient::new(address.clone(), caller, security.clone(), Handle::current())
-                });
-                async move {
-                    let request = Request::Locate(Arc::new(locate));
-                    let answer = client.call(Call { request, timeout }).await;
-                    (address, client, answer.and_then(read))
-                }
-            };
-            let calls: Vec<_> = requests.into_iter().map(call).collect();
+            self.close_unused(&requests);
+            let calls: Vec<_> = requests.into_iter().map(|request| self.call(request)).collect();
             let mut results = Vec::with_capacity(calls.len());
             let mut calls = stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
             while let Some((address, client, answer)) = calls.next().await {
                 let is_enough = answer.as_ref().is_ok_and(&mut *arrived);
-                // Drop a client that has failed. It would delay its next attempt, and would refuse
-                // a node of another group that has taken over the address.
-                if answer.is_ok() && self.clients.len() < KEPT_MAX {
-                    self.clients.insert(address.clone(), client);
-                }
+                self.note_answer(&address, &client, &answer);
                 results.push((address, answer));
                 if is_enough {
                     break;
@@ -84,6 +85,72 @@ impl Locator {
             }
             results
         })
+    }
+
+    fn close_unused(&mut self, requests: &[(String, Locate)]) {
+        self.clients.retain(|address, kept| {
+            kept.is_slow |= kept.client.is_opening();
+            let is_asked = requests.iter().any(|(asked, _)| asked == address);
+            is_asked || (kept.is_slow && kept.asked.elapsed() < SLOW_KEPT_FOR)
+        });
+    }
+
+    /// Keeps the client before its call begins, because the round may be cancelled.
+    fn call(
+        &mut self,
+        (address, locate): (String, Locate),
+    ) -> impl Future<Output = (String, RpcClient, Result<Located, Error>)> + use<> {
+        let mut timeout = self.timeout;
+        let client = match self.clients.get_mut(&address) {
+            Some(kept) => {
+                kept.asked = Instant::now();
+                kept.client.clone()
+            }
+            None => {
+                let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
+                let security = self.security.clone();
+                let client = RpcClient::new(address.clone(), caller, security, Handle::current());
+                // No later round can continue an attempt that is not kept.
+                if !self.keep(&address, &client) && self.has_slow_connection() {
+                    timeout += OPENING_TIME;
+                }
+                client
+            }
+        };
+        async move {
+            let request = Request::Locate(Arc::new(locate));
+            let answer = client.call(Call { request, timeout }).await;
+            (address, client, answer.and_then(read))
+        }
+    }
+
+    fn has_slow_connection(&self) -> bool {
+        self.clients.values().any(|kept| kept.is_slow && kept.client.is_open())
+    }
+
+    /// Returns `false` if the locator has no room for another client.
+    fn keep(&mut self, address: &str, client: &RpcClient) -> bool {
+        let has_room = self.clients.len() < KEPT_MAX;
+        if has_room {
+            let kept = KeptClient { client: client.clone(), asked: Instant::now(), is_slow: false };
+            self.clients.insert(address.to_owned(), kept);
+        }
+        has_room
+    }
+
+    fn note_answer(&mut self, address: &str, client: &RpcClient, answer: &Result<Located, Error>) {
+        let is_late = |error: &Error| matches!(error.reason(), Reason::DeadlinePassed { .. });
+        match (answer, self.clients.get_mut(address)) {
+            (Ok(_), None) => _ = self.keep(address, client),
+            // The client itself replaces an open connection that stays silent.
+            (Err(error), Some(kept)) if client.is_opening() || is_late(error) => {
+                kept.is_slow = true
+            }
+            // Drop a client that has failed. It would delay its next attempt, and would refuse a
+            // node of another group that has taken over the address.
+            (Err(_), Some(_)) => _ = self.clients.remove(address),
+            (Ok(_), Some(_)) | (Err(_), None) => {}
+        }
     }
 }
 

@@ -31,7 +31,8 @@ use tokio::time::Instant;
 
 /// The pause before retrying, after a round of requests to the seeds has failed.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// The timeout for one join request. It includes the time that the leader needs to commit the membership entry.
+/// The timeout for one join request. It includes the time that the leader needs to connect to this
+/// node and to commit the membership entry, but not the time to connect to the seed.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
@@ -55,7 +56,10 @@ pub(crate) fn ask<'a>(
             let (mut unanswered, mut unreached) = (Vec::new(), None);
             for (seed, client) in seeds.iter().zip(&mut clients) {
                 let request = Request::Join { join: join.clone(), forwarded: false };
-                let answer = client.call(Call { request, timeout: ASK_TIMEOUT }).await;
+                let answer = match client.open().await {
+                    Ok(()) => client.call(Call { request, timeout: ASK_TIMEOUT }).await,
+                    Err(error) => Err(error),
+                };
                 // The seed judges this node's certificate once for each connection, and may learn
                 // its name later.
                 if answer.as_ref().is_err_and(|it| matches!(it.reason(), Reason::Untrusted { .. }))

@@ -156,11 +156,12 @@ fn vote_for(local: &LocalMember, leadership: &LeadershipTerm) -> Option<Vote> {
     (follows && vote.committed && turn(local, None).is_some()).then_some(vote)
 }
 
-/// Whether a handshake with the leader fails. The time limit is long, so that a lost packet causes no election.
+/// Whether a handshake with the leader fails. The time limit is long, so that neither a lost
+/// packet nor a slow handshake causes an election. A leader that has died is silent much sooner.
 async fn is_unreachable(local: &LocalMember, leadership: &LeadershipTerm) -> bool {
     let Some(address) = &leadership.address else { return false };
     let handshake = identify(address, &local.security, Levels::ALL);
-    match timeout(local.timing.patience(), handshake).await {
+    match timeout(local.timing.patience() * 2, handshake).await {
         // A node that is starting or shutting down answers without its id, and so counts as unreachable.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
         Ok(Err(error)) if is_own_shortage(&error) => false,

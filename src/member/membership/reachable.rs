@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long the leader tries to connect. This must be shorter than the timeout of the joining node's request.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_LIMIT: Duration = wire::limits::OPENING_TIME;
 /// The pause between two connection attempts.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 

@@ -56,6 +56,7 @@ use crate::node::{Authenticator, Node};
 use crate::raft::folders::retire::Disposal;
 use crate::telemetry::meters::Meters;
 use crate::types::{Alarm, Consistency, GroupEvent, Problem, TxnOp};
+use crate::wire::limits::OPENING_TIME;
 use contacts::Contacts;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -503,9 +504,9 @@ impl Pilot {
             async move { autopilot.look_up(&listen).await.addresses.into_iter().collect() }.boxed()
         });
         let timeout = self.builder.timing.patience();
+        let security = self.builder.security.clone();
         let members =
-            connect_router(endpoints, group, self.builder.security.clone(), timeout, lookup)
-                .await?;
+            connect_router(endpoints, group, security, timeout + OPENING_TIME, lookup).await?;
         let read = Query {
             txn: TxnOp::default(),
             consistency: Consistency::Linearizable,

@@ -315,8 +315,16 @@ impl PeerConnection {
         point(Point::PeerCall);
         let sent_bytes = body.len() as u64;
         let mut has_ended = self.state().have_calls_ended.subscribe();
+        let called = async {
+            // The next append continues a slow attempt to connect. Any other message has a client
+            // of its own, and its timeout would end the attempt.
+            if method != method::APPEND {
+                self.client.open().await?;
+            }
+            self.client.call(method, body, timeout).await
+        };
         let answer = futures::select_biased! {
-            answer = self.client.call(method, body, timeout).fuse() => answer,
+            answer = called.fuse() => answer,
             () = has_ended.wait_for(|it| *it).map(drop) => Err(Reason::Closed.into()),
         };
         if let Ok(answer) = &answer {
@@ -348,13 +356,19 @@ impl PeerConnection {
     ) -> BoxFuture<'a, Result<VoteResponse<Types>, RPCError<Types>>> {
         Box::pin(async move {
             self.follow_address();
+            let mut _dial = None;
+            if method == method::PRE_VOTE && !self.client.is_open() {
+                let dial =
+                    self.network.spares.begin_dial(self.target, self.network.timing.heartbeat);
+                _dial = Some(dial.ok_or_else(|| not_sent("an earlier pre-vote is connecting"))?);
+            }
             let (request, mut other) = (&VoteCall::new(request), self.client.another());
             let answer = {
                 // A new leader needs two connections, for entries and heartbeats. Open the second
                 // one during the vote.
                 let ahead = pin!(async {
                     if method == method::VOTE {
-                        other.connect_ahead().await;
+                        _ = other.open().await;
                     }
                     std::future::pending().await
                 });
@@ -384,8 +398,7 @@ impl PeerConnection {
             cut,
             "the log is purged although a member still needs it"
         );
-        let detail = "the entries that this member lacks are about to be purged".to_owned();
-        Err(RPCError::Unreachable(Unreachable::new(&Error::from(Reason::Unreachable { detail }))))
+        Err(not_sent("the entries that this member lacks are about to be purged"))
     }
 
     /// Like [`Self::send`], but continues the transfer of a cancelled call with the same snapshot.
@@ -579,6 +592,10 @@ fn rpc_error(error: &Error) -> RPCError<Types> {
         Reason::DeadlinePassed { .. } => RPCError::Network(NetworkError::new(error)),
         _ => RPCError::Unreachable(Unreachable::new(error)),
     }
+}
+
+fn not_sent(why: &str) -> RPCError<Types> {
+    rpc_error(&Reason::Unreachable { detail: why.to_owned() }.into())
 }
 
 type AppendAnswers<'s> = BoxFuture<

@@ -34,7 +34,7 @@ use crate::wire::connection::{Connection, ConnectionTimeouts, ReceiveCounter};
 use crate::wire::dial::Dialer;
 use crate::wire::frame::FrameLimits;
 use crate::wire::limits::{
-    BACK_OFF_MAX, BACK_OFF_MIN, CLIENT_IDLE, CONNECT_TIMEOUT, RPC_RESPONSE_BYTES_MAX, STALL,
+    BACK_OFF_MAX, BACK_OFF_MIN, CLIENT_IDLE, RPC_RESPONSE_BYTES_MAX, STALL, STEP_TIMEOUT,
 };
 use crate::wire::login::ClientLogin;
 use crate::wire::preamble::{ConnectionKind, Endpoint};
@@ -176,6 +176,10 @@ impl LazyConnection {
         Some(received.count())
     }
 
+    pub(super) fn is_opening(&self) -> bool {
+        matches!(self.state.borrow().phase, Phase::Connecting)
+    }
+
     /// Stops using the open connection, if any, for new calls. The next call then reconnects.
     pub(super) fn renew(&self) {
         retire(&self.state, |_| true);
@@ -271,10 +275,9 @@ fn back_off(failures: u32) -> Duration {
 
 /// The task of one connection: connects, and then sends requests and receives answers until the connection ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<RenewalConnections>) {
-    let (connection, callee) = match timeout(CONNECT_TIMEOUT, connect(&server)).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return attempt.failed(error),
-        Err(_) => return attempt.failed(server.dialer.timed_out()),
+    let (connection, callee) = match connect(&server).await {
+        Ok(connection) => connection,
+        Err(error) => return attempt.failed(error),
     };
     let (goodbye, mut drained) = oneshot::channel();
     let mut config = tarpc::client::Config::default();
@@ -291,7 +294,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     if let Some(credentials) = credentials {
         let send = |login| send_login(&server, &client, login);
         let login =
-            timeout(CONNECT_TIMEOUT, Box::pin(credentials.log_in(&server.dialer.address, &send)));
+            timeout(STEP_TIMEOUT, Box::pin(credentials.log_in(&server.dialer.address, &send)));
         let login = select_biased! {
             login = login.fuse() => login.unwrap_or_else(|_| Err(server.dialer.timed_out())),
             _ = dispatch.as_mut().fuse() => Err(server.dialer.unreachable("the connection broke")),
@@ -358,10 +361,10 @@ fn send_login<'a>(
         api::check_outgoing(&request)?;
         let mut payload = vec![0; TIMEOUT_BYTES];
         request.write_body(&mut payload);
-        put_timeout(&mut payload, CONNECT_TIMEOUT);
+        put_timeout(&mut payload, STEP_TIMEOUT);
         let (unsent, _guard) = Unsent::new(payload.into());
         let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
-        let answer = call_over(channel, CONNECT_TIMEOUT, outgoing).await;
+        let answer = call_over(channel, STEP_TIMEOUT, outgoing).await;
         match answer.map(Result::<Response, Error>::from_bytes) {
             Ok(Ok(Ok(_))) => Ok(()),
             Ok(Ok(Err(error))) if *error.reason() != Reason::Closed => Err(error),

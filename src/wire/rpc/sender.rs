@@ -93,6 +93,10 @@ impl CallSender {
         self.connections.each_ref().map(LazyConnection::received)
     }
 
+    pub(super) fn is_opening(&self) -> bool {
+        self.connections.iter().any(LazyConnection::is_opening)
+    }
+
     pub(super) fn is_quiet(&self) -> bool {
         self.sharing.is_quiet()
     }

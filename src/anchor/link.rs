@@ -6,6 +6,7 @@
 
 use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
 use super::rules::{AnchorRules, RecordSwap};
+use super::step_limit::limit_steps;
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use crate::backoff::random;
 use crate::error::with_causes;
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The alarm for a nearly full anchor rises at the first percentage, and ends below the second.
 const NEARLY_FULL_PERCENT: [u64; 2] = [75, 73];
@@ -29,8 +30,8 @@ pub(crate) struct AnchorLink {
     name: String,
     pub(crate) permit: Duration,
     period: Duration,
-    /// Set by a tool: the time limit of each call of the store.
-    pub(crate) call_limit: Option<Duration>,
+    /// Set by a tool: the time limit of each step in a call of the store.
+    pub(crate) step_limit: Option<Duration>,
     /// The [`location_checksum`](crate::types::location_checksum) of the store's address.
     pub(crate) location: Option<u32>,
     /// How long the latest successful call has taken.
@@ -127,7 +128,7 @@ impl AnchorLink {
             opened: Instant::now(),
             newer_backups: watch::Sender::new(()),
             bytes_max: store.backup_bytes_max().max(1),
-            call_limit: None,
+            step_limit: None,
             location: None,
             store,
             name: name.to_owned(),
@@ -244,8 +245,8 @@ impl AnchorLink {
         ))
     }
 
-    /// A call may take a sixth of the permit. If the store has been quick, a late call is probably
-    /// lost, so it ends after one period, unless that limit may itself be stopping the group.
+    /// A step of a call may take a sixth of the permit. If the store has been quick, a late answer
+    /// is probably lost, so the limit is one period, unless that may itself be stopping the group.
     fn next_limit(&self) -> Duration {
         let was_quick =
             self.answer_time.lock().ignore_poison().is_some_and(|it| it < self.period / 5);
@@ -253,12 +254,12 @@ impl AnchorLink {
         let troubles = self.troubles();
         let only_saves_fail = troubles.record.is_none() && troubles.backup.error().is_some();
         let is_short = was_quick && has_permit && !only_saves_fail;
-        self.call_limit.unwrap_or(if is_short { self.period } else { self.permit / PERIODS })
+        self.step_limit.unwrap_or(if is_short { self.period } else { self.permit / PERIODS })
     }
 
     async fn call<T>(&self, call: AnchorFuture<'_, T>) -> Result<T, AnchorError> {
         let began = Instant::now();
-        let answer = timeout(self.next_limit(), call).await.unwrap_or_else(|late| Err(late.into()));
+        let answer = limit_steps(call, self.next_limit()).await;
         if answer.is_ok() {
             *self.answer_time.lock().ignore_poison() = Some(began.elapsed());
         }

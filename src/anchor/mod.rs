@@ -12,6 +12,7 @@ mod joiners;
 pub(crate) mod link;
 pub(crate) mod objects;
 pub(crate) mod rules;
+mod step_limit;
 mod store;
 
 pub use store::{Anchor, AnchorFuture, AnchorSlot, OpenAnchor, StoredObject};

@@ -13,9 +13,11 @@ pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 
 /// A store with an atomic compare-and-swap. Test an implementation with `quorate_anchors::check`.
 ///
-/// The futures run on a tokio runtime of the replica. They must not block. They are dropped after a
-/// sixth of the permit, and can be after 5 s if the previous call took less than a second. Their
-/// errors are logged, so they must contain no password. An error of the kind `PermissionDenied`,
+/// The futures run on a tokio runtime of the replica. They must not block. A future is dropped when
+/// it has not been woken for a sixth of the permit, and can be after 5 s if the previous call took
+/// less than a second. So each round trip has that time, and the whole call has twelve times as much.
+///
+/// The errors are logged, so they must contain no password. An error of the kind `PermissionDenied`,
 /// `InvalidInput` or `InvalidData` ends a replica that has not been ready yet. All other errors
 /// count as an outage.
 pub trait Anchor: Send + Sync + 'static {

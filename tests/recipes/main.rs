@@ -26,6 +26,7 @@ mod roles;
 mod saves;
 mod service;
 mod shards;
+mod slow_store;
 mod stored_values;
 mod supervised;
 mod switches;

@@ -117,7 +117,12 @@ async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) ->
     let mut failure = io::Error::other("the host has no address");
     loop {
         running.extend(attempts.next());
-        match tokio::time::timeout(NEXT_SERVER_AFTER, running.next()).await {
+        let ended = match attempts.len() {
+            // A timer would wake the call, which the replica takes for an answer of the store.
+            0 => Ok(running.next().await),
+            _ => tokio::time::timeout(NEXT_SERVER_AFTER, running.next()).await,
+        };
+        match ended {
             Ok(Some(Ok(success))) => return Ok(success),
             Ok(Some(Err(error))) if failure.kind() == ErrorKind::Other => failure = error,
             Ok(None) => return Err(failure),

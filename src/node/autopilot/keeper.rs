@@ -28,6 +28,15 @@ struct Keeper<'a> {
     failing: LoggedCondition,
 }
 
+/// A read of the record. It outlasts a change of the replica's member, because an adapter loses its
+/// connection with a dropped call. In a slow store, a successor could then miss its first permit.
+struct RecordRead<'a> {
+    call: BoxFuture<'a, Result<(), AnchorError>>,
+    began: Instant,
+    /// The nonce that the replica has known before.
+    nonce: Option<u64>,
+}
+
 /// Does nothing if the replica has no anchor.
 pub(super) fn keep_anchor(
     roster: &Roster,
@@ -36,6 +45,7 @@ pub(super) fn keep_anchor(
     Box::pin(async move {
         let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
         let mut keeper = Keeper { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
+        let mut read = None;
         loop {
             let context = member.borrow_and_update().clone();
             anchor.rules().setback = None;
@@ -44,23 +54,35 @@ pub(super) fn keep_anchor(
             );
             select_biased! {
                 _ = member.changed().fuse() => {}
-                never = keeper.run(context.as_deref()).fuse() => return never,
+                never = keeper.run(context.as_deref(), &mut read).fuse() => return never,
                 _ = saver => {}
             }
         }
     })
 }
 
-impl Keeper<'_> {
-    async fn run(&mut self, member: Option<&MemberContext>) -> Infallible {
+impl<'a> Keeper<'a> {
+    async fn run(
+        &mut self,
+        member: Option<&MemberContext>,
+        read: &mut Option<RecordRead<'a>>,
+    ) -> Infallible {
         let mut leadership = member.map(|it| it.leader.changes());
         let leader = || member.filter(|it| it.leader.current().is_me);
         loop {
-            let began = Instant::now();
-            let nonce = self.anchor.rules().record().map(|it| it.nonce);
-            let outcome = match (self.anchor.read_record().await, leader()) {
-                (Ok(()), Some(leader)) => self.renew(leader, began).await,
-                (read, _) => read.map(|()| true),
+            let RecordRead { began, nonce, .. } = *read.get_or_insert_with(|| self.begin_read());
+            let attempt = async {
+                let answer = OptionFuture::from(read.as_mut().map(|read| &mut read.call)).await;
+                *read = None;
+                answer.transpose()?;
+                match leader() {
+                    Some(leader) => self.renew(leader, began).await,
+                    None => Ok(true),
+                }
+            };
+            let outcome = select_biased! {
+                outcome = attempt.fuse() => outcome,
+                never = self.report_delay(began).fuse() => return never,
             };
             // A joiner waits for a new nonce.
             let group = self.roster.own().group.map_or(0, |it| it.id);
@@ -89,6 +111,20 @@ impl Keeper<'_> {
                 }
             }
         }
+    }
+
+    fn begin_read(&self) -> RecordRead<'a> {
+        let nonce = self.anchor.rules().record().map(|record| record.nonce);
+        RecordRead { call: self.anchor.read_record(), began: Instant::now(), nonce }
+    }
+
+    /// An attempt with many slow steps goes on, but counts as failing until it ends. The leader can
+    /// then hand over while the permit lasts.
+    async fn report_delay(&self, began: Instant) -> Infallible {
+        sleep_until(began + self.anchor.permit / 3).await;
+        let error = AnchorError::Away("the anchor's store answers slowly. Check its load".into());
+        self.anchor.troubles().record.get_or_insert((error, Instant::now()));
+        pending().await
     }
 
     /// Whether the replica has no serving leader, or leads and has to record other members.

@@ -95,7 +95,8 @@ impl StoredGroup {
         self
     }
 
-    /// Sets the time limit of each call of the store: 10 s by default, and at most a minute.
+    /// Sets how long to wait for each answer of the store: 10 s by default, and at most a minute.
+    /// A call that has to connect first needs several answers.
     #[must_use]
     pub fn timeout(mut self, time: Duration) -> Self {
         self.timeout = time.min(crate::types::limits::CALL_TIMEOUT_MAX);
@@ -117,7 +118,7 @@ impl StoredGroup {
     fn link(&self, permit: Duration) -> AnchorLink {
         let period = permit.min(PERMIT_DEFAULT) / PERIODS;
         let mut link = AnchorLink::new(Arc::clone(&self.store), &self.name, permit, period, false);
-        link.call_limit = Some(self.timeout);
+        link.step_limit = Some(self.timeout);
         link
     }
 

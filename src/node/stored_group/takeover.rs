@@ -83,6 +83,7 @@ impl StoredGroup {
                 if is_closed || stops_replicas || link.rules().is_overdue() {
                     let swap =
                         link.rules().block(Instant::now(), &old, wall_clock(), random_u128());
+                    let sent = Instant::now();
                     if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
                         break RecordBlock {
                             group: self.clone(),
@@ -100,6 +101,9 @@ impl StoredGroup {
                             },
                         };
                     }
+                    // In a slow store, the leader reads and swaps at the same pace as this loop.
+                    // Its swap would come between the tool's read and swap again and again.
+                    sleep(sent.elapsed()).await;
                 }
                 if old.since - began > old.record.period() * PERIODS {
                     return Err(conflict("replicas keep renewing the anchor's record"));

@@ -4,7 +4,7 @@
 //! adapter works behind a pooler that changes the connection after each statement.
 //!
 //! ```text
-//! address ─▶ parameters ─▶ servers, with password and tls ─▶ connection ─▶ table ─▶ the two rows
+//! address ─▶ parameters ─▶ servers, with password and tls ─▶ connection, pool ─▶ table ─▶ two rows
 //! ```
 
 mod address;
@@ -12,6 +12,7 @@ mod connection;
 mod errors;
 mod parameters;
 mod password;
+mod pool;
 mod servers;
 mod table;
 mod tls;
@@ -20,6 +21,7 @@ mod verifier;
 use connection::{Connection, row_of_primary};
 use errors::convert;
 use parameters::{Parameters, own_name};
+use pool::Pool;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use servers::Servers;
 use std::io;
@@ -61,9 +63,7 @@ pub(crate) struct Postgres {
     /// The latest records whose swap has not succeeded. The primary may show one that its standby
     /// lacks, and the replica would take a read of it for the lost answer.
     unconfirmed: Mutex<Vec<Vec<u8>>>,
-    /// A call takes the connection, and returns it only after a success. So a connection that
-    /// hangs ends with its call.
-    idle: Mutex<Option<Connection>>,
+    pool: Pool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -92,17 +92,16 @@ impl Postgres {
             ),
             found: Mutex::default(),
             unconfirmed: Mutex::default(),
-            idle: Mutex::default(),
+            pool: Pool::default(),
         })
     }
 
     async fn connection(&self) -> io::Result<Connection> {
-        let idle = lock(&self.idle).take();
-        if let Some(open) = idle.filter(|it| !it.client.is_closed()) {
+        if let Some(open) = self.pool.take() {
             return Ok(open);
         }
         let connection = self.servers.connect().await?;
-        connection.check_waiting(&self.mark).await?;
+        connection.check_waiting(&self.mark, self.pool.stalled_after()).await?;
         Ok(connection)
     }
 
@@ -177,6 +176,7 @@ impl Postgres {
         with_content: bool,
     ) -> io::Result<Option<StoredObject>> {
         let connection = self.connection().await?;
+        let loan = self.pool.begin_loan();
         let found =
             match self.query(&connection, READ, slot, &[(&with_content, Type::BOOL)]).await? {
                 Some(rows) => {
@@ -195,7 +195,7 @@ impl Postgres {
             }
             lock(&self.unconfirmed).retain(|it| *it != own.bytes);
         }
-        *lock(&self.idle) = Some(connection);
+        loan.give_back(connection);
         Ok(found)
     }
 }
@@ -228,6 +228,7 @@ impl Anchor for Postgres {
             let values: [(&(dyn ToSql + Sync), Type); 2] =
                 [(&new, Type::BYTEA), (&old, Type::TEXT)];
             let connection = self.connection().await?;
+            let loan = self.pool.begin_loan();
             if slot == AnchorSlot::Record {
                 let mut unconfirmed = lock(&self.unconfirmed);
                 unconfirmed.insert(0, new.clone());
@@ -243,7 +244,7 @@ impl Anchor for Postgres {
             }
             connection.check_replicated()?;
             lock(&self.unconfirmed).retain(|it| *it != new);
-            *lock(&self.idle) = Some(connection);
+            loan.give_back(connection);
             Ok(rows.is_some_and(|it| !it.is_empty()))
         })
     }

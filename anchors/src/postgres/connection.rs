@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -23,7 +24,8 @@ const WAITING: &str = "SET LOCAL ROLE NONE;
         ', behind pid ' || (pg_blocking_pids(pid))[1])
     FROM pg_catalog.pg_stat_activity
     WHERE state = 'active' AND datname = current_database() AND starts_with(query, ':mark')
-        AND query_start < now() - interval '1 s' AND wait_event_type IS DISTINCT FROM 'Client'";
+        AND query_start < now() - interval ':age ms'
+        AND wait_event_type IS DISTINCT FROM 'Client'";
 
 pub(super) struct Connection {
     pub(super) client: Client,
@@ -53,10 +55,11 @@ impl Connection {
         row_of_primary(rows.map_err(convert)?).map(drop)
     }
 
-    /// Fails if too many statements wait that begin with `mark`.
-    pub(super) async fn check_waiting(&self, mark: &str) -> io::Result<()> {
+    /// Fails if too many statements that begin with `mark` have waited for `age`.
+    pub(super) async fn check_waiting(&self, mark: &str, age: Duration) -> io::Result<()> {
+        let statement = WAITING.replace(":age", &age.as_millis().to_string());
         // An administrator may have closed the view. The anchor has to work nevertheless.
-        let answer = self.client.simple_query(&WAITING.replace(":mark", mark)).await;
+        let answer = self.client.simple_query(&statement.replace(":mark", mark)).await;
         let waiting = Vec::from_iter(answer.iter().flatten().filter_map(|it| match it {
             SimpleQueryMessage::Row(row) => row.try_get(0).ok()?,
             _ => None,

@@ -1,0 +1,110 @@
+//! A database that answers late is used, and one that never answers is given up.
+
+use crate::{create, read};
+use quorate::anchor::AnchorSlot::{Backup, Record};
+use quorate::{Autopilot, Node, StoredGroup};
+use quorate_anchors::open;
+use quorate_test_kit::{Postgres, free_address};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Delays each request, as a pooler does whose connections are all in use.
+struct SlowProxy {
+    url: String,
+    connections: Arc<AtomicUsize>,
+}
+
+impl SlowProxy {
+    fn new(server: &Postgres, delay: Duration) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("postgres://postgres@{}", listener.local_addr().unwrap());
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&connections);
+        let port = server.port();
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                counter.fetch_add(1, Ordering::SeqCst);
+                thread::spawn(move || relay(&client, port, delay));
+            }
+        });
+        Self { url, connections }
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "the delay is the fault that is tested")]
+fn relay(mut client: &TcpStream, port: u16, delay: Duration) -> io::Result<()> {
+    let mut server = TcpStream::connect(("127.0.0.1", port))?;
+    let mut answers = server.try_clone()?;
+    let mut receiver = client.try_clone()?;
+    thread::spawn(move || io::copy(&mut answers, &mut receiver));
+    let mut request = vec![0; 1 << 16];
+    while let Ok(length @ 1..) = client.read(&mut request) {
+        thread::sleep(delay);
+        server.write_all(&request[..length])?;
+    }
+    server.shutdown(Shutdown::Both)
+}
+
+#[tokio::test]
+async fn a_replica_starts_and_saves_although_its_first_call_outlasts_the_limit_of_a_step() {
+    let mut server = Postgres::new().await;
+    StoredGroup::new(open(&server.url(), "billing").unwrap(), "billing").end_wait().await.unwrap();
+    // The first read takes seven round trips, and the limit is 5 s.
+    let proxy = SlowProxy::new(&server, Duration::from_secs(1));
+    let anchor = Autopilot::anchor(open(&proxy.url, "billing").unwrap());
+    let node = Node::builder(server.folder().join("replica")).listen(&*free_address());
+    let replica = node.group_name("billing").autopilot(anchor).await.unwrap();
+    let client = replica.client();
+    let minute = Duration::from_secs(60);
+    let revision = client.put("key", "").timeout(minute).await.unwrap();
+    client.saved(revision).timeout(minute).await.unwrap();
+    drop(replica);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn calls_that_keep_overlapping_open_only_two_connections() {
+    let mut server = Postgres::new().await;
+    let proxy = SlowProxy::new(&server, Duration::ZERO);
+    let anchor = open(&proxy.url, "billing").unwrap();
+    for _ in 0..5 {
+        tokio::try_join!(anchor.read(Record), anchor.read(Backup)).unwrap();
+    }
+    assert_eq!(proxy.connections.load(Ordering::SeqCst), 2);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn slow_statements_of_other_replicas_do_not_count_as_a_stall() {
+    let mut server = Postgres::new().await;
+    create(&server.url(), "record").await.unwrap();
+    let server_url = server.url();
+    let shared = Arc::new(server);
+    let others = [Arc::clone(&shared), Arc::clone(&shared)].map(|server| {
+        thread::spawn(move || server.execute("/* quorate billing */ SELECT pg_sleep(2)"))
+    });
+    while !others.iter().all(thread::JoinHandle::is_finished) {
+        read(&server_url).await.unwrap();
+    }
+    for other in others {
+        other.join().unwrap();
+    }
+    server = Arc::into_inner(shared).unwrap();
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_server_that_never_answers_is_given_up_after_one_step() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("postgres://postgres@{}", silent.local_addr().unwrap());
+    let step = Duration::from_secs(3);
+    let group = StoredGroup::new(open(&url, "billing").unwrap(), "billing").timeout(step);
+    // A timer in the adapter would keep the call alive for twelve steps.
+    let error = timeout(step * 11, group.record()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("timed out"), "{error}");
+}

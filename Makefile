@@ -295,6 +295,17 @@ replicas:
 	cargo build $(OPTIMIZED) --bin quorate-replicas
 	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-replicas $(REPLICAS)
 
+# The profile `dev` optimizes some dependencies, and turns their assertions off. This one has the code
+# of cargo's default debug profile, which a new project gets.
+PLAIN = --profile plain $(foreach setting,inherits=\"release\" opt-level=0 debug-assertions=true \
+	overflow-checks=true,--config profile.plain.$(setting))
+ROLLOUTS ?= 10
+.PHONY: throttled
+## Roll three unoptimized replicas that each get a fifth of a core (needs PostgreSQL and Python)
+throttled:
+	cargo build --locked $(PLAIN) --package quorate-example-service
+	tests/replicas/throttled $(or $(CARGO_TARGET_DIR),target)/plain/quorate-example-service $(ROLLOUTS)
+
 # tests/cluster/README.md explains SCENARIOS, RUNS, JOBS, PROGRAMS and the other variables.
 ## Run the manifests of examples/kubernetes on a real Kubernetes (needs root and cgroup v1)
 cluster:

@@ -295,8 +295,8 @@ replicas:
 	cargo build $(OPTIMIZED) --bin quorate-replicas
 	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-replicas $(REPLICAS)
 
-# The profile `dev` optimizes some dependencies, and turns their assertions off. This one has the code
-# of cargo's default debug profile, which a new project gets.
+# The profile `dev` optimizes some dependencies, and turns their assertions off. This one has the
+# code of cargo's default debug profile, which a new project gets.
 PLAIN = --profile plain $(foreach setting,inherits=\"release\" opt-level=0 debug-assertions=true \
 	overflow-checks=true,--config profile.plain.$(setting))
 ROLLOUTS ?= 10

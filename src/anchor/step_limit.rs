@@ -2,7 +2,7 @@
 //!
 //! One call can take many round trips: an adapter may have to connect, log in and find its table.
 //! A call that is dropped loses all that, so one limit for all steps would end each attempt at the
-//! same point. Each answer of the store wakes the call's future, and so shows that a step has ended.
+//! same point. Each answer of the store wakes the call's future, which shows that a step has ended.
 
 use super::store::AnchorFuture;
 use futures::task::AtomicWaker;

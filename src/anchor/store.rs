@@ -15,11 +15,11 @@ pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 ///
 /// The futures run on a tokio runtime of the replica. They must not block. A future is dropped when
 /// it has not been woken for a sixth of the permit, and can be after 5 s if the previous call took
-/// less than a second. So each round trip has that time, and the whole call has twelve times as much.
+/// less than a second. So each round trip has that time, and a whole call twelve times as much.
 ///
-/// The errors are logged, so they must contain no password. An error of the kind `PermissionDenied`,
-/// `InvalidInput` or `InvalidData` ends a replica that has not been ready yet. All other errors
-/// count as an outage.
+/// The errors are logged, so they must contain no password. An error of the kind
+/// `PermissionDenied`, `InvalidInput` or `InvalidData` ends a replica that has not been ready yet.
+/// All other errors count as an outage.
 pub trait Anchor: Send + Sync + 'static {
     /// Reads an object, never from a cache. `None` means that the object certainly does not exist.
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>>;

@@ -23,6 +23,7 @@ use crate::raft::leadership::tracker::LeaderTracker;
 use crate::raft::log::LogHealth;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::replication::network::client;
+use crate::raft::replication::spare_connections::SpareConnections;
 use crate::raft::runtime::Panic;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::state::{State, StateProgress};
@@ -60,6 +61,7 @@ pub(crate) struct LocalMember {
     pub(crate) state: Arc<State>,
     pub(crate) leader: Arc<LeaderTracker>,
     pub(crate) read_index: ReadIndexQueue,
+    pub(crate) spares: SpareConnections,
     /// The fault that has stopped this member.
     pub(crate) failed: watch::Receiver<Option<Error>>,
     /// Whether requests have stopped waiting, see [`Self::end_waits`].

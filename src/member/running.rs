@@ -177,6 +177,7 @@ impl RaftMember {
             );
             let group_commit = network.group_commit();
             let reversions = network.reversions.clone();
+            let spares = network.spares.clone();
             let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
             let config = Arc::new(config(timing, retention));
             let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
@@ -214,6 +215,7 @@ impl RaftMember {
                 state,
                 leader,
                 read_index,
+                spares,
                 failed: failures,
                 waits_ended: watch::Sender::new(false),
                 panic,

@@ -1,7 +1,7 @@
 //! Sends the request `Locate` to many addresses at once.
 //!
-//! A round is short, because a replica concludes from it that another one has died. A connection can
-//! take longer to open. The locator keeps such an attempt, so that a later round gets the answer.
+//! A round is short, because a replica concludes from it that another one has died. A connection
+//! can take longer to open. The locator keeps such an attempt, so a later round gets the answer.
 
 use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};

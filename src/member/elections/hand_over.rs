@@ -17,7 +17,8 @@ use crate::member::local_member::LocalMember;
 use crate::raft::Types;
 use crate::raft::calls::{self, Trigger};
 use crate::types::NodeId;
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 use std::collections::BTreeSet;
@@ -107,9 +108,9 @@ pub(crate) fn move_leader(
             return Ok(Response::MoveLeader);
         }
         let members = local.membership();
-        if members.get_node(&successor).is_none() {
+        let Some(peer) = members.get_node(&successor) else {
             return Err(Reason::MemberNotFound { node: to }.into());
-        }
+        };
         if members.get_joint_config().len() > 1 {
             return Err(Reason::MembersAreChanging.into());
         }
@@ -117,7 +118,17 @@ pub(crate) fn move_leader(
             let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
             return Err(Reason::BadMembers { detail }.into());
         }
-        wait_for_successor(local, successor, asked).await?;
+        // Connect while this member still leads. If its message had to wait for a slow connection,
+        // this member would take the hand-over for failed, and win the next election itself.
+        let mut client = local.peer_client(successor, peer);
+        let opened = client.open().map(Ok);
+        let (opened, ()) = try_join(opened, wait_for_successor(local, successor, asked)).await?;
+        if opened.is_ok() {
+            local.spares.put((successor, peer.clone()), client);
+        }
+        if !local.leader.current().is_me {
+            return Err(Reason::LeaderChanged.into());
+        }
         let mut leadership = local.leader.changes();
         tracing::info!(node = own, successor, "handing the leadership over on request");
         if !begin(local, successor).await {

@@ -6,7 +6,7 @@
 //! | [`refusals`] | records which members refuse the calls of this one for good |
 //! | [`reversions`] | on the leader: holds back a follower that has lost acknowledged entries |
 //! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
-//! | [`spare_connections`] | reuses a candidate's connections for the vote, and once it is the leader |
+//! | [`spare_connections`] | reuses connections in an election or a hand-over |
 //! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
 //! | [`connection_log`] | logs outages of the connections to other members |
 //! | [`addresses`] | the address at which this member dials each other member |
@@ -22,4 +22,4 @@ pub(crate) mod network;
 pub(crate) mod process_exits;
 pub(crate) mod refusals;
 mod reversions;
-mod spare_connections;
+pub(crate) mod spare_connections;

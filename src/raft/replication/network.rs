@@ -140,7 +140,7 @@ pub(crate) struct Network {
     source: SnapshotSource,
     group_commit: GroupCommit,
     pub(crate) reversions: Reversions,
-    spares: SpareConnections,
+    pub(crate) spares: SpareConnections,
 }
 
 /// The state and the rate limiter that all outgoing snapshots of this member share.

@@ -5,7 +5,7 @@
 //! so long that clients would lose their sessions, which only a leader can renew.
 //!
 //! A candidate repeats its pre-vote many times in a heartbeat. If each one opened a connection
-//! while the earlier ones still wait for theirs, the handshakes would slow a busy voter down further.
+//! while the earlier ones still wait for theirs, the handshakes would slow a busy voter down.
 
 use crate::poison::IgnorePoison;
 use crate::raft::Peer;
@@ -18,9 +18,10 @@ use tokio::time::Instant;
 /// The maximum number of spare connections per member: a new leader needs two, for entries and for heartbeats.
 const PER_MEMBER: usize = 2;
 
-/// Connections to members that have just answered a request for a vote. Clones share them.
+/// Connections to members that have just answered a request for a vote, or are about to get the
+/// leadership. Clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct SpareConnections {
+pub(crate) struct SpareConnections {
     /// A connection idle for this long is not used: the network may have dropped it without notice. It stays open until
     /// the next election, or until the other member closes it as idle.
     age_max: Duration,
@@ -76,7 +77,7 @@ impl SpareConnections {
         spares
     }
 
-    pub(super) fn put(&self, target: (u64, Peer), client: PeerClient) {
+    pub(crate) fn put(&self, target: (u64, Peer), client: PeerClient) {
         let mut spares = self.fresh();
         if spares.iter().filter(|spare| spare.target == target).count() < PER_MEMBER {
             spares.push(Spare { target, answered: Instant::now(), client });

@@ -4,7 +4,10 @@ use crate::anchor::{alarms, serve};
 use crate::kit::{SECOND, session};
 use quorate::StoredGroup;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::recipes::Schedule;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -70,6 +73,25 @@ async fn the_survivor_of_two_goes_on_and_leaves_all_data_in_a_slow_store() {
     group.run_for(STEP * 4).await;
     assert!(has(&group, next, "key").await);
     assert!(!has_lost_writes(&group, next).await);
+}
+
+#[tokio::test]
+async fn a_job_starts_in_a_busy_group_with_a_slow_store() {
+    let group = start(1).await;
+    let app = group.app(0).await;
+    let has_run = Arc::new(AtomicBool::new(false));
+    let work = group.on(0, async |client| {
+        let schedule = Schedule::every(SECOND * 10).unwrap();
+        app.spawn_job("report", schedule, Arc::clone(&has_run), |has_run, _| async move {
+            has_run.store(true, Ordering::SeqCst);
+            Ok::<_, String>(())
+        });
+        while !has_run.load(Ordering::SeqCst) {
+            client.counter("steps").add(1).await.unwrap();
+            sleep(SECOND / 2).await;
+        }
+    });
+    work.await;
 }
 
 /// An empty store. Each read takes `count` round trips.

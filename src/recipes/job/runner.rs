@@ -525,7 +525,10 @@ impl Runner<'_> {
         let client = self.session.client();
         let mut revision = key.token().get().into();
         loop {
-            let saved = || client.saved(revision).unless_too_large().into_future();
+            // Each attempt also waits for the writes since the previous one. In a busy group, short
+            // attempts would therefore never outlast a slow store.
+            let request = || client.saved(revision).timeout(crate::types::limits::CALL_TIMEOUT_MAX);
+            let saved = || request().unless_too_large().into_future();
             match until_answered(&self.session, saved).await {
                 Err(error) if *error.reason() == Reason::GroupReplaced => {}
                 saved => return saved.map(|()| true),

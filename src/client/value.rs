@@ -382,8 +382,13 @@ fn from_json<T: DeserializeOwned>(
     let mut read = decode(json);
     let mut json = Cow::from(json);
     for _ in 0..DECODINGS_MAX {
-        let Err(error) = &read else { break };
-        let Some(newer) = unknown::without_outdated(&json, error) else { break };
+        let Some(name) = read.as_ref().err().and_then(unknown::duplicate_of) else { break };
+        let Ok(text) = str::from_utf8(&json) else { break };
+        let mut is_resolved = |text: &str| match decode(text.as_bytes()) {
+            Ok(_) => true,
+            Err(error) => unknown::duplicate_of(&error).is_some_and(|other| other != name),
+        };
+        let Some(newer) = unknown::without_outdated(text, &name, &mut is_resolved) else { break };
         json = newer.into_bytes().into();
         read = decode(&json);
     }

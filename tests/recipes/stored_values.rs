@@ -316,6 +316,35 @@ fn a_renamed_field_keeps_the_last_change_of_either_release() {
 }
 
 #[test]
+fn a_renamed_field_stays_readable_in_a_tagged_enum_and_in_many_items() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum One {
+        Plan { seats: u32, extra: Option<u32>, mail: Option<u32> },
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Two {
+        Plan {
+            #[serde(alias = "mail")]
+            email: Option<u32>,
+        },
+    }
+    let plan = serde_json::json!({ "kind": "Plan", "seats": 1, "email": 7 });
+    let stored = BTreeMap::from_iter((0..200).map(|tenant| (tenant, &plan)));
+    let stored = serde_json::to_string(&stored).unwrap();
+    let (stored, dropped) = edited(&stored, |plans: &mut BTreeMap<u32, One>| {
+        plans.insert(0, One::Plan { seats: 1, extra: None, mail: Some(8) });
+        plans.insert(1, One::Plan { seats: 1, extra: Some(1), mail: None });
+    });
+    assert!(dropped.is_empty());
+    let plans: BTreeMap<u32, Two> = Codec::Json.decode(b"", stored.as_bytes()).unwrap();
+    for (tenant, plan) in plans {
+        assert_eq!(plan, Two::Plan { email: Some(if tenant == 0 { 8 } else { 7 }) });
+    }
+}
+
+#[test]
 fn a_write_stores_a_default_beside_an_unknown_field() {
     #[derive(Serialize, Deserialize)]
     struct Present {

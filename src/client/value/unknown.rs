@@ -5,7 +5,8 @@
 //!
 //! A *round trip* decodes the JSON as the type, and encodes the result.
 
-use super::parts::{NAME_CHARS_MAX, inner_path, part_at, parts, position};
+use super::parts::{NAME_CHARS_MAX, inner_path, parts, position};
+use super::scan::JSON_DEPTH_MAX;
 use crate::erased::{Gather, sort_by_key};
 use serde_ignored::Path;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,7 +21,8 @@ pub(super) const DECODINGS_MAX: usize = 64;
 /// The caller has changed the added field, so it counts.
 const CHANGED: &str = "\t";
 /// The added field has the default of a missing field, so the other name counts.
-const UNCHANGED: &str = " \t";
+/// It neither begins nor ends with a tab, because version 0.1.4 would take that for `CHANGED`.
+const UNCHANGED: &str = " \t ";
 
 /// A field of the stored JSON that its round trip lacks.
 pub(super) struct LostField<'a> {
@@ -127,25 +129,60 @@ pub(super) fn unmarked(json: &str) -> String {
     json.replace('\t', "")
 }
 
-/// If `error` is about a field's second name, and that has a mark, removes the outdated name.
-pub(super) fn without_outdated(json: &[u8], error: &serde_json::Error) -> Option<String> {
-    let name = error.to_string().strip_prefix("duplicate field `")?.split('`').next()?.to_owned();
-    let json = str::from_utf8(json).ok()?;
-    let rest = json.lines().nth(error.line().checked_sub(1)?)?.get(error.column()..)?;
-    let fields = parts(part_at(json, rest)?.1);
-    let second = fields.iter().find(|(_, value)| value.as_ptr() > rest.as_ptr())?;
-    let (name, value) = match mark_before(json, second.1) {
-        CHANGED => fields.iter().find(|field| field.0 == name && field.0 != second.0)?,
-        UNCHANGED => second,
-        _ => return None,
-    };
-    let head = &json[..position(json, value)];
-    let head = head.strip_suffix(&entry(name, mark_before(json, value), ""))?;
-    let tail = &json[position(json, value) + value.len()..];
-    match tail.strip_prefix(',') {
-        Some(tail) => Some([head, tail].concat()),
-        None => Some([head.strip_suffix(',')?, tail].concat()),
+/// If a field has two names, and the second has a mark, removes the outdated one from all objects.
+/// `is_resolved` decodes a text, and returns whether that gets past the field `name`.
+pub(super) fn without_outdated(
+    json: &str,
+    name: &str,
+    is_resolved: &mut dyn FnMut(&str) -> bool,
+) -> Option<String> {
+    // The error has no position if serde buffers the object, so each marked name is tried.
+    let mut marked = BTreeSet::new();
+    remove_beside(json, name, 0, &mut |other, _| {
+        marked.insert(other.to_owned());
+        None
+    });
+    let second = marked.into_iter().take(DECODINGS_MAX).find(|second| {
+        let mut only_second = |other: &str, _: &str| (other == second).then(|| second.clone());
+        is_resolved(&remove_beside(json, name, 0, &mut only_second))
+    })?;
+    Some(remove_beside(json, name, 0, &mut |other, mark| match mark {
+        _ if other != second => None,
+        CHANGED => Some(name.to_owned()),
+        _ => Some(second.clone()),
+    }))
+}
+
+/// Gives `choose` the name and the mark of each marked field beside a field `name`. Removes the
+/// field that it returns from that object.
+fn remove_beside(
+    json: &str,
+    name: &str,
+    depth: usize,
+    choose: &mut dyn FnMut(&str, &str) -> Option<String>,
+) -> String {
+    let json = json.trim_ascii();
+    if !json.starts_with(['[', '{']) || !json.contains('\t') || depth > JSON_DEPTH_MAX {
+        return json.to_owned();
     }
+    let mut fields = parts(json);
+    if fields.iter().any(|field| field.0 == name) {
+        let marks = fields.iter().map(|(other, value)| (other, mark_before(json, value)));
+        let mut marked = marks.filter(|(other, mark)| *other != name && !mark.is_empty());
+        let removed = marked.find_map(|(other, mark)| choose(other, mark));
+        fields.retain(|field| Some(&field.0) != removed.as_ref());
+    }
+    let is_list = json.starts_with('[');
+    let texts = Vec::from_iter(fields.iter().map(|(other, value)| {
+        let inner = remove_beside(value, name, depth + 1, choose);
+        if is_list { inner } else { entry(other, mark_before(json, value), &inner) }
+    }));
+    format!("{}{}{}", &json[..1], texts.join(","), &json[json.len() - 1..])
+}
+
+/// The field that a type has found twice.
+pub(super) fn duplicate_of(error: &serde_json::Error) -> Option<String> {
+    Some(error.to_string().strip_prefix("duplicate field `")?.split('`').next()?.to_owned())
 }
 
 fn parts_by_name(json: &str) -> BTreeMap<String, &str> {
@@ -163,7 +200,7 @@ fn entry(name: &str, mark: &str, value: &str) -> String {
 pub(super) fn lost_fields<'a>(stored: &'a str, known: &str, path: &str) -> Vec<LostField<'a>> {
     let mut found = Vec::new();
     // serde_json does not limit the depth of what a type ignores.
-    if stored == known || path.matches('.').count() > super::scan::JSON_DEPTH_MAX {
+    if stored == known || path.matches('.').count() > JSON_DEPTH_MAX {
         return found;
     }
     let (old, known) = (parts_by_name(stored), parts_by_name(known));

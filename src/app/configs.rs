@@ -49,9 +49,7 @@ impl App {
 
     pub(super) async fn session_for_work(&self) -> Result<Session> {
         self.configs_allow_work().await;
-        let session = self.session().await?;
-        self.0.configs.offered_work.get_or_init(Instant::now);
-        Ok(session)
+        self.session().await
     }
 
     /// Waits after a failure of work. The work may have failed because it refuses a value, so a

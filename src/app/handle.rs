@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The pause between two looks at this process's memory, while a call waits for a change there.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
@@ -149,7 +149,11 @@ impl App {
             opening: LoggedCondition::new(Duration::from_secs(30)).into(),
         }));
         let waiting = app.clone();
-        let task = client.spawn(async move { _ = served.send(waiting.ready().await) });
+        let task = client.spawn(async move {
+            let ready = waiting.ready().await;
+            waiting.0.configs.first_served.get_or_init(Instant::now);
+            _ = served.send(ready);
+        });
         app.0.first_group.get_or_init(|| task);
         app
     }

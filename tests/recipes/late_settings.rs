@@ -1,6 +1,6 @@
 //! A value that a process opens after its start concerns only the call or the work that opens it.
 
-use crate::kit::{SECOND, revision, warnings};
+use crate::kit::{SECOND, compact, revision, warnings};
 use quorate::recipes::Schedule;
 use quorate::testing::{Group, MemoryAnchor};
 use quorate::{App, AppBuilder, Reason, Result};
@@ -80,7 +80,7 @@ async fn a_wrong_value_of_a_tenant_fails_only_its_requests_and_is_reported_once(
 }
 
 #[tokio::test]
-async fn a_process_that_gets_no_probes_has_started_once_it_offers_to_work() {
+async fn a_process_that_gets_no_probes_has_started_soon_after_it_has_joined() {
     let group = start(1, relay).await;
     let unprobed = group.open_replica(relay).await.unwrap();
     group.run_for(SECOND * 10).await;
@@ -89,6 +89,32 @@ async fn a_process_that_gets_no_probes_has_started_once_it_offers_to_work() {
     group.shutdown(0).await;
     group.run_for(SECOND * 2).await;
     token(&group, unprobed).await;
+}
+
+#[tokio::test]
+async fn the_last_good_value_of_a_handler_outlasts_mistakes_and_a_compaction() {
+    let group = start(1, relay).await;
+    assert_eq!(open(&group, 0, "quota").await.unwrap(), 5);
+    for value in ["0", "zero", "none"] {
+        put(&group, 0, "quota", value).await;
+        assert_eq!(open(&group, 0, "quota").await.unwrap(), 0);
+    }
+    group.run_for(SECOND).await;
+    group.on(0, compact).await;
+    let next = group.add_replica(relay).await.unwrap();
+    for at in [0, next] {
+        assert_eq!(open(&group, at, "quota").await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_handler_gets_no_value_from_before_one_that_it_has_missed() {
+    let group = start(1, relay).await;
+    assert_eq!(open(&group, 0, "quota").await.unwrap(), 5);
+    put(&group, 0, "quota", "0").await;
+    put(&group, 0, "quota", "zero").await;
+    group.on(0, compact).await;
+    open(&group, 0, "quota").await.unwrap_err();
 }
 
 #[tokio::test]

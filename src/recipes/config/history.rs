@@ -60,6 +60,8 @@ pub(super) struct EarlierValue<T> {
     pub(super) value: T,
     pub(super) revision: Revision,
     pub(super) stored: Bytes,
+    /// The version of the key. 0 for a copy, which does not record it.
+    version: u64,
     /// Whether the key may have had a later good value, which can no longer be read.
     pub(super) may_lack_later: bool,
 }
@@ -147,6 +149,14 @@ impl ValueHistory {
             joined => joined,
         };
         self.accepted.notify_one();
+    }
+
+    /// Notes that this process has refused all writes after `earlier`, up to `refused`.
+    pub(super) fn note_seen_since<T>(&self, earlier: &EarlierValue<T>, refused: &KeyValue) {
+        if self.records_seen() && !earlier.may_lack_later {
+            let seen = SeenWrites::since(earlier.revision, earlier.version, refused);
+            *self.seen.lock().ignore_poison() = Some(seen);
+        }
     }
 
     /// Notes a write before the watch reports it, so that one save has the value and its history.
@@ -305,7 +315,7 @@ impl ValueHistory {
         let stored = saved.1.get(self.key_of(revision).as_bytes())?.value.clone();
         let seen = saved.1.get(self.seen_key().as_bytes()).and_then(seen_in);
         let may_lack_later = seen.is_some_and(|seen| seen.has_gap(&copies, revision, entry));
-        Some(EarlierValue { value: (), revision, stored, may_lack_later })
+        Some(EarlierValue { value: (), revision, stored, version: 0, may_lack_later })
     }
 
     /// The revisions that have a copy, and the revision of the read.
@@ -360,9 +370,9 @@ impl ValueHistory {
         if self.kept == 0 {
             return Ok(None);
         }
-        let accepted = |revision, stored: Bytes| {
+        let accepted = |revision, version, stored: Bytes| {
             let value = accept(&stored).ok()?;
-            Some(EarlierValue { value, revision, stored, may_lack_later: false })
+            Some(EarlierValue { value, revision, stored, version, may_lack_later: false })
         };
         // The group's own history comes first. It also has a value whose copy is not written yet, and it needs only the
         // permission to read the key.
@@ -377,7 +387,8 @@ impl ValueHistory {
                 before => before?,
             };
             let Some(before) = before else { break };
-            if let Some(good) = accepted(before.mod_revision, before.value.clone()) {
+            if let Some(good) = accepted(before.mod_revision, before.version, before.value.clone())
+            {
                 return Ok(Some(good));
             }
             refused = before;
@@ -388,7 +399,9 @@ impl ValueHistory {
         };
         for &revision in copies.range(entry.create_revision..refused.mod_revision).rev() {
             let copy = self.copy_of(revision).await?;
-            let Some(mut good) = copy.and_then(|copy| accepted(revision, copy)) else { continue };
+            let Some(mut good) = copy.and_then(|copy| accepted(revision, 0, copy)) else {
+                continue;
+            };
             if self.is_of_service
                 && let Some(seen) =
                     self.client.get(self.seen_key()).await?.as_ref().and_then(seen_in)

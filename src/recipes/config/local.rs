@@ -188,7 +188,7 @@ impl<T> ValueUpdater<T> {
         let is_derived = self.row.as_ref().is_some_and(|row| row.derived.is_some());
         let subject = if is_derived { "derived refusal" } else { "refusal" };
         match in_use.get() {
-            _ if !self.may_log(subject, revision) => {}
+            _ if !self.is_first_time(subject, revision) => {}
             0 => tracing::warn!(%error, "a stored value is refused; only the default is left"),
             _ => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
         }
@@ -215,8 +215,8 @@ impl<T> ValueUpdater<T> {
         self.change_silently(|state| state.last_error = Some(error));
     }
 
-    pub(super) fn may_log(&self, subject: &'static str, revision: Revision) -> bool {
-        self.row.as_ref().is_none_or(|row| row.may_log(subject, revision))
+    pub(super) fn is_first_time(&self, subject: &'static str, revision: Revision) -> bool {
+        self.row.as_ref().is_none_or(|row| row.is_first_time(subject, revision))
     }
 
     /// Has no effect once the group has confirmed a value: a running process keeps its value.

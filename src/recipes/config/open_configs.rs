@@ -28,9 +28,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A process that answers no probes has started this long after it has first offered to work.
-/// The application may spawn its work just before it opens its configurations.
-const START_AFTER_WORK: Duration = Duration::from_secs(1);
+/// A process that gets no probes has started this long after a group has first served it.
+const START_TIME: Duration = Duration::from_secs(5);
 /// A good value that is opened after the start is reported only if it stays open this long. Each
 /// request of a handler that opens one would cause two writes otherwise.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -154,8 +153,8 @@ pub(crate) struct ConfigTable {
     provisional: BTreeSet<String>,
     /// How often a good value has replaced a refused one.
     pub(crate) corrections: u64,
-    /// The revision about which each kind of message was last logged.
-    logged: BTreeMap<String, VecMap<&'static str, Revision>>,
+    /// The revision for which each kind of warning or record was last made.
+    noted: BTreeMap<String, VecMap<&'static str, Revision>>,
 }
 
 impl ConfigTable {
@@ -233,15 +232,15 @@ pub(crate) struct OpenConfigs {
     pub(crate) table: watch::Sender<ConfigTable>,
     /// Whether the process has passed a readiness probe.
     pub(crate) was_ready: AtomicBool,
-    /// When the process first had a session for its work.
-    pub(crate) offered_work: OnceLock<Instant>,
+    /// When a group has first served the process.
+    pub(crate) first_served: OnceLock<Instant>,
     pub(crate) read_saved: Option<SavedKeysReader>,
 }
 
 impl OpenConfigs {
     fn is_starting(&self) -> bool {
-        let works = self.offered_work.get().is_some_and(|since| since.elapsed() > START_AFTER_WORK);
-        !works && !self.was_ready.load(Ordering::Relaxed)
+        let has_started = self.first_served.get().is_some_and(|at| at.elapsed() > START_TIME);
+        !has_started && !self.was_ready.load(Ordering::Relaxed)
     }
 
     /// Whether another configuration has waited for the group in vain, and still does.
@@ -396,10 +395,10 @@ impl ConfigRow {
 
     /// Returns `true` once for each key, `subject` and `revision`. A handler may open the key for
     /// each request.
-    pub(super) fn may_log(&self, subject: &'static str, revision: Revision) -> bool {
+    pub(super) fn is_first_time(&self, subject: &'static str, revision: Revision) -> bool {
         self.configs.table.send_if_modified(|table| {
-            let logged = table.logged.entry(self.key.clone()).or_default();
-            logged.insert(subject, revision) != Some(revision)
+            let noted = table.noted.entry(self.key.clone()).or_default();
+            noted.insert(subject, revision) != Some(revision)
         })
     }
 

@@ -68,6 +68,7 @@ async fn store_default<T: Serialize>(
     };
     if let Some(revision) = written {
         history.remember(revision, revision, &stored);
+        history.note_own_write(revision).await;
         history.copy_now().await;
     }
     Ok(None)
@@ -119,7 +120,13 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         let unstored = store_default(client, rules, history, default).await?;
         let (range, entries, read_at) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
         match entries.first() {
-            Some(entry) => self.begin_with(entry, read_at, updater).await?,
+            Some(entry) => {
+                self.begin_with(entry, read_at, updater).await?;
+                // A handler may drop the configuration before its task has written the history.
+                if updater.row.is_some() && updater.is_first_time("history", entry.mod_revision) {
+                    history.copy_now().await;
+                }
+            }
             None => {
                 updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
                 unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
@@ -296,6 +303,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         {
             may_lack_later = good.may_lack_later;
             self.history.remember(good.revision, entry.create_revision, &good.stored);
+            self.history.note_seen_since(&good, entry);
             self.put_into_effect(&earlier_entry(entry, &good), good.value, read_at, updater);
         }
         updater.set_may_lack_later(may_lack_later);
@@ -315,7 +323,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         };
         if let Some(row) = &updater.row
             && parts(stored) != parts(&self.default)
-            && row.may_log("default", 0.into())
+            && row.is_first_time("default", 0.into())
         {
             let key = &self.rules.key;
             tracing::info!(
@@ -421,7 +429,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         origin.unknown_fields.clone_from(&unknown);
         if updater.take_effect(Arc::new(value), origin)
             && let Some(fields) = unknown
-            && updater.may_log("unknown fields", entry.mod_revision)
+            && updater.is_first_time("unknown fields", entry.mod_revision)
         {
             let key = &self.rules.key;
             tracing::warn!(key, fields, "a configuration has unknown fields, which have no effect");

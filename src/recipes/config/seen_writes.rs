@@ -34,6 +34,11 @@ impl SeenWrites {
         }
     }
 
+    /// The writes from a good value to `refused`. `first_version` is 0 if it is unknown.
+    pub(super) fn since(first: Revision, first_version: u64, refused: &KeyValue) -> Self {
+        Self { first, first_version, ..Self::of(refused) }
+    }
+
     /// Both series as one. `None` if a write lies between them.
     pub(super) fn joined(self, later: Self) -> Option<Self> {
         if self.created != later.created
@@ -56,7 +61,8 @@ impl SeenWrites {
             return false;
         }
         let begins_later = copies.iter().any(|copy| earlier < *copy && *copy <= self.first);
-        // A tool or an older version adds copies, and leaves this record as it is.
+        // Version 0.1.4 and clients outside of a service add copies without updating this record.
+        // Each such copy counts as one more write that was seen.
         let added =
             copies.iter().filter(|copy| self.last < **copy && **copy < refused.mod_revision);
         let seen = self.last_version.saturating_add(added.count() as u64);

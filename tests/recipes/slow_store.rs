@@ -121,7 +121,7 @@ async fn a_call_may_take_many_slow_steps_but_ends_if_it_hangs_or_never_completes
     assert_eq!(read(SteppingStore { count: 15, step: STEP }).await.unwrap(), None);
 
     let began = Instant::now();
-    // The timers of other futures in the task are no steps.
+    // Another future's timers wake the same task. They must not extend the limit of the read.
     let other_work = SteppingStore { count: u32::MAX, step: SECOND };
     tokio::select! {
         hanging = read(SteppingStore { count: 1, step: SECOND * 3600 }) => hanging.unwrap_err(),

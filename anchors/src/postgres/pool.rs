@@ -15,7 +15,8 @@ const IDLE_MAX: usize = 2;
 const SPARE_TIME: Duration = Duration::from_secs(30);
 /// The age at which a running statement counts as stalled. A younger one may only be slow.
 const STALLED_AFTER: Duration = Duration::from_secs(4);
-/// With a short permit, calls end earlier than that. Their statements count from this age on.
+/// The lower limit of `stalled_after`. With a short permit a call times out before
+/// `STALLED_AFTER`, so its statement has to count as stalled sooner.
 const STALLED_AFTER_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

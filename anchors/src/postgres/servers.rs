@@ -118,7 +118,8 @@ async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) ->
     loop {
         running.extend(attempts.next());
         let ended = match attempts.len() {
-            // A timer would wake the call, which the replica takes for an answer of the store.
+            // No server is left to try, so this needs no timer. The replica counts each wake-up of
+            // the call as an answer of the store, and would extend its time limit.
             0 => Ok(running.next().await),
             _ => tokio::time::timeout(NEXT_SERVER_AFTER, running.next()).await,
         };

@@ -110,7 +110,8 @@ impl Locator {
                 let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
                 let security = self.security.clone();
                 let client = RpcClient::new(address.clone(), caller, security, Handle::current());
-                // No later round can continue an attempt that is not kept.
+                // Without room for this client, the next round cannot continue its attempt. So if
+                // other connections were slow, it gets the time to connect in this round.
                 if !self.keep(&address, &client) && self.has_slow_connection() {
                     timeout += OPENING_TIME;
                 }

@@ -28,8 +28,8 @@ struct Keeper<'a> {
     failing: LoggedCondition,
 }
 
-/// A read of the record. It outlasts a change of the replica's member, because an adapter loses its
-/// connection with a dropped call. In a slow store, a successor could then miss its first permit.
+/// A running read of the record. It goes on when the replica's member changes. Dropping it would
+/// close the connection, and connecting to a slow store again can take longer than a permit.
 struct RecordRead<'a> {
     call: BoxFuture<'a, Result<(), AnchorError>>,
     began: Instant,

@@ -29,6 +29,7 @@ mod replicas;
 mod reverted;
 mod runtimes;
 mod sessions;
+mod slow_connections;
 mod taken_away;
 mod takeover;
 mod waiting;

@@ -15,6 +15,8 @@ pub(crate) enum Line {
     Good,
     /// Forwards it after a delay.
     Slow(Duration),
+    /// Forwards it at once, but passes a new connection on only after a delay.
+    SlowToOpen(Duration),
     /// Holds it back, and keeps the connections open.
     Dead,
     /// Forwards it, and closes a connection when one direction has been idle for so long.
@@ -74,6 +76,10 @@ async fn accept(
         cuts.mark_unchanged();
         way.1.mark_unchanged();
         connections.spawn(async move {
+            let line = *way.0.borrow();
+            if let Line::SlowToOpen(delay) = line {
+                tokio::time::sleep(delay).await;
+            }
             let Ok(far) = TcpStream::connect(member).await else { return };
             let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
             let there = Box::pin(pump(near_in, far_out, way.clone()));
@@ -98,7 +104,7 @@ async fn pump(
         let Ok(Ok(read @ 1..)) = read else { return };
         let now = *line.borrow_and_update();
         match now {
-            Line::Good | Line::ClosesIdle(_) => {}
+            Line::Good | Line::SlowToOpen(_) | Line::ClosesIdle(_) => {}
             Line::Slow(late) => tokio::time::sleep(late).await,
             Line::Dead => drop(line.wait_for(|line| *line != Line::Dead).await),
         }

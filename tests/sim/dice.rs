@@ -1,5 +1,7 @@
 //! Random numbers from a seed.
 
+use std::time::Duration;
+
 /// A random number generator (splitmix64). Generators that are forked with different names are independent, so that a
 /// change in one part of a run does not change the others.
 #[derive(Clone, Debug)]
@@ -50,6 +52,22 @@ impl Dice {
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.roll(last as u64 + 1) as usize);
+        }
+    }
+}
+
+/// How long each step of a slow part takes.
+#[derive(Clone, Copy, Debug)]
+pub enum Delay {
+    Always(Duration),
+    UpTo(Duration),
+}
+
+impl Delay {
+    pub fn draw(self, dice: &mut Dice) -> Duration {
+        match self {
+            Self::Always(time) => time,
+            Self::UpTo(time) => Duration::from_millis(dice.within(0, time.as_millis() as u64)),
         }
     }
 }

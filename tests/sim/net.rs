@@ -16,7 +16,7 @@
 
 mod faults;
 
-use crate::dice::Dice;
+use crate::dice::{Delay, Dice};
 use crate::history::Moment;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt;
@@ -92,6 +92,8 @@ struct Inner {
     muted: BTreeSet<u64>,
     /// Until then, the connection requests of clients are lost.
     clients_connect: Moment,
+    /// How long a connection takes to open, besides the latency.
+    opening: Option<Delay>,
     counts: Counts,
     trace: u64,
 }
@@ -246,6 +248,7 @@ impl Inner {
             refusing: BTreeSet::new(),
             muted: BTreeSet::new(),
             clients_connect: Moment::ZERO,
+            opening: None,
             counts: Counts::default(),
             trace: 0,
         }
@@ -465,11 +468,14 @@ impl World for Net {
             let hosts = [inner.running, host_of(to)];
             inner.next += 1;
             let id = inner.next;
-            let pipes = [Pipe::default(), Pipe::default()];
+            let (connecting, accepting) = inner.opening_delays();
+            let accepted = Pipe { not_before: inner.now + accepting, ..Pipe::default() };
+            let pipes = [Pipe::default(), accepted];
             let connection = Connection { hosts, state: State::Asking, connector: None, pipes };
             inner.connections.insert(id, connection);
             inner.counts.connections += 1;
-            inner.soon(Event::Syn(id, to));
+            let at = inner.now + inner.latency() + connecting;
+            inner.at(at, Event::Syn(id, to));
             id
         };
         // If the caller stops waiting, this is dropped and closes the connection.

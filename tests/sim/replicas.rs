@@ -18,6 +18,7 @@ mod operator;
 mod process;
 mod saves;
 mod settings;
+mod slow;
 mod store;
 mod traps;
 

@@ -10,7 +10,7 @@
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
 //! | `recipes` | the same groups and faults, with clients that use shards, a job and the smaller recipes |
-//! | `replicas`, `anchor` | have their own parameters: see [`crate::replicas`] |
+//! | `replicas`, `anchor`, `saves`, `lasting`, `slow` | have their own parameters: see [`crate::replicas`] |
 
 use crate::check;
 use crate::dice::Dice;
@@ -29,7 +29,7 @@ pub fn setup(seed: u64) -> Setup {
         "transact" => transact(seed),
         "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, anchor, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, slow, or none"
         ),
     }
 }

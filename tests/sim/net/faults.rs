@@ -1,7 +1,9 @@
 //! The faults of the simulated network: links that are cut, hosts without power, and connections that are reset or refused.
 
 use super::{CLIENT_HOSTS, Event, HostId, Inner, Net, State};
+use crate::dice::Delay;
 use crate::history::Moment;
+use std::time::Duration;
 
 impl Net {
     /// Cuts the link from one host to another, in this direction only.
@@ -111,6 +113,11 @@ impl Net {
         self.inner().clients_connect = until;
     }
 
+    /// Makes each new connection slow to open. Open connections stay fast.
+    pub fn slow_down_opening(&self, delay: Delay) {
+        self.inner().opening = Some(delay);
+    }
+
     /// Resets one connection between two hosts, if there is any.
     pub fn reset_one(&self, one: HostId, other: HostId) {
         let mut inner = self.inner();
@@ -127,6 +134,14 @@ impl Net {
 }
 
 impl Inner {
+    /// For how long the request to connect is under way, and when the callee gets the first bytes.
+    /// The latter is late behind a proxy, or if the callee gets little processor time.
+    pub(super) fn opening_delays(&mut self) -> (Duration, Duration) {
+        let Some(opening) = self.opening else { return Default::default() };
+        let whole = opening.draw(&mut self.dice);
+        (whole * self.dice.roll(3) as u32 / 2, whole)
+    }
+
     /// Resets a connection on both sides or on one of them.
     fn reset_some_side(&mut self, id: u64) {
         match self.dice.roll(3) {

@@ -60,6 +60,10 @@ pub fn run_lasting(seed: u64, root: &Path, book: &Book) -> Report {
     run_one_of(&super::lasting::PLOTS, seed, root, book)
 }
 
+pub fn run_slow(seed: u64, root: &Path, book: &Book) -> Report {
+    run_one_of(&super::slow::PLOTS, seed, root, book)
+}
+
 fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Report {
     let (name, plot) = plots[seed as usize % plots.len()];
     book.say(|| name.to_owned());

@@ -1,7 +1,7 @@
 //! The store of an anchor, as one replica reaches it.
 
 use crate::book::Book;
-use crate::dice::Dice;
+use crate::dice::{Delay, Dice};
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::FutureExt;
@@ -52,6 +52,8 @@ pub struct Store {
     pub standby: MemoryAnchor,
     pub bytes_max: usize,
     pub faults: BTreeMap<HostId, StoreFault>,
+    /// How long each call takes, from the request to the answer.
+    pub delay: Option<Delay>,
     pub late: Vec<(Moment, Swap)>,
     /// The losses that records have reported.
     pub losses: Vec<LostWrites>,
@@ -69,6 +71,7 @@ impl Store {
             standby: MemoryAnchor::default(),
             bytes_max: quorate::limits::ANCHOR_BYTES_MAX,
             faults,
+            delay: None,
             late,
             losses,
             phases,
@@ -96,7 +99,19 @@ pub struct StoreClient {
 }
 
 impl StoreClient {
-    async fn travel(&self) {
+    /// Divides the [`Store::delay`] of a call between its request and its answer.
+    fn slow_travel(&self) -> (Option<Duration>, Option<Duration>) {
+        let store = &mut *self.store.lock().unwrap();
+        let Some(delay) = store.delay else { return (None, None) };
+        let whole = delay.draw(&mut store.dice);
+        let there = whole * store.dice.roll(3) as u32 / 2;
+        (Some(there), Some(whole - there))
+    }
+
+    async fn travel(&self, fixed: Option<Duration>) {
+        if let Some(time) = fixed {
+            return sleep(time).await;
+        }
         let millis = {
             let store = &mut *self.store.lock().unwrap();
             match store.faults.get(&self.host) {
@@ -110,7 +125,8 @@ impl StoreClient {
     }
 
     async fn call<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<T> {
-        self.travel().await;
+        let (there, back) = self.slow_travel();
+        self.travel(there).await;
         let answer = {
             let store = &mut *self.store.lock().unwrap();
             let now = store.book.now();
@@ -125,7 +141,7 @@ impl StoreClient {
                 _ => work(store),
             }
         };
-        self.travel().await;
+        self.travel(back).await;
         answer
     }
 }

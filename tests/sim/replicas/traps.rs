@@ -4,6 +4,7 @@
 //! folder is copied there, so that nothing counts that it does later.
 
 use crate::book::Book;
+use crate::dice::{Delay, Dice};
 use crate::net::{HostId, Net};
 use crate::points::{ENDED, STALLED, enabled_bugs};
 use quorate::sim::{Bug, Hook, Point};
@@ -43,6 +44,8 @@ pub struct TrapState {
     /// The hosts on which a sync of the log hangs, and those whose disk reports no free space.
     pub stalled: BTreeSet<HostId>,
     pub full: BTreeSet<HostId>,
+    /// How long each sync of a log and each flush of a state takes, on all hosts.
+    pub slow_disk: Option<(Delay, Dice)>,
     pub counts: BTreeMap<String, u64>,
 }
 
@@ -68,6 +71,10 @@ impl Hook for Traps {
                 break;
             }
             quorate::sim::stall(Duration::from_secs(1));
+        }
+        if matches!(point, Point::LogBeforeSync | Point::FlushWritten) {
+            let time = self.state().slow_disk.as_mut().map(|(delay, dice)| delay.draw(dice));
+            time.into_iter().for_each(quorate::sim::stall);
         }
         let mut state = self.state();
         let Some(index) = state.armed.iter().position(|it| it.0 == point) else { return };

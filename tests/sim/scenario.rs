@@ -10,7 +10,7 @@
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
 //! | `recipes` | the same groups and faults, with clients that use shards, a job and the smaller recipes |
-//! | `replicas`, `anchor`, `saves`, `lasting`, `slow` | have their own parameters: see [`crate::replicas`] |
+//! | `replicas`, `anchor`, `slow` | have their own parameters: see [`crate::replicas`] |
 
 use crate::check;
 use crate::dice::Dice;

@@ -223,8 +223,9 @@ sim:
 		cargo test --locked $(SIM_BUILD) --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
 
 # `cargo test` would wait for a build that runs beside it, so this target calls the program itself.
-SHORT_RUNS = takeover:40 exits:20 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 lasting:24 slow:21
-## Simulate 20 to 100 seeds of eleven scenarios, with the build of CI
+SHORT_RUNS = takeover:40 exits:20 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 \
+	lasting:24 slow:21 settings:20
+## Simulate 20 to 100 seeds of twelve scenarios, with the build of CI
 sim-short:
 	set -e -o pipefail; \
 	program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
@@ -246,7 +247,7 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
-	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 slow:5000
+	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 slow:5000 settings:3000
 # The 18,000 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 exits:300 versions:500 auth:400 transact:200 \
 	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 slow:3000

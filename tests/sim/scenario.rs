@@ -29,7 +29,7 @@ pub fn setup(seed: u64) -> Setup {
         "transact" => transact(seed),
         "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, slow, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, slow, settings, or none"
         ),
     }
 }

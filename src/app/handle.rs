@@ -439,7 +439,10 @@ impl App {
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn with_replica<T>(&self, read: impl FnOnce(&crate::Replica) -> T) -> Option<T> {
+    pub(crate) fn with_replica<T>(
+        &self,
+        read: impl FnOnce(&crate::node::Replica) -> T,
+    ) -> Option<T> {
         match self.0.participant.borrow().as_deref()? {
             Participant::Replica(replica) => Some(read(replica)),
             _ => None,

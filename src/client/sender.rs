@@ -33,7 +33,6 @@ mod shared_leases;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
-pub(crate) use first_group::FirstGroup;
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
@@ -49,7 +48,7 @@ use crate::backoff::{Backoff, jitter};
 use crate::error::{Error, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
 use crate::wire::{BatchLimits, Batcher};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, select_biased};
 use std::fmt;
 use std::sync::Arc;
@@ -89,6 +88,9 @@ const BATCH_LIMITS: BatchLimits = BatchLimits {
     slow_calls: 16,
     parts: limits::BATCH_MAX,
 };
+
+/// Completes when a group first serves the process. Fails if the service stops before that.
+pub(crate) type FirstGroup = Shared<BoxFuture<'static, Result<()>>>;
 
 /// Sends requests to one service. Clones share the newest revision seen, the request ids and the retry budget.
 #[derive(Clone)]

@@ -3,14 +3,10 @@
 //! A first start with an anchor takes a whole permit, which is longer than the default timeout.
 //! The application already runs by then, because its configurations open without a group.
 
-use super::RequestSender;
+use super::{FirstGroup, RequestSender};
 use crate::error::Result;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
 use std::time::Duration;
-
-/// Completes when a group first serves the process. Fails if the service stops before that.
-pub(crate) type FirstGroup = Shared<BoxFuture<'static, Result<()>>>;
 
 impl RequestSender {
     #[cfg(feature = "node")]

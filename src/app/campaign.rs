@@ -5,6 +5,7 @@ use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::Result;
 use crate::poison::IgnorePoison;
+use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Election, Leadership, may_pass};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -40,6 +41,7 @@ impl App {
     ///
     /// Dropping the future withdraws the candidate.
     pub async fn campaign(&self, name: &str) -> Result<Arc<Leadership>> {
+        let row = self.add_work_row(WorkKind::Election, name.into());
         let lead = Arc::new(self.unless_stopping(self.until_elected(name)).await??);
         self.note_leadership(name, &lead);
         let weak = Arc::downgrade(&lead);
@@ -48,6 +50,7 @@ impl App {
         let name = name.to_owned();
         let patience = self.0.settings.stop_within / 2;
         self.spawn_work(Box::pin(async move {
+            let _attempt = row.begin_attempt(None);
             let mut over = pin!(over.fuse());
             select_biased! {
                 () = over => return,

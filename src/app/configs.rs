@@ -2,20 +2,23 @@
 
 use super::handle::App;
 use super::participant::Participant;
+use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE, may_pass};
 use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
+use crate::meters::{GaugeMeter, HasMetrics, Metric};
 use crate::recipes::config::{ConfigUse, reports_prefix};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-const WRITES_AT_ONCE: usize = 16;
-/// The pause after the group has refused a report. Each denial is a record in an audit log.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+const BLOCKED: Metric = Metric {
+    name: "quorate_config_blocked",
+    meaning: "1 if a refused configuration keeps this process from all work",
+};
 
 impl App {
     /// Adds the configurations to the answer of the participant for a readiness probe.
@@ -79,11 +82,13 @@ impl App {
         }
     }
 
-    /// Logs each time that the configurations begin to block the service.
+    /// Logs each time that the configurations begin to block the service, and keeps the metric.
     pub(super) async fn log_blocking_configs(self) {
+        let blocked = GaugeMeter::new(&self.client().metric_store(), BLOCKED, &[]);
         let mut table = self.0.configs.table.subscribe();
         loop {
             _ = table.wait_for(|it| !it.blocking.is_empty()).await;
+            let _blocked = blocked.raise();
             if let Err(reason) = self.check_configs().await {
                 match self.0.configs.was_ready.load(Ordering::Relaxed) {
                     true => tracing::error!("the service does no work: {reason}"),
@@ -96,31 +101,8 @@ impl App {
         }
     }
 
-    /// Keeps one key for each open configuration on the shared session.
-    pub(super) fn report_configs(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let mut table = self.0.configs.table.subscribe();
-            let mut has_warned = false;
-            let mut warn = |error: Error| {
-                if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "`quorate config status` cannot list this process");
-                }
-            };
-            // A service without configurations needs no session.
-            _ = table.wait_for(|it| !it.unreported.is_empty()).await;
-            while self.ready().await.is_ok() && !self.is_stopping() {
-                match self.session().await {
-                    Ok(session) => _ = session.run(self.report_on(&session, &mut warn)).await,
-                    Err(error) => {
-                        warn(error);
-                        sleep(REFUSAL_PAUSE).await;
-                    }
-                }
-            }
-        })
-    }
-
-    async fn report_on(&self, session: &Session, warn: &mut (dyn FnMut(Error) + Send)) {
+    /// Keeps one key for each open configuration on `session`.
+    pub(super) async fn report_configs_on(&self, session: &Session, warning: &mut ReportWarning) {
         let table = &self.0.configs.table;
         let mut changes = table.subscribe();
         // `None` after a failed write, whose outcome may be unknown.
@@ -146,14 +128,13 @@ impl App {
                     Ok(()) if report.is_none() => drop(stored.remove(&key)),
                     Ok(()) => drop(stored.insert(key, report)),
                     Err(error) => {
-                        let may_pass =
-                            error.is_retryable() || error.kind() == ErrorKind::LeaseExpired;
+                        let may_pass = may_pass(&error);
                         let at =
                             Instant::now() + if may_pass { pauses.next() } else { REFUSAL_PAUSE };
                         retry_at = Some(retry_at.map_or(at, |it| at.min(it)));
                         stored.insert(key, None);
                         if !may_pass {
-                            warn(error);
+                            warning.note(&error);
                         }
                     }
                 }

@@ -3,6 +3,7 @@
 use super::participant::Participant;
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
+use super::work_states::WorkStates;
 use crate::backoff::Backoff;
 use crate::client::{Client, Session, Task};
 use crate::erased::Tasks;
@@ -74,6 +75,7 @@ pub(super) struct AppState {
     /// The result of the shutdown, once all parts of the service are dropped.
     pub(super) outcome: watch::Sender<Option<Result<()>>>,
     pub(super) work: WorkList,
+    pub(super) work_states: Arc<WorkStates>,
     /// The first error that has ended the service.
     pub(super) failure: OnceLock<Error>,
     /// The supervised work. `None` once the service stops.
@@ -138,6 +140,7 @@ impl App {
             is_closing: watch::Sender::new(false),
             outcome: watch::Sender::new(None),
             work: WorkList::default(),
+            work_states: Arc::default(),
             failure: OnceLock::new(),
             tasks: Mutex::new(Some(Tasks::default())),
             watchdog: Arc::default(),
@@ -206,7 +209,7 @@ impl App {
         self.look(|it| it.health().is_none_or(|it| it.is_ready)) == Some(true)
     }
 
-    fn live_session(&self) -> Option<Session> {
+    pub(super) fn live_session(&self) -> Option<Session> {
         self.0.session.lock().ignore_poison().clone().filter(Session::is_alive)
     }
 

@@ -12,21 +12,27 @@
 //! | [`configs`] | makes readiness and work wait for the configurations, and reports these |
 //! | [`work`] | supervises the work of a leader, of shards and of jobs |
 //! | [`work_list`] | finds that work by its name |
+//! | [`work_states`] | knows the state of each piece of work, and sets its metrics |
+//! | [`attempts`] | counts the failures in a row |
+//! | [`reports`] | tells the group the state of the work and of the configurations |
 //! | [`campaign`] | campaigns for an application that runs the work itself |
 //! | [`owners`] | finds the process that leads, or that owns a shard |
 //! | [`watchdog`] | notices tasks of the application that are frozen |
 
+mod attempts;
 mod builder;
 mod campaign;
 mod configs;
 mod handle;
 mod owners;
 mod participant;
+mod reports;
 mod run;
 mod signals;
 mod watchdog;
 mod work;
 mod work_list;
+mod work_states;
 
 pub use builder::AppBuilder;
 pub use handle::App;

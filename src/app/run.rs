@@ -294,7 +294,7 @@ impl RunningApp {
         self.background.push(client.spawn(watchdog));
         state.participant.send_replace(Some(Arc::new(participant)));
         self.background.push(client.spawn(self.app.clone().log_blocking_configs()));
-        self.background.push(client.spawn(self.app.clone().report_configs()));
+        self.background.push(client.spawn(self.app.clone().keep_reports()));
     }
 
     /// Completes when the operator cuts the shutdown short.

@@ -19,7 +19,7 @@ const PINGS: u32 = 4;
 #[derive(Default)]
 pub(super) struct Watchdog(Mutex<Vec<Weak<WatchedTask>>>);
 
-struct WatchedTask {
+pub(super) struct WatchedTask {
     name: String,
     ping: Notify,
     unanswered: AtomicU32,
@@ -28,27 +28,19 @@ struct WatchedTask {
 impl Watchdog {
     /// Runs `work`, and answers the pings in the same task.
     pub(super) async fn watch<T>(&self, name: String, work: impl Future<Output = T>) -> T {
+        self.add(name).answer_during(work).await
+    }
+
+    /// Pings a task until the result is dropped.
+    pub(super) fn add(&self, name: String) -> Arc<WatchedTask> {
         let task = Arc::new(WatchedTask { name, ping: Notify::new(), unanswered: 0.into() });
         self.0.lock().ignore_poison().push(Arc::downgrade(&task));
-        let answers = async {
-            loop {
-                task.ping.notified().await;
-                if task.unanswered.swap(0, Ordering::Relaxed) > PINGS {
-                    tracing::info!("{} runs again", task.name);
-                }
-            }
-        };
-        select_biased! {
-            never = answers.fuse() => never,
-            output = work.fuse() => output,
-        }
+        task
     }
 
     /// Describes a frozen task, if there is one.
     pub(super) fn frozen(&self) -> Option<String> {
-        let task =
-            self.tasks().into_iter().find(|it| it.unanswered.load(Ordering::Relaxed) > PINGS);
-        task.map(|it| it.describe())
+        self.tasks().into_iter().find(|task| task.is_frozen()).map(|task| task.describe())
     }
 
     /// When a task becomes frozen, logs that, and gives up the sessions of `holders`.
@@ -77,6 +69,25 @@ impl Watchdog {
 }
 
 impl WatchedTask {
+    pub(super) async fn answer_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let answers = async {
+            loop {
+                self.ping.notified().await;
+                if self.unanswered.swap(0, Ordering::Relaxed) > PINGS {
+                    tracing::info!("{} runs again", self.name);
+                }
+            }
+        };
+        select_biased! {
+            never = answers.fuse() => never,
+            output = work.fuse() => output,
+        }
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.unanswered.load(Ordering::Relaxed) > PINGS
+    }
+
     fn describe(&self) -> String {
         format!(
             "{} is frozen, because a deadlock or a blocking call holds its thread: restart the \

@@ -6,12 +6,15 @@
 //! ```
 
 use super::handle::{App, KnownShards};
+use super::work_states::{WorkRow, labels};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
 use crate::meters::HasMetrics;
 use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::config::IN_WORK;
+use crate::recipes::job::register_job_meters;
+use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Job, JobRun, Leadership, Schedule, Shard};
 use futures::future::{BoxFuture, select};
 use futures::{FutureExt, select_biased};
@@ -48,6 +51,7 @@ struct Supervisor {
     app: App,
     name: Arc<str>,
     is_ended: watch::Receiver<bool>,
+    row: Arc<WorkRow>,
 }
 
 #[derive(Clone)]
@@ -186,34 +190,51 @@ impl App {
             }
             self.0.elections.lock().ignore_poison().remove(name);
             self.0.shards.lock().ignore_poison().remove(name);
-            let Some(store) = self.look(|it| it.client().metric_store()) else { return };
-            for label in ["election", "shards", "job_name"] {
-                store.forget(&[(label, name)]);
+            // The application's client has a store of its own if the participant starts later.
+            let of_participant = self.look(|participant| participant.client().metric_store());
+            for store in of_participant.into_iter().chain([self.client().metric_store()]) {
+                for label in ["election", "shards", "job_name"] {
+                    store.forget(&[(label, name)]);
+                }
+                for kind in [WorkKind::Election, WorkKind::Job, WorkKind::Shards] {
+                    store.forget(&labels(kind, name));
+                }
             }
         });
     }
 
     fn supervise(&self, name: String, work: Supervised) {
-        let kind = match work {
-            Supervised::Leader(_) => "spawn_leader",
-            Supervised::Shards(..) => "spawn_shards",
-            Supervised::Job(..) => "spawn_job",
+        let (method, kind) = match work {
+            Supervised::Leader(_) => ("spawn_leader", WorkKind::Election),
+            Supervised::Shards(..) => ("spawn_shards", WorkKind::Shards),
+            Supervised::Job(..) => ("spawn_job", WorkKind::Job),
         };
-        let is_ended = self.0.work.add(&name, kind);
-        let supervisor = Supervisor { app: self.clone(), name: name.into(), is_ended };
+        let is_ended = self.0.work.add(&name, method);
+        if kind == WorkKind::Job {
+            register_job_meters(&self.client().metric_store(), &name);
+        }
+        let name = Arc::<str>::from(name);
+        let row = Arc::new(self.add_work_row(kind, Arc::clone(&name)));
+        let supervisor = Supervisor { app: self.clone(), name, is_ended, row };
         self.spawn_work(Box::pin(supervisor.run(work)));
+    }
+
+    pub(super) fn add_work_row(&self, kind: WorkKind, name: Arc<str>) -> WorkRow {
+        self.0.work_states.add(&self.client().metric_store(), kind, name)
     }
 }
 
 impl Supervisor {
     async fn run(self, work: Supervised) {
-        let watched = format!("the work {:?}", self.name);
-        let restarts = self.app.0.watchdog.watch(watched, self.restart_until_stop(&work));
+        let task = self.app.0.watchdog.add(format!("the work {:?}", self.name));
+        self.row.set_task(&task);
+        let restarts = task.answer_during(self.restart_until_stop(&work));
         select_biased! {
             ended = restarts.fuse() => ended.unwrap_or_else(|error| self.app.fail(error)),
             () = self.overdue().fuse() => {}
         }
-        let Self { app, name, is_ended } = self;
+        let Self { app, name, is_ended, row } = self;
+        drop(row);
         if *is_ended.borrow() {
             drop(is_ended);
             app.forget_ended(&name);
@@ -255,6 +276,7 @@ impl Supervisor {
                     ErrorKind::InvalidInput | ErrorKind::WrongGroup => return Err(error),
                     _ => tracing::warn!(work = name, %error, ?pause, "supervised work has failed"),
                 }
+                self.row.note_failure(error.to_string());
             }
             _ = self.app.unless_stopping(self.ended_or(self.app.pause_of_work(pause))).await;
         }
@@ -292,7 +314,12 @@ impl Supervisor {
         let stop = self.ended_or(self.app.work_stopping());
         let term = async move |lead: Arc<Leadership>| {
             self.app.note_leadership(&self.name, &lead);
-            self.call(&work, lead).await
+            let attempt = self.row.begin_attempt(None);
+            let result = self.call(&work, Arc::clone(&lead)).await;
+            if !lead.is_stop_requested() {
+                attempt.note_result(&result);
+            }
+            result
         };
         election.run_as_leader_until(address, stop, term).await.map(drop)
     }
@@ -308,7 +335,12 @@ impl Supervisor {
         let listed_work = async move |shard: Arc<Shard>| {
             known.own.send_modify(|own| drop(own.insert(shard.index(), Arc::clone(&shard))));
             let _listed = ListedShard(Arc::clone(&known), shard.index());
-            self.call(&work, shard).await
+            let attempt = self.row.begin_attempt(Some(shard.index()));
+            let result = self.call(&work, Arc::clone(&shard)).await;
+            if !shard.is_stop_requested() {
+                attempt.note_result(&result);
+            }
+            result
         };
         shards.own_until(address, stop, listed_work).await
     }
@@ -319,8 +351,13 @@ impl Supervisor {
         // A wait or a failure in `call` would use up the slot, although the work has not begun.
         let app = self.app.clone();
         let configs = Box::new(move || app.configs_allow_work());
-        job.run_when(address, Some(configs), stop, async move |run| self.call(&work, run).await)
-            .await
+        let row = Arc::clone(&self.row);
+        let _attempt = row.begin_attempt(None);
+        let noted_work = async move |run: Arc<JobRun>| {
+            let _run = self.row.begin_run(run.overdue_after());
+            self.call(&work, run).await
+        };
+        job.run_when(address, Some(configs), stop, noted_work).await
     }
 }
 

@@ -145,6 +145,7 @@ use watch::handle::WatchMultiplexer;
 ///   [`shard_owners`](Self::shard_owners), [`shard_status`](Self::shard_status).
 /// - **Jobs:** [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now),
 ///   [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job).
+/// - **Whether the work of an `App` runs:** [`work_reports`](Self::work_reports).
 /// - **Other recipes:** [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue),
 ///   [`mirror`](Self::mirror), [`discover`](Self::discover),
 ///   [`discover_or_all`](Self::discover_or_all).

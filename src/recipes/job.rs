@@ -41,6 +41,7 @@ mod schedule;
 mod state;
 mod unused_start;
 
+pub(crate) use meters::register_job_meters;
 pub use runner::{Job, JobRun};
 pub use schedule::{Missed, Schedule};
 pub use state::{JobStatus, RunOutcome, RunRecord};

@@ -58,6 +58,7 @@ mod session_key;
 pub mod shards;
 mod sized_queue;
 mod wait_queue;
+pub mod work_reports;
 pub mod worker_id;
 
 pub use barrier::Barrier;

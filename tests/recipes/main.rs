@@ -33,3 +33,4 @@ mod switches;
 mod transact;
 mod versions;
 mod waiting;
+mod work_reports;

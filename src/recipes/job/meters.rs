@@ -17,6 +17,40 @@ const LAST_SUCCESS: Metric = Metric {
     meaning: "When a run in this process has last succeeded, since 1970; or 0",
 };
 
+const FAILURES_IN_A_ROW: Metric = Metric {
+    name: "quorate_job_failures_in_a_row",
+    meaning: "The latest runs in any process that have not succeeded; 0 while the job is suspended",
+};
+
+/// Makes the series of a job exist before the process takes part in it.
+pub(crate) fn register_job_meters(store: &MetricStore, label: &str) {
+    JobMeters::new(store, label);
+    FailuresGauge::new(store, label);
+}
+
+/// This runner's share of the gauge. Jobs without a label share one series.
+pub(super) struct FailuresGauge {
+    meter: GaugeMeter,
+    added: u32,
+}
+
+impl FailuresGauge {
+    pub(super) fn new(store: &MetricStore, label: &str) -> Self {
+        Self { meter: GaugeMeter::new(store, FAILURES_IN_A_ROW, &[("job_name", label)]), added: 0 }
+    }
+
+    pub(super) fn set(&mut self, failures: u32) {
+        self.meter.add(f64::from(failures) - f64::from(self.added));
+        self.added = failures;
+    }
+}
+
+impl Drop for FailuresGauge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 pub(super) struct JobMeters {
     running: GaugeMeter,
     runs: CounterMeter,

@@ -3,10 +3,12 @@
 //! No process leads. Each one whose clock has reached a slot sends the same transaction: if `state` is unchanged and no
 //! run lasts, mark the slot as done and create the key below `running/`. The wall clock decides only when a process tries.
 
-use super::meters::JobMeters;
+use super::meters::{FailuresGauge, JobMeters};
 use super::run_warnings::{RunWarnings, slot_text};
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
-use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun, order_of_run};
+use super::state::{
+    JobKeys, JobState, RUNS_KEPT, StoredRun, failures_in_a_row, order_of_run, overdue_after,
+};
 use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
@@ -19,6 +21,7 @@ use crate::recipes::lost_session::{Recovery, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
+use crate::recipes::work_reports::shortened;
 use crate::types::{Compare, FencingToken, KeyRange, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
@@ -36,8 +39,6 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const AHEAD_MS_MAX: u64 = 5 * 60_000;
 /// A process logs at most one warning for a job in this time.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// The characters of an error that the record of a run keeps.
-const ERROR_CHARS_MAX: usize = 500;
 /// After the signal to shut down, a process waits this long for the answer to a start that it has sent.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The warning for a run whose session is lost waits this long. A log subscriber that blocks would
@@ -69,6 +70,7 @@ pub struct JobRun {
     record_key: String,
     record: StoredRun,
     is_stop_requested: watch::Sender<bool>,
+    overdue_after: Duration,
 }
 
 /// Ends the run when it is dropped, even if tasks of the application still have the [`JobRun`].
@@ -87,6 +89,7 @@ struct Runner<'a> {
     delay: Duration,
     unused_start: Mutex<Option<UnusedStart>>,
     precondition: Option<Precondition>,
+    failures: FailuresGauge,
 }
 
 /// Makes a future that completes when the work of a run may begin.
@@ -224,6 +227,7 @@ impl Job {
             delay: Duration::ZERO,
             unused_start: Mutex::default(),
             precondition,
+            failures: FailuresGauge::new(&self.session.client().metric_store(), &self.label),
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
@@ -331,6 +335,7 @@ impl Runner<'_> {
             let is_idle = copy.below(&keys.running).all(|kv| kv.key == keys.suspended);
             let is_active = copy.get(&keys.suspended).is_none();
             let is_requested = copy.get(&keys.requested).is_some();
+            self.failures.set(if is_active { failures_in_a_row(&keys.runs_in(&copy)) } else { 0 });
             let may_start = is_idle && (is_active || is_requested);
             let Some(schedule) = self.schedule_in(&state).filter(|_| may_start) else {
                 copy.changed().await?;
@@ -481,7 +486,9 @@ impl Runner<'_> {
             return Ok(None);
         }
         let is_stop_requested = watch::Sender::new(false);
-        let run = JobRun { key: key.watched()?, record_key, record, is_stop_requested };
+        let overdue_after = overdue_after(&keys.runs_in(&copy), self.next_slot_in());
+        let run =
+            JobRun { key: key.watched()?, record_key, record, is_stop_requested, overdue_after };
         Ok(Some(StartedRun(Arc::new(run))))
     }
 
@@ -586,16 +593,6 @@ impl Runner<'_> {
     }
 }
 
-/// Cuts the middle out of a long error, because its root cause comes last.
-fn shortened(error: String) -> String {
-    let chars = error.chars().count();
-    if chars <= ERROR_CHARS_MAX {
-        return error;
-    }
-    let end = error.chars().skip(chars - ERROR_CHARS_MAX / 2 + 1);
-    error.chars().take(ERROR_CHARS_MAX / 2).chain(['…']).chain(end).collect()
-}
-
 impl JobRun {
     /// The time for which this run was scheduled. It is the same in all processes, and can serve as an idempotency key.
     #[must_use]
@@ -630,6 +627,10 @@ impl JobRun {
     pub async fn stop_requested(&self) {
         let mut signal = self.is_stop_requested.subscribe();
         select(pin!(async { drop(signal.wait_for(|it| *it).await) }), pin!(self.lost())).await;
+    }
+
+    pub(crate) fn overdue_after(&self) -> Duration {
+        self.overdue_after
     }
 
     /// Runs `work`, whose result is the text of its error. Fails if the run is lost.

@@ -11,13 +11,14 @@
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
 use crate::error::Result;
-use crate::recipes::range_copy::from_json;
+use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_prefix};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
 pub(super) const RUNS_KEPT: usize = 20;
+const OVERDUE_MIN: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug)]
 pub(super) struct JobKeys {
@@ -110,6 +111,43 @@ impl JobKeys {
         let requested = format!("{all}requested");
         Self { all: KeyRange::prefix(all), state, running, runs, suspended, requested }
     }
+
+    fn is_of_running(&self, kv: &KeyValue) -> bool {
+        kv.key.starts_with(self.running.as_bytes()) && kv.key != self.suspended
+    }
+
+    /// The recorded runs, the newest first. Empty if another program has overwritten one.
+    pub(super) fn runs_in(&self, copy: &RangeCopy) -> Vec<RunRecord> {
+        let running = copy.below(&self.running).find(|kv| self.is_of_running(kv));
+        newest_first(copy.below(&self.runs).collect(), running).unwrap_or_default()
+    }
+}
+
+impl JobStatus {
+    /// How many of the latest runs have failed or were interrupted. A run that lasts is left out.
+    #[must_use]
+    pub fn failures_in_a_row(&self) -> u32 {
+        failures_in_a_row(&self.runs)
+    }
+}
+
+pub(super) fn failures_in_a_row(runs: &[RunRecord]) -> u32 {
+    let ended = runs.iter().filter(|run| run.outcome != RunOutcome::Running);
+    ended.take_while(|run| run.outcome != RunOutcome::Succeeded).count() as u32
+}
+
+/// After this time a run is [overdue](crate::recipes::work_reports::WorkState::Overdue).
+pub(super) fn overdue_after(runs: &[RunRecord], next_slot_in: Duration) -> Duration {
+    let succeeded = runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+    let longest = succeeded.filter_map(|run| run.took).max().unwrap_or_default();
+    longest.saturating_mul(2).max(next_slot_in).max(OVERDUE_MIN)
+}
+
+fn newest_first(mut records: Vec<&KeyValue>, running: Option<&KeyValue>) -> Result<Vec<RunRecord>> {
+    records.sort_by_cached_key(|kv| Reverse(order_of_run(kv)));
+    let mut runs = records.into_iter().map(|kv| record(kv, running)).collect::<Result<Vec<_>>>()?;
+    runs.retain(|run| run.attempt > 0);
+    Ok(runs)
 }
 
 impl Client {
@@ -125,16 +163,13 @@ impl Client {
     /// Dropping the future changes nothing.
     pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
         let keys = JobKeys::new(name.as_ref());
-        let (mut entries, _) = self.range(keys.all).read_all().await?;
+        let (entries, _) = self.range(keys.all.clone()).read_all().await?;
         let is_suspended = entries.iter().any(|kv| kv.key == keys.suspended);
-        entries.retain(|kv| kv.key != keys.suspended);
-        entries.sort_by_cached_key(|kv| Reverse(order_of_run(kv)));
         let Some(state) = entries.iter().find(|kv| kv.key == keys.state) else { return Ok(None) };
         let JobState { schedule, done_ms } = from_json(state)?;
-        let running = entries.iter().find(|kv| kv.key.starts_with(keys.running.as_bytes()));
-        let runs = entries.iter().filter(|kv| kv.key.starts_with(keys.runs.as_bytes()));
-        let mut runs = runs.map(|kv| record(kv, running)).collect::<Result<Vec<_>>>()?;
-        runs.retain(|it| it.attempt > 0);
+        let running = entries.iter().find(|kv| keys.is_of_running(kv));
+        let records = entries.iter().filter(|kv| kv.key.starts_with(keys.runs.as_bytes()));
+        let runs = newest_first(records.collect(), running)?;
         Ok(Some(JobStatus {
             schedule: schedule.to_string(),
             next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),

@@ -4,6 +4,7 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::queues::{self, Kind};
+use crate::work;
 use quorate::Reason;
 use serde_json::json;
 
@@ -19,7 +20,11 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let Some(name) = args.election.name.as_ref().filter(|_| args.step_down) else {
-        return queues::list(Kind::Election, args.election, connection, out).await;
+        let client = args.election.connect(connection).await?;
+        let name = args.election.name.clone();
+        queues::list(Kind::Election, args.election, connection, out).await?;
+        work::note_elections(&client, name.as_deref(), out).await;
+        return Ok(());
     };
     let client = args.election.connect(connection).await?;
     let Some(leader) = client.election_leader(name).await? else { return Err(no_leader(name)) };

@@ -11,7 +11,7 @@ const EXAMPLES: &str = include_str!("examples.txt");
 
 /// The commands by task, the most needed first.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Most services need", &["secret", "status", "config", "elections", "locks"]),
+    ("Most services need", &["secret", "status", "work", "config", "elections", "locks"]),
     ("Monitoring", &["health", "events", "ui", "check"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "anchor", "refound", "recover"]),
     ("Work and leases", &["jobs", "shards", "leases", "lock", "elect"]),

@@ -47,6 +47,7 @@ mod syntax;
 mod txn;
 mod typed;
 mod ui;
+mod work;
 
 use anchor::copy::{BackupCopy, client_of};
 use anchor::locate::{Need, locate};
@@ -88,8 +89,10 @@ enum Command {
     Serve(serve::Args),
     /// Ask each member how it is; works without a majority
     Status,
-    /// Tell by the exit code whether the group is healthy (0), degraded (7) or unavailable (4)
+    /// Tell by the exit code whether the group and its work are healthy (0), degraded (7) or unavailable (4)
     Health,
+    /// Show where each election, job and set of shards of a service runs, or why it does not
+    Work(work::Args),
     /// Show the recent changes of leader, members and alarms
     Events,
     /// List the members as the leader sees them
@@ -245,6 +248,7 @@ impl Command {
             Self::Serve(args) => serve::run(args).await,
             Self::Status => status::status(connection, out).await,
             Self::Health => status::health(connection, out).await,
+            Self::Work(args) => work::run(args, connection, out).await,
             Self::Events => status::events(connection, out).await,
             Self::Members => members::list(connection, out).await,
             Self::Promote(args) => members::promote(args, connection, out).await,

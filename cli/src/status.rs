@@ -257,6 +257,7 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
                 problems.extend(
                     crate::config::status::blocking(&leader.client).await.unwrap_or_default(),
                 );
+                problems.extend(crate::work::problems(&leader.client, out).await);
             }
             (failed_read.is_none(), failed_read.into_iter().chain(problems).collect())
         }

@@ -26,7 +26,7 @@ const PAGE_KEYS_MAX: u32 = 1000;
 const PAGES_MAX: usize = 4;
 /// The cost that one second of pause pays for. A key or a lease costs 1, and so do [`BYTES_PER_COST`] bytes of values.
 const COST_PER_SECOND: u64 = 2500;
-const BYTES_PER_COST: u64 = 100;
+pub(super) const BYTES_PER_COST: u64 = 100;
 const PAUSE_MIN: Duration = Duration::from_millis(1500);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 /// The pause after a failed read doubles up to this limit.

@@ -88,7 +88,7 @@ pub(super) struct Monitor {
     queues: Reading<Queues>,
     leases: Reading<Leases>,
     /// One for each kind of [`Work`].
-    work: [Reading<Value>; 3],
+    work: [Reading<Value>; 4],
     /// The group and the term whose leader is not a replica, and so is not asked again.
     unmanaged: Option<(u128, u64)>,
 }
@@ -246,7 +246,7 @@ impl Monitor {
                 Answer::Members(group, client.members().await, Instant::now())
             });
         }
-        for kind in [Work::Shards, Work::Jobs, Work::Configs] {
+        for kind in [Work::Reports, Work::Shards, Work::Jobs, Work::Configs] {
             if self.work[kind as usize].start(now) {
                 let client = client.clone();
                 self.requests.spawn(async move {

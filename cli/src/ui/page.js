@@ -204,6 +204,26 @@ function workList(reading, command, columns, rowsOf) {
   ];
 }
 
+function work({ work }) {
+  const { denial, silent_members } = work.last ?? {};
+  if (denial) return note("neutral", denial);
+  const columns = [["Name"], ["State", "short"], ["Process"], ["Why"]];
+  const level = ({ is_fault, state }) => (is_fault ? "bad" : ["running", "scheduled"].includes(state) ? "good" : "neutral");
+  const since = ({ state, since_ms }) => {
+    const age = duration(Date.now() - since_ms);
+    return small(["scheduled", "suspended"].includes(state) ? `last run ${age} ago` : `for ${age}`);
+  };
+  const list = workList(work, "work", columns, (row) => [[
+    [isolated(row.name), small(row.kind)],
+    [element("span", `dot ${level(row)}`, row.state), row.since_ms !== null && since(row)],
+    row.process ? isolated(row.process) : NONE,
+    row.detail ? isolated(row.detail) : NONE,
+  ]]);
+  if (!work.last || !list) return list;
+  return [...list, silent_members.length > 0 &&
+    note("neutral", ["Not reporting, as with version 0.1.4: the members at ", isolated(silent_members.join(", "))])];
+}
+
 function shards({ shards }) {
   return workList(shards, "shards", [["Name"], ["Owner"], ["Shards"], ["Count", "number"]], (set) => {
     const row = (owner, part) => [owner, part.shards || NONE, count(part.count)];
@@ -235,7 +255,7 @@ function configs({ configs }) {
     revision === "0" ? "default" : revision ?? NONE,
   ];
   return workList(configs, "config status", columns, (it) => [
-    [isolated(it.name), dot(summary(it)), it.revision],
+    [isolated(it.name), [element("span", "mono", isolated(it.value)), dot(summary(it))], it.revision],
     ...it.processes.map(process),
   ]);
 }
@@ -352,7 +372,7 @@ byId("keys").addEventListener("click", ({ target }) => {
 
 // ---------------------------------------------------------------------------------------------------- polling
 
-const SECTIONS = { alarms, leader, room, requests, members, queues, configs, shards, jobs, leases, events };
+const SECTIONS = { work, alarms, leader, room, requests, members, queues, configs, shards, jobs, leases, events };
 const main = document.querySelector("main");
 let shownAt = null;
 let isFetching = false;

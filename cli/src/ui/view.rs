@@ -21,12 +21,17 @@ pub(super) fn view(
     history: &History,
     queues: &Reading<Queues>,
     leases: &Reading<Leases>,
-    [shards, jobs, configs]: &[Reading<Value>; 3],
+    [shards, jobs, configs, work]: &[Reading<Value>; 4],
     now: Instant,
 ) -> Value {
     let (members, leader, roster) = (survey.members(now), survey.leader(), survey.roster.as_ref());
     let source = survey.source().map(|(_, status)| status);
-    let (level, text) = verdict::verdict(survey, &members);
+    let work_fault = work.last.as_ref().and_then(|(rows, _)| rows["headline"].as_str());
+    let (level, text) = match (verdict::verdict(survey, &members), work_fault) {
+        // A group that does not serve is the cause, and its last reports are outdated.
+        ((Level::Good | Level::Warning, _), Some(fault)) => (Level::Bad, fault.to_owned()),
+        (of_group, _) => of_group,
+    };
     let alarms = verdict::alarms(&members).into_iter().map(|(alarm, by)| {
         json!({ "level": verdict::level_of(alarm), "text": alarm.to_string(), "by": text::members(by) })
     });
@@ -62,6 +67,7 @@ pub(super) fn view(
         "alarms": list(alarms),
         "queues": reading(queues, no_source, now, |it| queue_list(it, roster, &names)),
         "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster, &names)),
+        "work": reading(work, no_leader.and(Some("the work waits for the group")), now, Value::clone),
         "shards": reading(shards, no_leader, now, Value::clone),
         "jobs": reading(jobs, no_leader, now, Value::clone),
         "configs": reading(configs, no_leader, now, Value::clone),

@@ -1,16 +1,17 @@
-//! Reads the shards, jobs and configurations of a group, and makes their rows for the page.
+//! Reads the work, shards, jobs and configurations of a group, and makes their rows for the page.
 //!
 //! Each read reports its cost, as those of `holdings.rs` do. The times of jobs count from 1970, because schedules follow
 //! the wall clock.
 
-use super::holdings::{Costed, ROWS_MAX};
+use super::holdings::{BYTES_PER_COST, Costed, ROWS_MAX};
 use super::text::printable;
 use crate::config::status::KeyStatus;
 use crate::output::millis;
-use crate::{jobs, scan, shards};
+use crate::work::{TO_GRANT, WorkView};
+use crate::{escape, jobs, scan, shards};
 use quorate::recipes::job::JobStatus;
 use quorate::recipes::shards::ShardStatus;
-use quorate::{Client, ErrorKind, KeyRange, Reason};
+use quorate::{Client, ErrorKind, Reason};
 use serde_json::{Value, json};
 
 /// The cost of the request for one name, without its keys.
@@ -25,6 +26,7 @@ pub(super) enum Work {
     Shards,
     Jobs,
     Configs,
+    Reports,
 }
 
 /// Reads the first sets of shards, jobs or configurations. That needs a majority.
@@ -33,6 +35,7 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
         Work::Shards => "shards",
         Work::Jobs => "job",
         Work::Configs => "config",
+        Work::Reports => return read_reports(client).await,
     };
     let mut names = match (scan::recipe_names(client, kind, ROWS_MAX + 1).await, work) {
         // The user may lack the right. A high cost makes reads rare, since each denial is audited.
@@ -55,7 +58,7 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
         let row = match work {
             Work::Shards => client.shard_status(&name).await.map(|it| it.as_ref().map(set_row)),
             Work::Jobs => client.job_status(&name).await.map(|it| it.as_ref().map(job_row)),
-            Work::Configs => config_row(client, &name).await,
+            Work::Configs | Work::Reports => config_row(client, &name).await,
         };
         let row = match row {
             // One overwritten key must not hide the other names.
@@ -76,6 +79,46 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
         }
     }
     Ok((json!({ "listed": listed, "is_complete": names.len() == 0 }), cost))
+}
+
+/// The rows of `quorate work`, and a headline if some work does not run.
+async fn read_reports(client: &Client) -> Costed<Value> {
+    let view = match WorkView::read(client, None).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            let denial = format!("This user may not see whether the work runs: {TO_GRANT}.");
+            return Ok((json!({ "listed": [], "is_complete": true, "denial": denial }), COST_MAX));
+        }
+        view => view?,
+    };
+    let shown = |text: &String| escape::bytes(text.as_bytes());
+    let listed = view.all.iter().take(ROWS_MAX).map(|work| {
+        json!({
+            "name": printable(work.name.as_bytes()),
+            "kind": work.kind,
+            "state": work.standing.word(),
+            "is_fault": work.standing.is_fault(),
+            "process": work.process_text().map(|text| printable(text.as_bytes())),
+            "since_ms": work.since_ms,
+            "detail": work.detail.as_ref().map(shown),
+        })
+    });
+    let mut faulty = view.all.iter().filter(|work| work.standing.is_fault());
+    let headline = faulty.next().map(|first| {
+        let first =
+            format!("\"{}\" is {}", printable(first.name.as_bytes()), first.standing.word());
+        match faulty.count() {
+            0 => format!("Work does not run: {first}."),
+            more => format!("Work does not run: {first}, and {more} more."),
+        }
+    });
+    let rows = json!({
+        "listed": listed.collect::<Value>(),
+        "is_complete": view.all.len() <= ROWS_MAX,
+        "silent_members": view.silent_members.iter().take(ROWS_MAX).map(shown).collect::<Value>(),
+        "headline": headline,
+    });
+    let cost = view.all.iter().map(|work| COST_PER_NAME + work.reports.len() as u64).sum();
+    Ok((rows, cost))
 }
 
 /// Also returns the number of keys that were read.
@@ -124,13 +167,9 @@ fn job_row(job: &JobStatus) -> (Value, usize) {
     (json!({ "schedule": schedule, "next_ms": next, "last": last }), job.runs.len())
 }
 
-/// The row has no value, which may be a secret. A value is in the history once a process has
-/// accepted it.
+/// A value is in the history once a process has accepted it.
 async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value, usize)>> {
-    let first = async |key: &str| {
-        client.range(KeyRange::key(key)).keys_only().await.map(|mut page| page.entries.pop())
-    };
-    let Some(stored) = first(key).await? else { return Ok(None) };
+    let Some(stored) = client.get(key).await? else { return Ok(None) };
     let all = match KeyStatus::read(client, key).await {
         Err(error) if error.is_retryable() => return Err(error),
         status => status.map(|it| it.processes()).unwrap_or_default(),
@@ -143,15 +182,22 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
             "name": printable(it.process.as_bytes()),
             "revision": it.revision.map(|it| it.to_string()),
             "state": it.state,
-            "detail": it.detail.as_ref().map(|it| crate::escape::bytes(it.as_bytes())),
+            "detail": it.detail.as_ref().map(|it| escape::bytes(it.as_bytes())),
         })
     });
     let row = json!({
         "revision": stored.mod_revision.to_string(),
+        "value": one_line(&stored.value),
         "is_accepted": is_accepted,
         "current": current,
         "count": all.len(),
         "processes": processes.collect::<Value>(),
     });
-    Ok(Some((row, 2 + all.len())))
+    Ok(Some((row, 2 + all.len() + stored.value.len() / BYTES_PER_COST as usize)))
+}
+
+/// The start of a value, without the line breaks and the indentation of a file.
+fn one_line(value: &[u8]) -> String {
+    let lines = value.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    printable(Vec::from_iter(lines).join(&b' ').trim_ascii())
 }

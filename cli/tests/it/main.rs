@@ -19,6 +19,7 @@ mod queues;
 mod replicas;
 mod scripting;
 mod serve;
+mod service_work;
 mod signals;
 mod spellings;
 mod terminal;

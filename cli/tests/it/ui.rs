@@ -6,12 +6,11 @@ mod keys;
 use crate::kit::{self, Group, PATIENCE, Running, wait_for};
 use browser::Browser;
 use quorate::recipes::Schedule;
-use quorate::{Client, Node, Op};
+use quorate::{Node, Op};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::runtime::Runtime;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The time to live of sessions and leases that have to outlast a test.
@@ -424,7 +423,7 @@ fn the_page_names_a_process_that_refuses_a_configuration() {
         [("north", 100), ("south", 10)].map(|it| crate::config::follower(&group, it.0, it.1));
     let ui = Ui::start(&group);
     browser.open(&ui.url());
-    for words in ["used by 1 of 2", "south", "does no work", "it is too high"] {
+    for words in ["50", "used by 1 of 2", "south", "does no work", "it is too high"] {
         browser.wait_for_text("#configs", words);
     }
 }
@@ -434,35 +433,21 @@ fn the_page_names_a_process_that_refuses_a_configuration() {
 #[ignore = "not a test: it makes the picture in the documentation"]
 fn picture() {
     let mut browser = Browser::start().expect("the picture needs Chromium");
-    let (runtime, mut group) = (Runtime::new().unwrap(), Group::start(3));
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(3));
     let ui = Ui::start(&group);
     browser.open(&ui.url());
-    let (mut tasks, mut owners) = (JoinSet::new(), Vec::new());
-    for worker in 1..=3 {
-        let client = runtime.block_on(group.client());
-        let shards =
-            crate::work::own_shards(client.clone(), "orders", 64, format!("worker-{worker}"));
-        owners.push(shards);
-        tasks.spawn_on(work(client, worker), runtime.handle());
-    }
-    let client = runtime.block_on(group.client());
-    let _limits = runtime.block_on(client.config_with("config/limits", Value::Null).into_future());
+    group.run(&["put", "config/limits", "{\n  \"rate\": 100,\n  \"burst\": 20\n}"]).ok();
+    let services = (1..=2).map(|worker| {
+        crate::service_work::service(&group, &format!("worker-{worker}"), |app| {
+            runtime.spawn(work(app.clone(), worker));
+        })
+    });
+    let _services = Vec::from_iter(services);
     let after_seconds = |seconds| {
         ui.state_with("the chart", |it| items(&it["requests"]["points"]).len() >= seconds)
     };
-    let killed = leader(&group, &after_seconds(18));
-    group.kill(killed);
     after_seconds(28);
-    browser.wait_for_text("#verdict.warning", "does not answer");
-
-    group.run(&["put", "config/limits", "{\n  \"rate\": 100,\n  \"burst\": 20\n}"]).ok();
-    group.run(&["put", "config/region", "eu"]).ok();
-    browser.click("#browse summary");
-    browser.evaluate("document.getElementById('prefix').value = 'config/'");
-    browser.click("#browse form button");
-    browser.wait_for_text("#keys tbody tr:last-child", "config/region");
-    browser.click("#keys button");
-    browser.wait_for_text("#value", "burst");
+    browser.wait_for_text("#verdict.bad", "Work does not run");
 
     let mut write = |path: String, width, scheme| {
         std::fs::write(path, browser.screenshot(width, scheme)).unwrap()
@@ -472,29 +457,28 @@ fn picture() {
     write(format!("{}/ui-narrow.png", env!("CARGO_TARGET_TMPDIR")), 400, "light");
 }
 
-/// A process of an application: it is a candidate, wants a lock, runs a job, and reads and writes.
-async fn work(client: Client, worker: u64) {
-    let session = client.session(Duration::from_secs(30)).await.unwrap();
-    let election = session.election("scheduler");
-    let lock = session.lock(if worker == 1 { "reindex" } else { "billing/nightly" });
+/// A process of an application, whose relay fails. It also wants a lock, and reads and writes.
+async fn work(app: quorate::App, worker: u64) {
+    let _limits = app.config("config/limits", Value::Null).await.unwrap();
+    app.spawn_leader("relay", std::sync::Arc::new(true.into()), crate::service_work::relay);
+    app.spawn_leader("scheduler", std::sync::Arc::default(), crate::service_work::relay);
+    app.spawn_shards("orders", 64, (), async |(), shard| {
+        shard.stop_requested().await;
+        std::io::Result::Ok(())
+    });
+    let schedule = Schedule::every(Duration::from_secs(15)).unwrap();
+    app.spawn_job("clean-up", schedule, (), async |(), _| {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        std::io::Result::Ok(())
+    });
     let load = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         for number in 0_u64.. {
             ticks.tick().await;
             let key = format!("orders/{worker}/{number}");
-            // A request can fail while the leader is killed.
-            let _ = tokio::join!(client.put(&key, vec![0; 1000]), client.get(&key));
+            let _ = tokio::join!(app.client().put(&key, vec![0; 1000]), app.client().get(&key));
         }
     };
-    let job = match worker {
-        1 => session.job("invoices", Schedule::cron("30 2 * * *", "Europe/Berlin").unwrap()),
-        _ => session.job("clean-up", Schedule::every(Duration::from_secs(15)).unwrap()),
-    };
-    let name = format!("worker-{worker}");
-    let runs = job.run(name.clone(), async |_| {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        std::io::Result::Ok(())
-    });
-    let _held = tokio::join!(election.campaign(name), lock, runs, load);
+    let _held = tokio::join!(app.lock("billing/nightly"), load);
 }

@@ -307,6 +307,21 @@ throttled:
 	cargo build --locked $(PLAIN) --package quorate-example-service
 	tests/replicas/throttled $(or $(CARGO_TARGET_DIR),target)/plain/quorate-example-service $(ROLLOUTS)
 
+# The program is also built against version 0.1.4, in the way of `upgrade-build`.
+WITHOUT_REPORTS = target/released/9b011ff7
+.PHONY: alerts
+## Let Prometheus and `quorate health` watch replicas whose work fails, or only CASES (needs PostgreSQL)
+alerts:
+	$(DEBUG_PROGRAMS)
+	mkdir -p $(WITHOUT_REPORTS)/target
+	git archive 9b011ff7 | tar -x -C $(WITHOUT_REPORTS)
+	cp -pr tests/alerts $(WITHOUT_REPORTS)/target
+	echo '[workspace]' >> $(WITHOUT_REPORTS)/target/alerts/Cargo.toml
+	cp $(WITHOUT_REPORTS)/Cargo.lock $(WITHOUT_REPORTS)/target/alerts
+	CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --quiet \
+		--manifest-path $(WITHOUT_REPORTS)/target/alerts/Cargo.toml --target-dir target/outside/build
+	tests/alerts/run $(DEBUG) target/outside/build/debug $(CASES)
+
 # tests/cluster/README.md explains SCENARIOS, RUNS, JOBS, PROGRAMS and the other variables.
 ## Run the manifests of examples/kubernetes on a real Kubernetes (needs root and cgroup v1)
 cluster:

@@ -211,3 +211,73 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuoratePermitEnds", severity="critical", group="g", member="1"}' }
           - { value: 1, labels: '{alertname="QuorateAnchorBackupIsOld", severity="warning", group="g", member="1"}' }
+
+  - name: a first start, a hand-over and ended work are no alert, but work that no process does is
+    interval: 30s
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x40 }
+      - { series: 'quorate_work_declared{job="quorate", instance="a", kind="election", work="relay"}', values: 1x40 }
+      - { series: 'quorate_work_running{job="quorate", instance="a", kind="election", work="relay"}', values: 0 0 1x5 0x32 }
+      - { series: 'quorate_work_declared{job="quorate", instance="b", kind="election", work="relay"}', values: 1x40 }
+      - { series: 'quorate_work_running{job="quorate", instance="b", kind="election", work="relay"}', values: 0x8 1x10 0x20 }
+      - { series: 'quorate_election_leading{job="quorate", instance="b", election="relay"}', values: 0x40 }
+      - { series: 'quorate_work_declared{job="quorate", instance="a", kind="job", work="ended"}', values: 1x3 0x36 }
+      - { series: 'quorate_work_running{job="quorate", instance="a", kind="job", work="ended"}', values: 1x3 0x36 }
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
+        exp_samples: []
+      - eval_time: 13m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
+  - name: a crash loop is an alert, although each process is seen only now and then
+    interval: 30s
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1 0 1 0 1 0 1 0 1 }
+      - { series: 'quorate_work_declared{job="quorate", instance="a", kind="election", work="relay"}', values: 1 stale 1 stale 1 stale 1 stale 1 }
+      - { series: 'quorate_work_running{job="quorate", instance="a", kind="election", work="relay"}', values: 0 stale 0 stale 0 stale 0 stale 0 }
+    promql_expr_test:
+      - eval_time: 210s
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
+  - name: a blocked process beside one of version 0.1.4 is a warning, and is critical when it is alone
+    interval: 30s
+    input_series:
+      - { series: 'up{job="quorate", instance="old"}', values: 1x19 stale }
+      - { series: 'quorate_election_leading{job="quorate", instance="old", election="relay"}', values: 1x19 stale }
+      - { series: 'up{job="quorate", instance="new"}', values: 1x40 }
+      - { series: 'quorate_work_declared{job="quorate", instance="new", kind="election", work="relay"}', values: 1x40 }
+      - { series: 'quorate_work_running{job="quorate", instance="new", kind="election", work="relay"}', values: 0x40 }
+      - { series: 'quorate_config_blocked{job="quorate", instance="new"}', values: 1x40 }
+      - { series: 'quorate_config_refusing{job="quorate", instance="new"}', values: 1x40 }
+    promql_expr_test:
+      - eval_time: 9m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateConfigurationRefused", severity="warning", job="quorate"}' }
+      - eval_time: 14m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateConfigurationRefused", severity="warning", job="quorate"}' }
+          - { value: 1, labels: '{alertname="QuorateConfigurationStopsService", severity="critical", job="quorate"}' }
+          - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
+  - name: one failed run and a short stall are no alert, but two failed runs and a lasting stall are
+    interval: 30s
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x40 }
+      - { series: 'quorate_job_failures_in_a_row{job="quorate", instance="a", job_name="invoices"}', values: 1x19 2x20 }
+      - { series: 'quorate_work_stalled{job="quorate", instance="a", kind="shards", work="orders"}', values: 0 1 0x17 1x20 }
+    promql_expr_test:
+      - eval_time: 9m
+        expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
+        exp_samples: []
+      - eval_time: 12m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateJobFails", severity="critical", job="quorate", job_name="invoices"}' }
+          - { value: 1, labels: '{alertname="QuorateWorkIsStalled", severity="critical", job="quorate", kind="shards", work="orders"}' }

@@ -1,8 +1,58 @@
-# Alert rules for groups of quorate. docs/metrics.md explains the metrics, and alerts.test.yml has the tests.
+# Alert rules for services that use quorate. docs/metrics.md explains the metrics, and alerts.test.yml has the tests.
 #
-# Critical: writes fail or data may be wrong. Warning: the group works, and needs an operator soon.
-# The times suit the default heartbeat of 200 ms. The first two rules expect the members in a job named `quorate`.
+# Critical: work does not run, writes fail, or data may be wrong. Warning: the service works, and needs an operator soon.
+# The times suit the default options, and a scrape at least every 30 s. The rules for the work expect one job for each
+# service. The first two rules for the group expect the members in a job named `quorate`.
 groups:
+  - name: quorate-work
+    rules:
+      # The first start takes about 40 s. The ranges keep the series of a process in a crash loop. The last part
+      # silences the rule during a rollout from version 0.1.4, whose processes work without saying so.
+      - alert: QuorateWorkDoesNotRun
+        expr: |
+          max by (namespace, job, kind, work) (max_over_time(quorate_work_running[1m])) == 0
+          and max by (namespace, job, kind, work) (max_over_time(quorate_work_declared[1m])) > 0
+          unless on (namespace, job) (
+            (
+              max_over_time(quorate_election_leading{election!=""}[1m])
+              or max_over_time(quorate_job_running{job_name!=""}[1m])
+              or max_over_time(quorate_shards_owned{shards!=""}[1m])
+            )
+            unless on (namespace, job, instance) max_over_time(quorate_work_declared[1m])
+          )
+        for: 90s
+        labels: { severity: critical }
+        annotations:
+          summary: No process does the work {{ $labels.work }} ({{ $labels.kind }}). `quorate work` shows why.
+
+      - alert: QuorateWorkIsStalled
+        expr: max by (namespace, job, kind, work) (max_over_time(quorate_work_stalled[30s])) > 0
+        for: 90s
+        labels: { severity: critical }
+        annotations:
+          summary: A process holds the work {{ $labels.work }} ({{ $labels.kind }}) without progress. `quorate work` names it.
+
+      - alert: QuorateJobFails
+        expr: max by (namespace, job, job_name) (quorate_job_failures_in_a_row) >= 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The last {{ $value }} runs of the job {{ $labels.job_name }} have failed. `quorate jobs NAME` has the errors.
+
+      - alert: QuorateConfigurationStopsService
+        expr: count by (namespace, job) (quorate_config_blocked > 0) == count by (namespace, job) (up == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: All processes refuse a configuration, and do no work. `quorate config status` shows why.
+
+      - alert: QuorateConfigurationRefused
+        expr: max by (namespace, job) (quorate_config_refusing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A process refuses a stored configuration. `quorate config status` shows which.
+
   - name: quorate
     rules:
       - alert: QuorateAllMembersDown
@@ -32,8 +82,8 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            The replicas of group {{ $labels.group }} have lost their majority. Start the voters with their folders. If they
-            are lost for good, run `quorate refound`, which can lose the latest writes.
+            The replicas of group {{ $labels.group }} have lost their majority. Start the voters with their folders.
+            `quorate health` has the next step if they are lost for good.
 
       - alert: QuorateTwoGroups
         expr: max by (group) (quorate_alarms{name="two_groups"}) > 0

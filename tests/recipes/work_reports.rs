@@ -202,13 +202,15 @@ async fn blocked_work_has_its_series_and_names_the_configuration() {
     let service = async |_, builder: AppBuilder| {
         let app = builder.start().await?;
         let _limit = app.config("limit", 1_u32).await?;
-        app.client().put("limit", "many").await?;
-        sleep(SECOND).await;
         app.spawn_leader("relay", (), lead_until_stop);
         app.stopping().await;
         app.shutdown().await
     };
     let group = Group::builder(1).start_service(service).await.unwrap();
+    group.run_for(2 * SECOND).await;
+    group.on(0, async |client| client.put("limit", "many").await).await.unwrap();
+    group.shutdown(0).await;
+    group.restart(0).await.unwrap();
     group.run_for(10 * SECOND).await;
     let report = &reports(&group).await[0];
     assert_eq!(report.state, WorkState::Blocked);

@@ -201,7 +201,7 @@ async fn a_job_counts_the_failures_of_all_processes_and_a_hanging_run_is_overdue
 async fn blocked_work_has_its_series_and_names_the_configuration() {
     let service = async |_, builder: AppBuilder| {
         let app = builder.start().await?;
-        let _limit = app.config("limit", 1_u32).await?;
+        let _limit = app.config("limit", 1_u32).keep(0).await?;
         app.spawn_leader("relay", (), lead_until_stop);
         app.stopping().await;
         app.shutdown().await
@@ -209,7 +209,6 @@ async fn blocked_work_has_its_series_and_names_the_configuration() {
     let group = Group::builder(1).start_service(service).await.unwrap();
     group.run_for(2 * SECOND).await;
     group.on(0, async |client| client.put("limit", "many").await).await.unwrap();
-    group.shutdown(0).await;
     group.restart(0).await.unwrap();
     group.run_for(10 * SECOND).await;
     let report = &reports(&group).await[0];

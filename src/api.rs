@@ -51,8 +51,8 @@ pub(crate) use rules::{check, check_outgoing};
 use crate::error::{Error, Reason};
 use crate::types::{
     AnchorStatus, AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId,
-    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status,
-    TxnOp, TxnOutcome,
+    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision,
+    RevisionMark, Status, TxnOp, TxnOutcome,
 };
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
@@ -142,6 +142,9 @@ pub(crate) enum Request {
     /// revision and all earlier changes. Revision 0 fails, and makes the leader renew the record.
     /// The leader answers.
     Anchor { save: Option<Revision>, forwarded: bool },
+    /// Ask when the receiving member has applied which revision. Members before version 0.1.5
+    /// refuse this request as unknown.
+    RevisionMarks,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -191,6 +194,7 @@ pub(crate) enum Response {
     Load(Arc<MemberLoad>),
     /// `None` if the group has no anchor, or the request had `save`.
     Anchor(Option<Arc<AnchorStatus>>),
+    RevisionMarks(Vec<RevisionMark>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -501,6 +505,7 @@ impl Request {
             Self::Refound => "refound",
             Self::Load => "load",
             Self::Anchor { .. } => "anchor",
+            Self::RevisionMarks => "revision marks",
             Self::Auth(_) => "auth",
         }
     }

@@ -148,7 +148,7 @@ pub use types::{
     Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, Changes, Comparand, Compare,
     Consistency, Event, FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId,
     LeaseStatus, LostWrites, Member, MemberProfile, NodeId, Op, OpResult, Page, Problem,
-    RecentEvent, Revision, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
+    RecentEvent, Revision, RevisionMark, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `limits` | the limits of keys, values and requests |
 //! | `numbers` | revisions, ids and fencing tokens |
+//! | `revision_mark` | the ages of revisions |
 //! | `events` | keys with their values, and changes of them |
 //! | `range` | ranges of keys |
 //! | `reads` | the options and results of reads |
@@ -34,6 +35,7 @@ mod policy;
 mod profile;
 mod range;
 mod reads;
+mod revision_mark;
 mod status;
 
 #[cfg(feature = "node")]
@@ -58,5 +60,6 @@ pub use policy::{AccessRole, AuthStatus, Issuer, Policy, ROOT, Subject, User};
 pub use profile::MemberProfile;
 pub use range::KeyRange;
 pub use reads::{Consistency, Page, SortBy};
+pub use revision_mark::RevisionMark;
 pub(crate) use status::read_in_any_form;
 pub use status::{LeaseStatus, Member, Role, SessionOwner, Status};

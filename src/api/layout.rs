@@ -206,6 +206,7 @@ impl Request {
             Self::Auth(_) => 23,
             Self::Load => 24,
             Self::Anchor { .. } => 25,
+            Self::RevisionMarks => 26,
         }
     }
 
@@ -253,6 +254,7 @@ impl Request {
             | Self::Events
             | Self::GroupName
             | Self::Refound
+            | Self::RevisionMarks
             | Self::Load => {}
             #[cfg(feature = "node")]
             Self::Locate(locate) => locate.write(out),
@@ -325,6 +327,7 @@ impl Request {
             23 => Self::Auth(Layout::read(input)?),
             24 => Self::Load,
             25 => Self::Anchor { save: Layout::read(input)?, forwarded: bool::read(input)? },
+            26 => Self::RevisionMarks,
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -340,6 +343,7 @@ layout!(enum Response {
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
     #[cfg(feature = "node")] 22 => Located(located),
     23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load), 27 => Anchor(status),
+    28 => RevisionMarks(marks),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

@@ -61,6 +61,7 @@ pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
         | Request::Refound
         | Request::Anchor { .. }
         | Request::Load
+        | Request::RevisionMarks
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

@@ -6,7 +6,7 @@ use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
     Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss,
-    LostWrites, MemberProfile, Problem, RecentEvent, Role, Status,
+    LostWrites, MemberProfile, Problem, RecentEvent, RevisionMark, Role, Status,
 };
 
 layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
@@ -37,6 +37,7 @@ layout!(struct AutopilotStatus { voters_wanted, learners_wanted, clients, zones,
 layout!(struct AnchorUsage { bytes, bytes_max, largest });
 layout!(struct LostWrites { after, before });
 layout!(struct RecentEvent { number, age, event });
+layout!(struct RevisionMark { revision, age, is_exact });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
 
 /// Version 0.1.3 knows neither `usage` nor `location`. So they end the message, and take no byte if
@@ -356,6 +357,11 @@ mod tests {
         assert_encoding(&Request::Autopilot { forwarded: true }, 21, &[1]);
         assert_encoding(&Request::Refound, 22, &[]);
         assert_eq!(Response::GroupName("n".into()).to_bytes()[..], [21, 0, 0, 0, 1, b'n']);
+        assert_encoding(&Request::RevisionMarks, 26, &[]);
+        let mark =
+            RevisionMark { revision: 1.into(), age: Duration::from_millis(2), is_exact: true };
+        let golden = [&[28, 0, 0, 0, 1][..], &number(1), &number(2), &[1]];
+        assert_eq!(Response::RevisionMarks(vec![mark]).to_bytes(), golden.concat());
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_encoding(&backup, 17, &[number(4), number(5)].concat());
 

@@ -38,6 +38,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Located(_) => "answer: unexpected presence of a node",
         Response::Autopilot(_) => "answer: unexpected status of the autopilot",
         Response::Anchor(_) => "answer: unexpected status of the anchor",
+        Response::RevisionMarks(_) => "answer: unexpected ages of revisions",
         Response::Load(_) => "answer: unexpected number of clients",
         Response::Refound => "answer: unexpected confirmation of a refounding",
         Response::Auth(_) => "answer: unexpected answer about users and roles",

@@ -7,7 +7,7 @@ use super::sender::request;
 use crate::api::{Request, Response};
 use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
-use crate::types::{AutopilotStatus, BackupInfo, NodeId, RecentEvent};
+use crate::types::{AutopilotStatus, BackupInfo, NodeId, RecentEvent, RevisionMark};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -95,6 +95,30 @@ impl Client {
     /// ```
     pub fn recent_events(&self) -> RecentEvents<'_> {
         RecentEvents { client: self, timeout: None }
+    }
+
+    /// Tells how old the revisions are, up to the latest one of the member that answers. The oldest
+    /// mark comes first. This works without a quorum. A member keeps its marks in memory, so the
+    /// first one covers all revisions from before its start.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Malformed`] if the member that answers runs a version before 0.1.5.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// let marks = node.client().revision_marks().await?;
+    /// assert_eq!(marks.last().map(|mark| mark.revision), Some(node.status().revision));
+    /// # Ok(()) }
+    /// ```
+    pub async fn revision_marks(&self) -> Result<Vec<RevisionMark>> {
+        match self.sender().call_with_retry(Request::RevisionMarks, None).await? {
+            Response::RevisionMarks(marks) => Ok(marks),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Makes a voter the leader of the Raft group, and waits until it leads. Writes wait for the few milliseconds of

@@ -114,6 +114,7 @@ impl Monitor {
         if is_ready == was_ready || is_ready {
             self.context.state.watches.set_stale(!is_ready);
         }
+        self.context.observation.revision_times.note(self.context.progress().revision, is_ready);
         self.context.client_backups.drop_idle();
         self.context.observation.slow_requests.log_queued();
         if Meters::ARE_ON {

@@ -29,6 +29,7 @@ use super::monitor::Monitor;
 use super::observation::event_log::EventLog;
 use super::observation::load::Loads;
 use super::observation::profiles::Profiles;
+use super::observation::revision_times::RevisionTimes;
 use super::observation::slow_requests::SlowRequests;
 use super::observation::vitals::Vitals;
 use super::observation::{Observation, introductions};
@@ -252,6 +253,7 @@ impl RaftMember {
                     vitals: Vitals::new(),
                     loads: Arc::new(Loads::new(parts.client_slots)),
                     events: EventLog::new(),
+                    revision_times: RevisionTimes::new(timing.patience()),
                     slow_requests: SlowRequests::new(slow_request),
                     connection_log: connection_log.clone(),
                     profiles: Arc::clone(&profiles),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`vitals`] | the times and indexes from which the health is computed |
 //! | [`event_log`] | keeps the events and alarms that the monitor reports |
+//! | [`revision_times`] | remembers when this member has applied which revision |
 //! | [`slow_requests`] | decides which requests are logged as slow |
 //! | [`load`] | the numbers of clients at this member and at the others |
 //! | [`profiles`], [`introductions`] | the names and client addresses of the members, and the task that exchanges them |
@@ -12,6 +13,7 @@ pub(crate) mod event_log;
 pub(super) mod introductions;
 pub(super) mod load;
 pub(super) mod profiles;
+pub(super) mod revision_times;
 pub(super) mod slow_requests;
 pub(super) mod vitals;
 
@@ -24,6 +26,7 @@ pub(crate) struct Observation {
     pub(crate) vitals: vitals::Vitals,
     pub(crate) loads: Arc<load::Loads>,
     pub(crate) events: event_log::EventLog,
+    pub(crate) revision_times: revision_times::RevisionTimes,
     pub(crate) slow_requests: slow_requests::SlowRequests,
     pub(crate) connection_log: ConnectionLog,
     pub(crate) profiles: Arc<profiles::Profiles>,

@@ -288,6 +288,11 @@ impl Gateway {
             Request::Events => {
                 ready(Ok(Response::Events(self.context.observation.events.recent()))).boxed()
             }
+            Request::RevisionMarks => {
+                let times = &self.context.observation.revision_times;
+                times.note(self.context.progress().revision, self.context.health().is_ready);
+                ready(Ok(Response::RevisionMarks(times.marks()))).boxed()
+            }
             Request::GroupName => {
                 ready(Ok(Response::GroupName(self.context.bootstrap.name()))).boxed()
             }

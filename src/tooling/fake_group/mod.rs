@@ -382,6 +382,7 @@ impl Fake {
             | Request::Autopilot { .. }
             | Request::Refound
             | Request::Load
+            | Request::RevisionMarks
             | Request::Auth(_)
             | Request::Introduce(_)
             | Request::Backup { .. }

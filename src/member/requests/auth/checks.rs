@@ -32,9 +32,11 @@ pub(crate) enum Rule {
 /// The rule for a request. A new request does not compile without one.
 pub(crate) fn rule(request: &Request) -> Rule {
     match request {
-        Request::Status | Request::Members { .. } | Request::GroupName | Request::Load => {
-            Rule::Open
-        }
+        Request::Status
+        | Request::Members { .. }
+        | Request::GroupName
+        | Request::Load
+        | Request::RevisionMarks => Rule::Open,
         Request::Bootstrap(_)
         | Request::Join { .. }
         | Request::ReadIndex

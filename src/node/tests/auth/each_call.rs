@@ -106,6 +106,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Status, Served::All),
         (Request::GroupName, Served::All),
         (Request::Load, Served::All),
+        (Request::RevisionMarks, Served::All),
         (Request::Members { forwarded }, Served::All),
         (Request::Events, Served::Role("monitor")),
         (Request::Autopilot { forwarded }, Served::Role("monitor")),
@@ -189,7 +190,7 @@ fn the_table_has_every_request_and_every_command() {
         assert!(!is_request || methods.contains(&number.into()), "request {number} is missing");
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (25, 14));
+    assert_eq!((methods.len(), commands.len()), (26, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,26 @@
+//! The ages of revisions.
+
+use super::Revision;
+use std::time::Duration;
+
+/// The age of the revisions after the previous mark, up to this one. Returned by
+/// [`Client::revision_marks`](crate::Client::revision_marks).
+///
+/// ```
+/// # fn f(marks: Vec<quorate::RevisionMark>, entry: quorate::KeyValue) {
+/// if let Some(mark) = marks.iter().find(|mark| mark.revision >= entry.mod_revision) {
+///     println!("the key has not changed for at least {:?}", mark.age);
+/// }
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RevisionMark {
+    /// The last revision that the mark covers.
+    pub revision: Revision,
+    /// The revisions are at least this old.
+    pub age: Duration,
+    /// Whether they are at most twenty heartbeats and a sixteenth older than `age`. It is `false`
+    /// for revisions from before the member's start, or from a time in which it was not ready.
+    pub is_exact: bool,
+}

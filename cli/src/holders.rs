@@ -3,10 +3,13 @@
 //! Each such process has a key `quorate/<kind>/<escaped name>/<lease>-<number>`, whose value is its name. The value of a
 //! lock's key is empty if the process runs a version before 0.1.2.
 
+pub(crate) mod held;
+
 use crate::failure::is_denial;
 use crate::names::Names;
 use crate::ui::text::printable;
 use futures::TryStreamExt;
+use quorate::auth::recipe_prefix;
 use quorate::{Client, KeyRange, KeyValue, LeaseId, LeaseStatus, Result, SessionOwner, SortBy};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +21,11 @@ const NAMES_MAX: usize = 5;
 /// The key of the holder of a lock.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `lock` uses it"))]
 pub(crate) async fn of_lock(client: &Client, name: &str) -> Result<Option<KeyValue>> {
-    let escaped = name.bytes().map(|byte| match byte {
-        b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' => char::from(byte).into(),
-        _ => format!("%{byte:02X}"),
-    });
-    let queue = KeyRange::prefix(format!("{LOCKS}{}/", escaped.collect::<String>()));
+    head(client, KeyRange::prefix(recipe_prefix("lock", name))).await
+}
+
+/// The oldest key of a queue.
+pub(crate) async fn head(client: &Client, queue: KeyRange) -> Result<Option<KeyValue>> {
     let head = client.range(queue).sort(SortBy::CreateRevision).limit(1).await?;
     Ok(head.entries.into_iter().next())
 }

@@ -1,5 +1,7 @@
 //! `leases`: lists the leases with their owners and keys, and grants, renews or ends one.
 
+mod force_out;
+
 use crate::connection::Connection;
 use crate::escape;
 use crate::failure::{Exit, Failure};
@@ -52,7 +54,7 @@ enum Action {
         once: bool,
     },
     /// Take its locks and leaderships from a holder, and wait until it has stopped. The next holder starts only then
-    ForceOut(One),
+    ForceOut(force_out::Args),
     /// End a lease and delete its keys. Its locks pass on at once: `leases force-out` waits until their holder has stopped
     Revoke(One),
 }
@@ -86,16 +88,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             let id = lease.id.resolve(&client).await?;
             keep_alive(&client, id, once, connection.timeout(), out).await
         }
-        Some(Action::ForceOut(One { id })) => {
-            let id = id.resolve(&client).await?;
-            if let Some(lease) = client.lease_time_to_live(id).without_keys().await? {
-                let ttl = rounded(lease.ttl);
-                out.note(format!("waiting until the holder has stopped, for up to {ttl}"));
-            }
-            client.force_out(id).await?;
-            let text = format!("the holder of lease {id} is forced out");
-            out.either(text, &json!({ "forced_out": id.to_string() }))
-        }
+        Some(Action::ForceOut(args)) => force_out::run(args, &client, out).await,
         Some(Action::Revoke(One { id })) => {
             let id = id.resolve(&client).await?;
             client.lease_revoke(id).await?;

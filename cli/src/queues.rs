@@ -4,13 +4,14 @@
 //! create revision is the holder, and that revision is its fencing token. A candidate with a priority has a second key,
 //! `quorate/election-priority/<escaped name>/<contender>`.
 //!
-//! The keys are read in pages, all at one revision. Each queue is printed when its last key has arrived.
+//! The keys are read in pages, all at one revision. The queues are printed in parts.
 
 use crate::connection::Connection;
 use crate::escape;
 use crate::failure::Failure;
+use crate::holders::held::{Head, Held, Timeline};
 use crate::holders::unescape;
-use crate::output::{Output, Table, or_dash};
+use crate::output::{Output, Table, millis, or_dash};
 use crate::ui::text::printable;
 use futures::TryStreamExt;
 use quorate::auth::recipe_prefix;
@@ -71,18 +72,23 @@ pub(crate) async fn list(
         Kind::Election => read_priorities(&client, name, revision, out).await?,
         Kind::Lock => None,
     };
+    let mut timeline = Timeline::read(&client, &client.status().await?, revision).await;
     let mut listing = Listing::begin(kind, priorities, revision, out)?;
     let mut entries = client.range(keys(word, name)).at(revision).stream();
     let mut queue: Vec<KeyValue> = Vec::new();
     while let Some(entry) = entries.try_next().await? {
         let Some(name) = escaped_name(&entry) else { continue };
         if queue.first().is_some_and(|first| escaped_name(first) != Some(name)) {
-            listing.add(std::mem::take(&mut queue))?;
+            listing.add(std::mem::take(&mut queue));
+            if listing.unprinted_rows >= ROWS_AT_ONCE {
+                listing.print(&client, &mut timeline).await?;
+            }
         }
         queue.push(entry);
     }
-    listing.add(queue)?;
-    if out.is_json() { out.raw("]}\n") } else { listing.table.print(out) }
+    listing.add(queue);
+    listing.print(&client, &mut timeline).await?;
+    if out.is_json() { out.raw("]}\n") } else { Ok(()) }
 }
 
 fn keys(kind: &str, name: Option<&str>) -> KeyRange {
@@ -126,6 +132,8 @@ struct Listing {
     priorities: Option<Priorities>,
     out: Output,
     table: Table,
+    /// Each queue is in the order of arrival, and has a holder.
+    unprinted: Vec<Vec<KeyValue>>,
     unprinted_rows: usize,
     /// What precedes the next queue in JSON.
     comma: &'static str,
@@ -142,14 +150,44 @@ impl Listing {
             out.raw(format!(r#"{{"revision":{revision},"{}s":["#, kind.words().0))?;
         }
         let table = Table::new(match kind {
-            Kind::Lock => &["NAME", "STATE", "TOKEN", "LEASE", "HOLDER"],
-            Kind::Election => &["NAME", "STATE", "TOKEN", "LEASE", "PRIORITY", "CANDIDATE"],
+            Kind::Lock => &["NAME", "STATE", "TOKEN", "LEASE", "HOLDER", "HELD"],
+            Kind::Election => &["NAME", "STATE", "TOKEN", "LEASE", "PRIORITY", "CANDIDATE", "HELD"],
         });
-        Ok(Self { kind, priorities, out, table, unprinted_rows: 0, comma: "" })
+        Ok(Self {
+            kind,
+            priorities,
+            out,
+            table,
+            unprinted: Vec::new(),
+            unprinted_rows: 0,
+            comma: "",
+        })
     }
 
-    fn add(&mut self, mut queue: Vec<KeyValue>) -> Result<(), Failure> {
-        queue.sort_by_key(|entry| entry.create_revision);
+    fn add(&mut self, mut queue: Vec<KeyValue>) {
+        if !queue.is_empty() {
+            queue.sort_by_key(|entry| entry.create_revision);
+            self.unprinted_rows += queue.len();
+            self.unprinted.push(queue);
+        }
+    }
+
+    async fn print(&mut self, client: &Client, timeline: &mut Timeline) -> Result<(), Failure> {
+        let queues = std::mem::take(&mut self.unprinted);
+        self.unprinted_rows = 0;
+        let head = |holder: &KeyValue| {
+            let name = escaped_name(holder).unwrap_or_default();
+            let prefix = [b"quorate/", self.kind.words().0.as_bytes(), b"/", name, b"/"].concat();
+            Head { queue: KeyRange::prefix(prefix), created: holder.create_revision }
+        };
+        let heads: Vec<_> = queues.iter().map(|queue| head(&queue[0])).collect();
+        for (queue, held) in queues.iter().zip(timeline.held(client, &heads).await) {
+            self.write(queue, held)?;
+        }
+        if self.out.is_json() { Ok(()) } else { self.table.print(self.out) }
+    }
+
+    fn write(&mut self, queue: &[KeyValue], held: Option<Held>) -> Result<(), Failure> {
         let Some((first, waiters)) = queue.split_first() else { return Ok(()) };
         let name = unescape(escaped_name(first).unwrap_or_default());
         let (_, first_state, first_field) = self.kind.words();
@@ -157,6 +195,8 @@ impl Listing {
             let waiters: Vec<_> = waiters.iter().map(|it| self.contender_json(it)).collect();
             let mut object = json!({ first_field: self.contender_json(first), "waiters": waiters });
             escape::set_bytes(&mut object, "name", &name);
+            object["held_ms"] = json!(held.map(|held| millis(held.time)));
+            object["is_held_lower_bound"] = json!(held.map(|held| held.is_lower_bound));
             let comma = std::mem::replace(&mut self.comma, ",");
             return self.out.raw(format!("{comma}{}", escape::json(&object)));
         }
@@ -168,12 +208,8 @@ impl Listing {
                 row.push(or_dash(self.priority(entry)));
             }
             row.push(or_dash((!entry.value.is_empty()).then(|| printable(&entry.value))));
+            row.push(or_dash(if position == 0 { held } else { None }));
             self.table.row(row);
-        }
-        self.unprinted_rows += queue.len();
-        if self.unprinted_rows >= ROWS_AT_ONCE {
-            self.unprinted_rows = 0;
-            self.table.print(self.out)?;
         }
         Ok(())
     }

@@ -7,12 +7,13 @@
 //! cost, and a [`Reading`] pauses in proportion to it.
 
 use super::text::printable;
+use crate::holders::held::{Head, Held, Timeline};
 use crate::holders::unescape;
 use crate::scan::after_prefix;
 use quorate::{
     Client, Consistency, KeyRange, KeyValue, LeaseId, LeaseStatus, NodeId, Page, Reason,
 };
-use quorate::{Result, SortBy, Status};
+use quorate::{Result, Revision, SortBy, Status};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -101,6 +102,10 @@ pub(super) struct Queue {
     pub(super) length: u64,
     /// The holder and the next waiters, in order.
     pub(super) first: Vec<Contender>,
+    /// For how long the holder has held it at the time of the read. `None` if that is not known.
+    pub(super) held: Option<Held>,
+    head: Head,
+    revision: Revision,
 }
 
 #[derive(Debug)]
@@ -117,6 +122,15 @@ pub(super) async fn read_queues(client: &Client, source: &Status) -> Costed<Queu
     let mut cost = 0;
     for kind in ["election", "lock"] {
         cost += read_kind(client, kind, &mut queues).await?;
+    }
+    // A holder of an earlier page has no older key before it at a later revision either.
+    if let Some(revision) = queues.listed.iter().map(|queue| queue.revision).max() {
+        let heads: Vec<_> = queues.listed.iter().map(|queue| queue.head.clone()).collect();
+        let mut timeline = Timeline::read(client, source, revision).await;
+        for (queue, held) in queues.listed.iter_mut().zip(timeline.held(client, &heads).await) {
+            queue.held = held;
+        }
+        cost += timeline.reads;
     }
     Ok((queues, cost))
 }
@@ -141,7 +155,7 @@ async fn read_kind(client: &Client, kind: &'static str, queues: &mut Queues) -> 
             page.entries.chunk_by(|a, b| escaped_name(a, &prefix) == escaped_name(b, &prefix))
         {
             if let Some(name) = name_of(&entries[0]).filter(|name| Some(*name) != cut) {
-                listed.push(Queue::new(kind, name, entries, entries.len() as u64));
+                listed.push(Queue::new(kind, name, entries, entries.len() as u64, page.revision));
             }
         }
         is_complete = !page.more;
@@ -153,7 +167,7 @@ async fn read_kind(client: &Client, kind: &'static str, queues: &mut Queues) -> 
             let head = sorted.limit(CONTENDERS_MAX as u32).await?;
             cost += cost_of(&head);
             if !head.entries.is_empty() {
-                listed.push(Queue::new(kind, name, &head.entries, head.count));
+                listed.push(Queue::new(kind, name, &head.entries, head.count, head.revision));
             }
             start = after_prefix(&keys);
         }
@@ -164,7 +178,14 @@ async fn read_kind(client: &Client, kind: &'static str, queues: &mut Queues) -> 
 }
 
 impl Queue {
-    fn new(kind: &'static str, escaped_name: &[u8], entries: &[KeyValue], length: u64) -> Self {
+    /// `entries` is not empty.
+    fn new(
+        kind: &'static str,
+        escaped_name: &[u8],
+        entries: &[KeyValue],
+        length: u64,
+        revision: Revision,
+    ) -> Self {
         let mut entries: Vec<&KeyValue> = entries.iter().collect();
         entries.sort_by_key(|entry| entry.create_revision);
         let first = entries.iter().take(CONTENDERS_MAX).map(|entry| Contender {
@@ -172,7 +193,10 @@ impl Queue {
             token: entry.create_revision.get(),
             value: printable(&entry.value),
         });
-        Self { kind, name: printable(&unescape(escaped_name)), length, first: first.collect() }
+        let prefix = [b"quorate/", kind.as_bytes(), b"/", escaped_name, b"/"].concat();
+        let head = Head { queue: KeyRange::prefix(prefix), created: entries[0].create_revision };
+        let name = printable(&unescape(escaped_name));
+        Self { kind, name, length, first: first.collect(), held: None, head, revision }
     }
 }
 

@@ -271,7 +271,7 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
             );
         }
     }
-    steps.push(step_for_replicas(&args.into));
+    steps.push(step_for_replicas(&args.into) + " --backup FILE writes such a file.");
     steps.push(format!("Restart the remote clients. Keep {old} until the new group works."));
     steps
 }
@@ -331,8 +331,7 @@ fn warning_of_later_group(last: Option<Revision>, bump: &Bump) -> String {
 fn step_for_replicas(folder: &Path) -> String {
     format!(
         "Replicas instead: start one on {}, and the others with empty folders. With an anchor, \
-         no folder is needed: run `quorate restore FILE --into-anchor`. `recover --backup FILE` \
-         writes such a file.",
+         no folder is needed: run `quorate restore FILE --into-anchor`.",
         folder.display()
     )
 }

@@ -57,6 +57,9 @@ pub(crate) struct Connection {
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", value_name = "TIME")]
     #[arg(alias = "command-timeout", default_value = "5s", value_parser = timeout)]
     timeout: Duration,
+    /// The addresses in the anchor's record, if the endpoint is from there.
+    #[arg(skip)]
+    recorded: Option<Vec<String>>,
     #[arg(skip)]
     unserved: Option<Unserved>,
     /// The client of a copy of the anchor's backup.
@@ -65,8 +68,13 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn at(&self, address: String) -> Self {
-        Self { endpoints: vec![address], ..self.clone() }
+    /// A connection to a member that was found through the anchor, whose record has `recorded`.
+    pub(crate) fn at(&self, address: String, recorded: Vec<String>) -> Self {
+        Self { endpoints: vec![address], recorded: Some(recorded), ..self.clone() }
+    }
+
+    pub(crate) fn recorded(&self) -> Option<&[String]> {
+        self.recorded.as_deref()
     }
 
     pub(crate) fn without_members(&self, unserved: Unserved) -> Self {

@@ -13,14 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The next step for replicas that report a lost majority.
+/// The next step for replicas that report a lost majority. Replicas with an anchor never do.
 pub(crate) const MAJORITY_LOST: &str = "start the voters with their folders. If they are lost for \
     good, run `quorate refound`, which can lose the latest writes";
 const RISKS: &str = "warning: the new group has only the writes that the remaining replicas have \
     received, so acknowledged writes can be missing. If the other voters still run behind a network \
     fault, both groups can grant the same lock";
 const NO_MEMBER: &str = "a refounding needs a running member with a copy of the data. If none is \
-    left, the replicas found an empty group by themselves, and their logs say what they wait for";
+    left, the replicas found a group by themselves, and their logs say what they wait for. Without \
+    an anchor, that group is empty";
 /// A leader that has just lost its majority must not delay a command that works without one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
@@ -113,6 +114,12 @@ pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
 
 pub(crate) async fn anchor(client: &Client) -> Option<quorate::AnchorStatus> {
     timeout(ANSWER_TIMEOUT, client.anchor_status()).await.ok()?.ok()?
+}
+
+/// Whether the member says that it has no anchor. Such a member answers by itself, whereas one with
+/// an anchor passes the request to its leader.
+pub(crate) async fn lacks_anchor(client: &Client) -> bool {
+    matches!(timeout(ANSWER_TIMEOUT, client.anchor_status()).await, Ok(Ok(None)))
 }
 
 /// The summary of the leader, what it aims for, the zones, and the members that leave.

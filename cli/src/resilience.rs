@@ -12,8 +12,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The next step for a group that has no majority.
-pub(crate) const WITHOUT_MAJORITY: &str = "start the stopped members. If a majority is lost for \
+/// The next step for a group that has no majority, and may have an anchor.
+pub(crate) const WITHOUT_MAJORITY: &str = "start the stopped members. Replicas with an anchor \
+    replace a lost majority by themselves, after one permit. For other groups, see \"The group has \
+    stopped\" in docs/troubleshooting.md";
+/// The same for a group whose members have said that they have no anchor.
+pub(crate) const WITHOUT_ANCHOR: &str = "start the stopped members. If a majority is lost for \
     good, see `quorate recover --help`, or `quorate restore --help` if no data folder is left. For a \
     group of replicas, see `quorate refound --help`";
 const HOW_TO_JOIN: &str = "start a new member with an empty folder and `join`";

@@ -1,20 +1,26 @@
 //! `status`, `health` and `events`: the commands that show how a group is, also without a majority.
 
+mod rollout;
+
+use crate::anchor::locate::recorded_wait;
 use crate::anchor::usage_json;
+use crate::anchor::wait::PermitWait;
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
 use crate::progress;
 use crate::replicas::{self, MAJORITY_LOST, has_lost_majority};
-use crate::resilience::WITHOUT_MAJORITY;
+use crate::resilience::{WITHOUT_ANCHOR, WITHOUT_MAJORITY};
 use crate::survey::{Answer, Row, Survey, confirm_majority};
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use indicatif::HumanBytes;
 use quorate::{
-    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, Problem, RecentEvent, Status,
+    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, NodeId, Problem, Reason,
+    RecentEvent, Status,
 };
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 /// How many of the leader's latest decisions `status` shows.
@@ -22,9 +28,21 @@ const DECISIONS_SHOWN: usize = 3;
 /// The next step for a group that has a leader, and no permit from its anchor.
 const WITHOUT_PERMIT: &str =
     "check that the leader can read and write the anchor's store: its log has the cause";
+const ONLY_JOINER: &str = "the group may work: try again, or give the address of another member";
+/// The next step if an endpoint is starting, and the command knows no anchor that says why.
+const STARTING: &str = "the log of a starting process says what it waits for. Replicas with an \
+    anchor wait for one permit at a first start: with their QUORATE_ANCHOR, this command says for \
+    how long";
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
-    let survey = take_survey(connection).await?;
+    let survey = take_survey(connection).await;
+    let wait = permit_wait(connection, &survey).await;
+    let survey = survey.map_err(|failure| match &wait {
+        Some(wait) if wait.is_certain => Failure::new(Exit::Unavailable, &wait.text),
+        Some(wait) => failure.hint(&wait.text),
+        None if is_starting(&failure) => failure.hint(STARTING),
+        None => failure,
+    })?;
     let names = Names::of(survey.answers().map(|answer| &answer.status));
     let group_name = match survey.answers().find(|it| names::tells_group_name(&it.status)) {
         Some(Answer { client, status }) => names::of_group(client, status).await,
@@ -50,6 +68,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             "is_majority_lost": is_majority_lost(&survey),
             "autopilot": autopilot.as_ref().map(autopilot_json),
             "anchor": anchor.as_ref().map(anchor_json),
+            "wait_left_ms": wait.as_ref().map(|wait| millis(wait.left)),
         }));
     }
     let mut header = vec![
@@ -84,7 +103,9 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             out.line(format!("decided {} ago: {}", rounded(it.age), it.event))?;
         }
     }
-    problems(&survey).iter().try_for_each(|problem| out.line(problem))
+    let mut lines = problems(&survey, &BTreeSet::new());
+    lines.extend(wait.map(|wait| wait.text));
+    lines.iter().try_for_each(|line| out.line(line))
 }
 
 /// For a group of replicas: what the leader aims for, and its latest decisions, oldest first.
@@ -147,7 +168,44 @@ fn lacks_permit(survey: &Survey) -> bool {
 
 async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
     let _spinner = progress::spinner("asking the members");
-    Survey::take(connection).await
+    Survey::take_settled(connection).await
+}
+
+/// The library has this reason only as a part of the text of `Unreachable`.
+fn is_starting(failure: &Failure) -> bool {
+    failure.to_string().contains(&Reason::Starting.to_string())
+}
+
+/// The wait of the replicas for a permit, if the survey has found no leader.
+async fn permit_wait(
+    connection: &Connection,
+    survey: &Result<Survey, Failure>,
+) -> Option<PermitWait> {
+    match survey {
+        Ok(survey) if survey.leader().is_none() && !survey.has_only_joiner() => {
+            recorded_wait(connection, Some(survey.newest.group)).await
+        }
+        Err(failure) if failure.is(Exit::Unavailable) => recorded_wait(connection, None).await,
+        _ => None,
+    }
+}
+
+/// The next step for a group that does not serve. It names `recover` or `refound` only if the
+/// members are known to have no anchor.
+async fn next_step(survey: &Survey) -> &'static str {
+    if survey.has_only_joiner() {
+        return ONLY_JOINER;
+    }
+    if is_majority_lost(survey) {
+        return MAJORITY_LOST;
+    }
+    if lacks_permit(survey) {
+        return WITHOUT_PERMIT;
+    }
+    let lack_anchor =
+        join_all(survey.answers().map(|answer| replicas::lacks_anchor(&answer.client))).await;
+    let may_have_anchor = lack_anchor.is_empty() || lack_anchor.contains(&false);
+    if may_have_anchor { WITHOUT_MAJORITY } else { WITHOUT_ANCHOR }
 }
 
 /// With an anchor, its limit takes the place of the quota, because the group reaches it first.
@@ -213,15 +271,18 @@ fn summary(survey: &Survey) -> String {
     format!("{line}; {answering} of {} voters answer, and a majority is {quorum}", voters.len())
 }
 
-/// One line for each thing that needs the attention of the operator.
-fn problems(survey: &Survey) -> Vec<String> {
+/// One line for each thing that needs the attention of the operator. The members in `passing` join
+/// or leave in order.
+fn problems(survey: &Survey, passing: &BTreeSet<NodeId>) -> Vec<String> {
+    let counts = |alarm: &&Alarm| !matches!(alarm, Alarm::Unreachable { member } if passing.contains(member));
     let mut lines = Vec::new();
-    for Row { id, answer, .. } in &survey.rows {
+    for Row { id, answer, .. } in survey.rows.iter().filter(|row| !passing.contains(&row.id)) {
         match answer {
             Ok(Answer { status, .. }) => {
                 let unready = status.health.iter().filter(|health| !health.is_ready);
                 lines.extend(unready.map(|health| format!("member {id} is {health}")));
-                lines.extend(status.alarms.iter().map(|it| format!("alarm of member {id}: {it}")));
+                let alarms = status.alarms.iter().filter(counts);
+                lines.extend(alarms.map(|alarm| format!("alarm of member {id}: {alarm}")));
             }
             Err(failure) => lines.push(format!("member {id} does not answer: {failure}")),
         }
@@ -231,16 +292,19 @@ fn problems(survey: &Survey) -> Vec<String> {
 }
 
 pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), Failure> {
-    let mut next_step = WITHOUT_MAJORITY;
-    let (has_majority, problems) = match take_survey(connection).await {
+    let survey = take_survey(connection).await;
+    let wait = permit_wait(connection, &survey).await;
+    let mut advice = connection.unserved().is_none().then_some(WITHOUT_MAJORITY);
+    let (has_majority, mut problems) = match survey {
         Ok(survey) => {
-            if is_majority_lost(&survey) {
-                next_step = MAJORITY_LOST;
-            } else if lacks_permit(&survey) {
-                next_step = WITHOUT_PERMIT;
-            }
             let failed_read = read_through_any(&survey).await.err();
-            let mut problems = problems(&survey);
+            let mut passing = BTreeSet::new();
+            if failed_read.is_some() {
+                advice = Some(next_step(&survey).await);
+            } else if let Some(leader) = nearest_to_leader(&survey) {
+                passing = rollout::passing_members(&survey, leader).await;
+            }
+            let mut problems = problems(&survey, &passing);
             if !problems.is_empty() {
                 let has_trouble = |it: &AnchorStatus| {
                     it.error.is_some()
@@ -261,20 +325,35 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
             }
             (failed_read.is_none(), failed_read.into_iter().chain(problems).collect())
         }
-        Err(failure) if failure.is(Exit::Unavailable) => (false, vec![failure.to_string()]),
+        // That no member answers is no further problem while the replicas wait.
+        Err(_) if wait.as_ref().is_some_and(|wait| wait.is_certain) => (false, Vec::new()),
+        Err(failure) if failure.is(Exit::Unavailable) => {
+            if is_starting(&failure) {
+                advice = Some(STARTING);
+            }
+            (false, vec![failure.to_string()])
+        }
         Err(failure) => return Err(failure),
     };
+    if let Some(wait) = &wait {
+        problems.push(wait.text.clone());
+        advice = None;
+    }
     let (verdict, exit) = match (has_majority, problems.is_empty()) {
         (true, true) => ("healthy", None),
         (true, false) => ("degraded", Some(Exit::Degraded)),
         (false, _) => ("unavailable", Some(Exit::Unavailable)),
     };
-    out.either(verdict, &json!({ "health": verdict, "problems": problems }))?;
+    let mut result = json!({ "health": verdict, "problems": problems });
+    if let Some(wait) = wait {
+        result["wait_left_ms"] = json!(millis(wait.left));
+    }
+    out.either(verdict, &result)?;
     if !out.is_json() {
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }
-    if !has_majority && connection.unserved().is_none() {
-        out.note(next_step);
+    if !has_majority && let Some(advice) = advice {
+        out.note(advice);
     }
     exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
 }

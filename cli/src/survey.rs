@@ -5,14 +5,23 @@
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::typed::{canonical_address, without_scheme};
+use futures::future::select_ok;
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate::{Client, ClientBuilder, NodeId, Reason, Status};
+use quorate::{Client, ClientBuilder, Member, NodeId, Reason, Status};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// After this time without an answer, `ask` looks whether anything listens at the address.
 const PROBE_AFTER: Duration = Duration::from_millis(300);
+/// How long the leader has for its list of members. An election takes less.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the members are asked, if they keep changing meanwhile.
+const SURVEYS_MAX: usize = 4;
+/// A new leader or member is known to all members after one default heartbeat.
+const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 
 /// The status of a member, and a client that uses only that member.
 #[derive(Clone, Debug)]
@@ -35,6 +44,8 @@ pub(crate) struct Survey {
     pub(crate) rows: Vec<Row>,
     /// What is wrong with the endpoints that lead to no member of the group.
     pub(crate) stray_endpoints: Vec<String>,
+    /// A client for each node of the group that has answered, also if it is in no row.
+    clients: Vec<Client>,
 }
 
 type Asked = (String, quorate::Result<Answer>);
@@ -65,14 +76,80 @@ pub(crate) async fn ask(builder: ClientBuilder, address: &str) -> quorate::Resul
 impl Survey {
     /// Fails if an endpoint is not an address, or if no endpoint answers.
     pub(crate) async fn take(connection: &Connection) -> Result<Self, Failure> {
+        Self::take_with(connection, connection.recorded().unwrap_or_default()).await
+    }
+
+    /// Like [`take`](Self::take), but asks again if the members or the leader have changed
+    /// meanwhile. The answers are of different moments, so a member that has just left in order
+    /// would look like one that has failed.
+    pub(crate) async fn take_settled(connection: &Connection) -> Result<Self, Failure> {
+        let mut survey = Self::take(connection).await?;
+        let deadline = Instant::now() + connection.timeout();
+        while survey.has_only_joiner() && Instant::now() < deadline {
+            tokio::time::sleep(SETTLING_PAUSE).await;
+            survey = Self::take(connection).await?;
+        }
+        for _ in 1..SURVEYS_MAX {
+            if survey.is_faultless() {
+                break;
+            }
+            let Some(members) = survey.present_members().await else { break };
+            if survey.agrees_with(&members) {
+                break;
+            }
+            tokio::time::sleep(SETTLING_PAUSE).await;
+            let addresses: Vec<_> = members.into_iter().map(|member| member.address).collect();
+            survey = Self::take_with(connection, &addresses).await?;
+        }
+        Ok(survey)
+    }
+
+    /// Whether the answers say nothing about the group, because they are of nodes that join it.
+    pub(crate) fn has_only_joiner(&self) -> bool {
+        self.answers().next().is_none() && is_joining(&self.newest)
+    }
+
+    fn is_faultless(&self) -> bool {
+        let is_well = |Answer { status, .. }: &Answer| {
+            status.alarms.is_empty() && status.health.as_ref().is_none_or(|health| health.is_ready)
+        };
+        self.leader().is_some()
+            && self.stray_endpoints.is_empty()
+            && self.rows.iter().all(|row| row.answer.as_ref().is_ok_and(is_well))
+    }
+
+    /// The leader's list, through any node of the group.
+    async fn present_members(&self) -> Option<Vec<Member>> {
+        let ask = |client: &Client| {
+            let client = client.clone();
+            Box::pin(async move { client.members().timeout(LEADER_TIMEOUT).await })
+        };
+        Some(select_ok(self.clients.iter().map(ask)).await.ok()?.0)
+    }
+
+    fn agrees_with(&self, members: &[Member]) -> bool {
+        let listed: BTreeSet<_> = members.iter().map(|member| member.id).collect();
+        let leader = members.iter().find(|member| member.is_leader).map(|member| member.id);
+        listed == self.rows.iter().map(|row| row.id).collect()
+            && self.answers().all(|answer| answer.status.leader == leader)
+    }
+
+    /// Also asks at the `further` addresses, at which no member needs to answer.
+    async fn take_with(connection: &Connection, further: &[String]) -> Result<Self, Failure> {
         let (endpoints, builder) = (connection.endpoints()?, connection.builder()?);
         let ask_at = async |address: String| {
             let answer = ask(builder.clone(), &address).await;
             (address, answer)
         };
-        let mut known: Vec<_> = endpoints.iter().map(|it| canonical_address(it)).collect();
-        let mut asking: FuturesUnordered<_> =
-            endpoints.iter().map(|it| ask_at(it.clone())).collect();
+        let mut known = Vec::new();
+        let mut asking = FuturesUnordered::new();
+        for address in endpoints.iter().chain(further) {
+            let canonical = canonical_address(address);
+            if !address.is_empty() && !known.contains(&canonical) {
+                known.push(canonical);
+                asking.push(ask_at(address.clone()));
+            }
+        }
         let mut asked: Vec<Asked> = Vec::new();
         while let Some((address, answer)) = asking.next().await {
             match &answer {
@@ -95,7 +172,9 @@ impl Survey {
         asked.sort_by_key(|(address, _)| {
             known.iter().position(|it| *it == canonical_address(address))
         });
-        Self::of(&asked, endpoints.len())
+        // An address from the anchor is no mistake of the operator if its member has left since.
+        let given = if connection.recorded().is_some() { 0 } else { endpoints.len() };
+        Self::of(&asked, given)
     }
 
     /// `asked` begins with the endpoints, in the order in which they were given. The first answer selects the group.
@@ -117,11 +196,16 @@ impl Survey {
             _ if rows.iter().any(|row| is_same(&row.address, address)) => None,
             Ok(it) if it.status.group != group => Some(format!("{address} is of another group")),
             Ok(it) if rows.iter().any(|row| row.id == it.status.id) => None,
+            Ok(it) if is_joining(&it.status) => Some(format!(
+                "{address} is node {}, which is joining, and knows no present member yet",
+                it.status.id
+            )),
             Ok(it) => Some(format!("{address} is node {}, which is no member", it.status.id)),
             Err(error) => Some(Failure::from(error.clone()).to_string()),
         };
         let stray_endpoints = asked[..endpoints].iter().filter_map(stray).collect();
-        Ok(Self { newest, rows, stray_endpoints })
+        let clients = answers().map(|answer| answer.client.clone()).collect();
+        Ok(Self { newest, rows, stray_endpoints, clients })
     }
 
     pub(crate) fn answers(&self) -> impl Iterator<Item = &Answer> {
@@ -135,6 +219,13 @@ impl Survey {
             .max()
             .map(|it| it.1)
     }
+}
+
+/// Whether the node has been given its id, and lacks the log entry that makes it a member.
+pub(crate) fn is_joining(Status { id, members, health, .. }: &Status) -> bool {
+    // A new member gets the highest id. A removed one reports that it has failed.
+    health.as_ref().is_some_and(|health| health.is_alive)
+        && members.iter().all(|(member, _)| member < id)
 }
 
 /// Whether the arguments are wrong, whatever the group does.

@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
-const CLOCK_PART: u32 = 20;
+pub(crate) const CLOCK_PART: u32 = 20;
 /// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
 const EARLIER_MEMBERS_MAX: usize = 7;
 

@@ -3,15 +3,17 @@
 //! Invariant: a command writes to members from the record only after they have renewed that record.
 //! A copy of the store has the addresses of the original service.
 
+use super::wait::PermitWait;
 use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
 use crate::failure::{Exit, Failure, is_denial};
 use crate::output::Output;
-use crate::survey::{self, confirm_majority};
+use crate::survey::{self, Answer, confirm_majority};
 use crate::{names, progress, typed};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::{NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 const VARIABLES: [&str; 3] = ["QUORATE_ANCHOR", "QUORATE_GROUP_NAME", "QUORATE_PERMIT"];
 /// How often the search begins again, if the record has changed during it.
@@ -53,7 +55,7 @@ pub(crate) async fn locate(
         Ok(None) => return Ok(connection.clone()),
         Ok(Some(found)) => found,
         // Scripts that run beside a replica have its variables, and rely on the default endpoint.
-        Err(failure) if has_local_replica(connection).await => {
+        Err(failure) if local_replica(connection).await.is_some() => {
             out.note(format!(
                 "warning: the command uses {ENDPOINT_DEFAULT}, and not the anchor: {failure}"
             ));
@@ -66,17 +68,38 @@ pub(crate) async fn locate(
     let mut searches = 0;
     let cause = loop {
         let cause = match search(&group, record.as_ref(), connection, need).await {
-            Ok(Ok(address)) => return Ok(connection.at(address)),
+            Ok(Ok(address)) => {
+                let recorded = record.map(|record| record.members).unwrap_or_default();
+                return Ok(connection.at(address, recorded));
+            }
             Ok(Err(cause)) => Ok(cause),
             Err(failure) => Err(failure),
         };
         searches += 1;
         let before = std::mem::replace(&mut record, group.record().await?);
-        if before == record || searches == SEARCHES_MAX {
+        if contacts(&before) == contacts(&record) || searches == SEARCHES_MAX {
             break cause?;
         }
     };
     Ok(connection.without_members(Unserved { group, cause }))
+}
+
+/// What a search uses of the record. The notes of waiting replicas are no reason to search again.
+fn contacts(record: &Option<RecordInfo>) -> Option<(Option<u128>, bool, &[String])> {
+    record.as_ref().map(|record| (record.group, record.is_closed, &record.members[..]))
+}
+
+/// The wait that the anchor of the environment shows, if there is one. `group` is that of the
+/// members that have answered without a leader.
+pub(crate) async fn recorded_wait(
+    connection: &Connection,
+    group: Option<u128>,
+) -> Option<PermitWait> {
+    let (stored, record) = read_record(connection).await.ok()??;
+    let record = record?;
+    // Given endpoints can be of another service than the anchor.
+    let is_of_other_group = group.zip(record.group).is_some_and(|(own, named)| own != named);
+    (!record.is_closed && !is_of_other_group).then(|| PermitWait::of(&stored, &record))
 }
 
 async fn read_record(
@@ -93,24 +116,27 @@ async fn is_beside_replica(connection: &Connection) -> bool {
     let is_set = |name| std::env::var_os(name).is_some();
     let has_variables =
         is_set(VARIABLES[0]) && ["QUORATE_LISTEN", "QUORATE_DATA_DIR"].into_iter().any(is_set);
-    has_variables && has_local_replica(connection).await
+    if !has_variables {
+        return false;
+    }
+    // A replica that is joining may know no other member yet.
+    local_replica(connection).await.is_some_and(|answer| !survey::is_joining(&answer.status))
 }
 
-/// Whether a member of the named group answers at the default endpoint, and may have this anchor.
-async fn has_local_replica(connection: &Connection) -> bool {
-    let Ok(builder) = connection.builder() else { return false };
-    let Ok(answer) = survey::ask(builder, ENDPOINT_DEFAULT).await else { return false };
+/// The member at the default endpoint, if it is of the named group, and may have this anchor.
+async fn local_replica(connection: &Connection) -> Option<Answer> {
+    let answer = survey::ask(connection.builder().ok()?, ENDPOINT_DEFAULT).await.ok()?;
     let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !typed::trim(it).is_empty());
     if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client, &answer.status).await)
         && typed::trim(&wanted) != name
     {
-        return false;
+        return None;
     }
     let status = tokio::time::timeout(ANSWER_TIMEOUT, answer.client.anchor_status()).await;
     // Only a leader reports the anchor. Assume a match without one, so that `status` still works.
-    let Ok(Ok(status)) = status else { return true };
+    let Ok(Ok(status)) = status else { return Some(answer) };
     let address = std::env::var(VARIABLES[0]).unwrap_or_default();
-    status.is_some_and(|it| !it.has_other_address(&address))
+    status.is_some_and(|it| !it.has_other_address(&address)).then_some(answer)
 }
 
 /// Returns the address of a member, or why there is none. Fails if a member runs without a
@@ -126,7 +152,8 @@ pub(super) async fn search(
             return Ok(Err("all replicas have stopped".into()));
         }
         Some(RecordInfo { group: Some(id), members, .. }) => (*id, members),
-        _ => {
+        Some(blank) => return Ok(Err(PermitWait::of(group, blank).text)),
+        None => {
             return Ok(Err(format!(
                 "the anchor has no record of a group named {:?}",
                 group.name()
@@ -139,12 +166,12 @@ pub(super) async fn search(
         if answer.status.group != id {
             return Err(Failure::new(Exit::Unavailable, format!("{address} is of another group")));
         }
-        let is_ready = answer.status.health.is_none_or(|it| it.is_ready);
+        let is_ready = answer.status.health.as_ref().is_none_or(|it| it.is_ready);
         let majority = match need {
             Need::AnyMember if !is_ready => Err(quorate::Reason::NoLeader.into()),
             _ => confirm_majority(&answer.client).await,
         };
-        Ok((answer.client, majority))
+        Ok((answer, majority))
     };
     // `kubectl port-forward` makes a member appear at the default endpoint.
     let addresses: BTreeSet<&str> =
@@ -153,9 +180,18 @@ pub(super) async fn search(
         addresses.into_iter().map(async |it| (it, ask(it).await)).collect();
     let mut causes = BTreeSet::new();
     let mut is_running = false;
-    while let Some((address, answer)) = asking.next().await {
+    // A member that is not ready may be joining, and know neither the data nor the others. It is
+    // used only if no member has served by the deadline.
+    let mut unready = BTreeSet::new();
+    let mut deadline = None;
+    loop {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, asking.next()).await.unwrap_or(None),
+            None => asking.next().await,
+        };
+        let Some((address, answer)) = next else { break };
         let cause = match answer {
-            Ok((client, Ok(_))) => match group.is_renewed_by(&client).await {
+            Ok((answer, Ok(_))) => match group.is_renewed_by(&answer.client).await {
                 Ok(true) => return Ok(Ok(address.to_owned())),
                 Ok(false) => {
                     return Ok(Err(format!(
@@ -166,7 +202,11 @@ pub(super) async fn search(
                 Err(error) => error.to_string(),
             },
             Ok((_, Err(error))) if is_denial(&error) => return Err(error.into()),
-            Ok(_) if need == Need::AnyMember => return Ok(Ok(address.to_owned())),
+            Ok((answer, _)) if need == Need::AnyMember => {
+                unready.insert((answer.status.applied_index, address));
+                deadline.get_or_insert(Instant::now() + ANSWER_TIMEOUT);
+                continue;
+            }
             Ok((_, Err(error))) => {
                 // A member in a crash loop has ended by now.
                 is_running |= survey::ask(builder.clone(), address).await.is_ok();
@@ -177,12 +217,15 @@ pub(super) async fn search(
         };
         causes.insert(cause);
     }
+    if let Some((_, address)) = unready.pop_last() {
+        return Ok(Ok(address.to_owned()));
+    }
     let causes = Vec::from_iter(causes).join("; ");
     let details = if causes.is_empty() { causes } else { format!(" ({causes})") };
     let cause = format!("no member serves this command{details}");
     match is_running {
         true => Err(Failure::new(Exit::Unavailable, cause).hint(
-            "a member runs, and can recover the group within a permit: try again then. To change \
+            "a member runs, and can replace the group within a permit: try again then. To change \
              the backup and lose that member's unsaved writes, add --take-over",
         )),
         false => Ok(Err(cause)),

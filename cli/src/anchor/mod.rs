@@ -6,10 +6,12 @@
 //! | [`locate`] | finds the running members |
 //! | [`copy`] | serves reads from a copy of the backup |
 //! | [`replace`] | changes the data while no member serves |
+//! | [`wait`] | says for how long replicas wait for a permit |
 
 pub(crate) mod copy;
 pub(crate) mod locate;
 pub(crate) mod replace;
+pub(crate) mod wait;
 pub(crate) mod warnings;
 
 use crate::connection::Connection;

@@ -45,6 +45,15 @@ impl Service {
         replica
     }
 
+    /// Starts a further replica, with a folder of its own.
+    fn join(&self) -> Running {
+        let address = free_address();
+        let words = format!("serve --data-dir data-{address} --listen {address}");
+        let replica = Running::start(&mut self.command(&words));
+        replica.stderr_line("serves requests");
+        replica
+    }
+
     fn mode(&self) -> String {
         self.run("config get mode").ok().stdout
     }
@@ -202,4 +211,130 @@ async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
     let ran = run(service.command("config set mode 3").env("QUORATE_ANCHOR", denied));
     ran.exits(0, "uses 127.0.0.1:7401, and not the anchor");
     assert_eq!(service.mode().trim(), "3");
+}
+
+#[track_caller]
+fn assert_harmless(ran: &Ran) {
+    let said = format!("{}{}", ran.stdout, ran.stderr);
+    assert!(!said.contains("recover") && !said.contains("refound"), "{said}");
+}
+
+#[tokio::test]
+async fn health_and_status_say_why_replicas_wait_and_for_how_long() {
+    let mut service = Service::new().await;
+    service.run("health").exits(4, "");
+    let start = || Running::start(service.serve().env("QUORATE_PERMIT", "1h"));
+    let health_with = |words: &str| {
+        wait_for(words, || {
+            let ran = service.run("health --json --timeout 2s");
+            assert_harmless(&ran);
+            ran.stdout.contains(words).then(|| ran.exits(4, "").json())
+        })
+    };
+    let replica = start();
+    let first = health_with("normal at a first start");
+    assert_eq!(first["problems"].as_array().unwrap().len(), 1, "{first}");
+    let left = first["wait_left_ms"].as_u64().unwrap();
+    assert!((3_000_000..=3_780_000).contains(&left), "{first}");
+    wait_for("a shorter wait", || {
+        health_with("more seconds")["wait_left_ms"].as_u64() < Some(left)
+    });
+    service.run("status").exits(4, "more seconds before they found their group");
+    let direct = format!("health --timeout 2s --endpoints {}", service.address);
+    let without_anchor = || run(service.command(&direct).env_remove("QUORATE_ANCHOR"));
+    wait_for("the hint", || without_anchor().stderr.contains("at a first start"));
+
+    service.run("anchor end-wait").ok();
+    replica.stderr_line("serves requests");
+    drop(replica);
+    std::fs::remove_dir_all(service.folder.path().join("data")).unwrap();
+    health_with("has lost its majority");
+    let _replica = start();
+    health_with("no longer renews the anchor");
+    service.store.stop().await;
+}
+
+#[tokio::test]
+async fn no_advice_names_recover_or_refound_if_only_the_members_know_the_anchor() {
+    let mut service = Service::new().await;
+    let first = service.start();
+    let others = [service.join(), service.join()];
+    wait_for("three voters", || service.run("status").stdout.contains("3 of 3 voters"));
+    // Without the store, the remaining replica cannot replace the group.
+    service.store.stop().await;
+    drop(others);
+    let direct = |command: &str| {
+        let ran = run(&mut quorate(&[command, "--endpoints", &service.address, "--timeout", "2s"]));
+        assert_harmless(&ran);
+        ran
+    };
+    wait_for("the loss", || direct("health").stdout.contains("no leader is known"));
+    direct("health").exits(4, "by themselves");
+    direct("members").exits(4, "");
+    direct("status");
+    drop(first);
+    direct("health").exits(4, "by themselves");
+}
+
+#[tokio::test]
+async fn health_stays_available_while_replicas_join_and_leave() {
+    let mut service = Service::new().await;
+    let start = |words: String| {
+        // A starved machine must not end the permit.
+        let replica = Running::start(service.command(&words).env("QUORATE_PERMIT", "10m"));
+        replica.stderr_line("serves requests");
+        replica
+    };
+    let join = || start(format!("serve --data-dir data-{0} --listen {0}", free_address()));
+    service.run("anchor end-wait").ok();
+    let mut replicas = vec![join(), join()];
+    wait_for("good health", || service.run("health").code == Some(0));
+    let verdicts = std::thread::scope(|scope| {
+        let rollout = scope.spawn(|| {
+            for _ in 0..3 {
+                replicas.push(join());
+                stop(replicas.remove(0));
+            }
+        });
+        let mut verdicts = Vec::new();
+        while !rollout.is_finished() {
+            verdicts.push(service.run("health"));
+        }
+        verdicts
+    });
+    for ran in verdicts {
+        // A starved machine can raise true alarms, such as that of a slow disk.
+        assert!(matches!(ran.code, Some(0 | 7)) && !ran.stdout.contains("endpoint:"), "{ran:?}");
+    }
+    service.store.stop().await;
+}
+
+#[tokio::test]
+async fn a_replica_that_receives_its_first_snapshot_is_no_fault_of_the_group() {
+    let mut service = Service::new().await;
+    service.run("anchor end-wait").ok();
+    let replica = service.start();
+    for key in 0..5 {
+        run_with_input(&mut service.command(&format!("put {key}")), &vec![b'x'; 1_000_000]).ok();
+    }
+    stop(replica);
+    // The log of a successor group lacks the data, so a joiner needs a snapshot.
+    let start = |mut serve: Command| {
+        Running::start(serve.env("QUORATE_SNAPSHOT_RATE", "1MiB").env("QUORATE_PERMIT", "10m"))
+    };
+    let leader = start(service.serve());
+    leader.stderr_line("serves requests");
+    let address = free_address();
+    let joiner = start(service.command(&format!("serve --data-dir joiner --listen {address}")));
+    wait_for("the end of the transfer", || {
+        // A starved machine can raise true alarms, such as that of a slow disk.
+        let health = service.run("health --json").json();
+        let mut problems = health["problems"].as_array().unwrap().iter();
+        assert!(problems.all(|text| text.as_str().unwrap().starts_with("alarm of")), "{health}");
+        let alone = service.run(&format!("health --timeout 1s --endpoints {address}"));
+        assert!(!alone.stdout.contains("is no member"), "{alone:?}");
+        assert_harmless(&alone);
+        joiner.stderr().contains("serves requests")
+    });
+    service.store.stop().await;
 }

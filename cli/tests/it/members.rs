@@ -54,6 +54,9 @@ fn status_and_health_follow_the_loss_of_one_member_and_of_the_majority() {
     });
     assert_eq!(ids.map(|id| row(&status, id)["answers"] == true), [true, false, false]);
     assert_eq!(row(&status, ids[0])["is_ready"], false);
+    wait_for("the advice for a group without an anchor", || {
+        group.run(&["health", "--timeout", "1s"]).stderr.contains("quorate recover")
+    });
     assert_eq!(group.run(&["get", "a", "--serializable", "--value-only"]).ok().stdout, "1");
     group.run(&["members", "--timeout", "1s"]).exits(4, "");
     assert!(group.run(&["events"]).ok().stdout.contains("does not lead any more"));

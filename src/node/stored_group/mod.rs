@@ -10,7 +10,7 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{
     AnchorBackup, AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase,
 };
-use crate::anchor::rules::choose_source;
+use crate::anchor::rules::{CLOCK_PART, choose_source};
 use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
 use crate::client::Client;
@@ -59,6 +59,11 @@ pub struct RecordInfo {
     pub permit: Duration,
     /// The latest recovery that may have lost writes.
     pub lost: Option<LostWrites>,
+    /// For how long replicas have seen no renewal of the record. They note that every few seconds,
+    /// unless they have a list of peers, or run a version before 0.1.4.
+    pub waited: Duration,
+    /// The rest of the wait after `waited`. If no renewal comes, a replica then founds a group.
+    pub wait_left: Duration,
 }
 
 /// Both objects of an anchor.
@@ -251,9 +256,17 @@ impl StoredGroup {
 }
 
 fn info_of(record: AnchorRecord) -> RecordInfo {
+    let is_closed = record.phase == RecordPhase::Closed;
+    let waited = Duration::from_millis(record.notes.watched_ms.into());
+    let wait = match is_closed || record.notes.is_wait_ended {
+        true => Duration::ZERO,
+        false => record.permit() + record.permit() / CLOCK_PART,
+    };
     RecordInfo {
         group: record.group.map(|it| it.id),
-        is_closed: record.phase == RecordPhase::Closed,
+        is_closed,
+        waited,
+        wait_left: wait.saturating_sub(waited),
         is_wait_ended: record.notes.is_wait_ended,
         permit: record.permit(),
         lost: record.lost,

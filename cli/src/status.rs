@@ -321,7 +321,10 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
                 problems.extend(
                     crate::config::status::blocking(&leader.client).await.unwrap_or_default(),
                 );
-                problems.extend(crate::work::problems(&leader.client, out).await);
+                let others = survey.answers().filter(|other| other.status.id != leader.status.id);
+                let clients =
+                    Vec::from_iter([leader].into_iter().chain(others).map(|one| &one.client));
+                problems.extend(crate::work::problems(&clients, out).await);
             }
             (failed_read.is_none(), failed_read.into_iter().chain(problems).collect())
         }

@@ -173,7 +173,7 @@ function contender({ value, owner, lease }, isHolder) {
 function queues({ queues }) {
   if (!queues.last) return freshness(queues);
   const { listed, contenders, is_complete, leaderless_source } = queues.last;
-  const rows = listed.map(({ kind, name, length, first: [holder, ...waiters] }) => [
+  const rows = listed.map(({ kind, name, length, held, first: [holder, ...waiters] }) => [
     [isolated(name), small(kind)],
     contender(holder, true),
     length === 1 ? NONE : [
@@ -181,12 +181,13 @@ function queues({ queues }) {
       length > waiters.length + 1 && small(`and ${count(length - waiters.length - 1)} more`),
     ],
     holder.token,
+    held ? `${held.is_lower_bound ? "≥ " : ""}${duration(held.ms)}` : NONE,
   ]);
   return [
     freshness(queues),
     leaderless_source && note("warning", `Read from member ${leaderless_source}, which knew no leader: holders may have changed or lost their sessions.`),
     !is_complete && note("neutral", `Only the first ${count(listed.length)} are listed. There are ${count(contenders)} holders and waiters in all.`),
-    rows.length > 0 && table([["Name"], ["Holder"], ["Waiting"], ["Fencing token", "number"]], rows),
+    rows.length > 0 && table([["Name"], ["Holder"], ["Waiting"], ["Fencing token", "number"], ["Held for", "number"]], rows),
     rows.length === 0 && is_complete && note("neutral", "No lock is held, and no election has a candidate."),
   ];
 }

@@ -154,7 +154,8 @@ fn queue_list(queues: &Queues, roster: Option<&Status>, names: &Names) -> Value 
     };
     let listed = queues.listed.iter().map(|it| {
         let first = list(it.first.iter().map(contender));
-        json!({ "kind": it.kind, "name": it.name, "length": it.length, "first": first })
+        let held = it.held.map(|held| json!({ "ms": ms(held.time), "is_lower_bound": held.is_lower_bound }));
+        json!({ "kind": it.kind, "name": it.name, "length": it.length, "first": first, "held": held })
     });
     json!({
         "listed": list(listed),

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 const READS_AT_ONCE: usize = 16;
+const MEMBERS_TRIED: usize = 2;
 /// How many pieces of work `health` names.
 const NAMED_MAX: usize = 10;
 /// `monitor` does not include this right, because members of version 0.1.4 would not agree.
@@ -119,16 +120,21 @@ async fn shard_processes(client: &Client, name: &str) -> quorate::Result<Vec<Str
     Ok(values.filter_map(|value| Some(value["name"].as_str()?.to_owned())).collect())
 }
 
-/// The lines of `health` about work. A failed read counts, because the work may not run.
-pub(crate) async fn problems(client: &Client, out: Output) -> Vec<String> {
-    match WorkView::read(client, None).await {
-        Ok(view) => view.faults(),
-        Err(error) if is_denial(&error) => {
-            out.note(format!("the work is not checked, because this user may not: {TO_GRANT}"));
-            Vec::new()
+/// The lines of `health` about work. Each of `clients` reaches one member, which may leave in a
+/// rollout. If no read succeeds, that counts as a problem, because the work may not run.
+pub(crate) async fn problems(clients: &[&Client], out: Output) -> Vec<String> {
+    let mut failure = None;
+    for client in clients.iter().take(MEMBERS_TRIED) {
+        match WorkView::read(client, None).await {
+            Ok(view) => return view.faults(),
+            Err(error) if is_denial(&error) => {
+                out.note(format!("the work is not checked, because this user may not: {TO_GRANT}"));
+                return Vec::new();
+            }
+            Err(error) => failure = Some(format!("the reports on work cannot be read: {error}")),
         }
-        Err(error) => vec![format!("the reports on the work cannot be read: {error}")],
     }
+    Vec::from_iter(failure)
 }
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {

@@ -69,6 +69,9 @@ fn all_tools_name_failing_work_until_it_runs_again() {
     is_broken.store(false, Relaxed);
     wait_for("work that runs", || ask(&group, "work").stdout.contains("relay  election  running"));
     ask(&group, "health").ok();
+    Ui::start(&group).state_with("the age of the leadership", |state| {
+        state["queues"]["last"]["listed"][0]["held"]["ms"].as_u64() >= Some(2000)
+    });
 }
 
 #[test]

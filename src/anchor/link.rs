@@ -7,7 +7,7 @@
 use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
 use super::rules::{AnchorRules, RecordSwap};
 use super::step_limit::limit_steps;
-use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use crate::backoff::random;
 use crate::error::with_causes;
 use crate::poison::IgnorePoison;
@@ -395,17 +395,18 @@ impl AnchorLink {
         &self,
         version: Option<String>,
         new: &AnchorBackup,
-    ) -> Result<bool, AnchorError> {
-        self.call(self.store.swap(AnchorSlot::Backup, version, new.encode())).await
+    ) -> Result<SwapOutcome, AnchorError> {
+        self.call(self.store.swap_with_version(AnchorSlot::Backup, version, new.encode())).await
     }
 
     /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
     /// backup of a group replaces one of the same position, which may lack the sessions.
+    /// Returns the version of its write, if it has written and the store tells that.
     pub(crate) fn store_backup<'a>(
         &'a self,
         new: &'a AnchorBackup,
         is_last: bool,
-    ) -> BoxFuture<'a, Result<(), AnchorError>> {
+    ) -> BoxFuture<'a, Result<Option<String>, AnchorError>> {
         Box::pin(async move {
             let (version, old) = self.fetch_backup().await?;
             match old.map(|it| it.position) {
@@ -414,9 +415,13 @@ impl AnchorLink {
                         "the anchor has the backup of a later group: if this lasts, delete it";
                     Err(AnchorError::Refused(text.to_owned()))
                 }
-                Some(old) if old > new.position || (old == new.position && !is_last) => Ok(()),
-                _ if self.swap_backup(version, new).await? => Ok(()),
-                _ => Err(AnchorError::Away("another replica writes the backup too".to_owned())),
+                Some(old) if old > new.position || (old == new.position && !is_last) => Ok(None),
+                _ => match self.swap_backup(version, new).await? {
+                    SwapOutcome::Written(version) => Ok(version),
+                    SwapOutcome::Refused => {
+                        Err(AnchorError::Away("another replica writes the backup too".to_owned()))
+                    }
+                },
             }
         })
     }

@@ -15,4 +15,4 @@ pub(crate) mod rules;
 mod step_limit;
 mod store;
 
-pub use store::{Anchor, AnchorFuture, AnchorSlot, OpenAnchor, StoredObject};
+pub use store::{Anchor, AnchorFuture, AnchorSlot, OpenAnchor, StoredObject, SwapOutcome};

@@ -29,6 +29,21 @@ pub trait Anchor: Send + Sync + 'static {
     /// later read of this adapter shows such a write of the record, it counts as durable.
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool>;
 
+    /// Like [`swap`](Self::swap), but also tells the version that this very write has made. The
+    /// leader then saves without reading the backup first. Do not look the version up in a second
+    /// call, which could find that of another writer. By default the version is unknown.
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(async move {
+            let is_written = self.swap(slot, old, new).await?;
+            Ok(if is_written { SwapOutcome::Written(None) } else { SwapOutcome::Refused })
+        })
+    }
+
     /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
     /// at least three times in a permit. By default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
@@ -65,6 +80,15 @@ pub struct StoredObject {
     pub version: String,
 }
 
+/// The result of [`Anchor::swap_with_version`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SwapOutcome {
+    /// The object is written. Has its new version, if the store tells that.
+    Written(Option<String>),
+    /// The object did not have the expected version, and is unchanged.
+    Refused,
+}
+
 impl<A: Anchor + ?Sized> Anchor for Arc<A> {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
         (**self).read(slot)
@@ -72,6 +96,15 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
         (**self).swap(slot, old, new)
+    }
+
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        (**self).swap_with_version(slot, old, new)
     }
 
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {

@@ -30,8 +30,16 @@ const COUNTED_LIMITS: usize = 4;
 pub(crate) struct ExcerptOptions<'a> {
     pub(crate) is_session: &'a dyn Fn(LeaseId) -> bool,
     pub(crate) bytes_max: usize,
-    /// The caller needs no bytes if the data still has this digest.
-    pub(crate) known_digest: Option<u128>,
+    /// The caller needs no bytes if the data still has these digests.
+    pub(crate) known_digest: Option<KnownData>,
+}
+
+/// The digests of an earlier [`Excerpt`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KnownData {
+    pub(crate) digest: u128,
+    /// `None` if the records of runs may differ.
+    pub(crate) runs_digest: Option<u128>,
 }
 
 #[derive(Clone, Debug)]
@@ -39,8 +47,10 @@ pub(crate) struct Excerpt {
     /// `None` if the data does not fit, or has the known digest.
     pub(crate) bytes: Option<Bytes>,
     pub(crate) usage: AnchorUsage,
-    /// Changes with the policy, and with any key that belongs to no session.
+    /// Changes with the policy, and with any key that belongs to no session and records no run.
     pub(crate) digest: u128,
+    /// Changes with the records of the runs of jobs.
+    pub(crate) runs_digest: u128,
 }
 
 /// Encoded rows by table and key, which is their order in a snapshot.
@@ -80,6 +90,14 @@ fn row_bytes(key: &[u8], row: &[u8]) -> usize {
     ROW_HEADER_BYTES + key.len() + size_of::<u32>() + row.len()
 }
 
+/// Whether `key` ends with `quorate/job/<name>/run/<number>`. A namespace can precede that.
+fn is_record_of_run(key: &[u8]) -> bool {
+    let mut parts = key.rsplit(|byte| *byte == b'/');
+    parts.nth(1) == Some(b"run")
+        && parts.nth(1) == Some(b"job")
+        && parts.next().is_some_and(|part| part.ends_with(b"quorate"))
+}
+
 /// The lease in the key of a row of `Table::Leases` or `Table::Attachments`.
 fn lease_in(table: Table, key: &[u8]) -> Result<LeaseId, Fault> {
     tables::parse_attachment_key(key).map(|(lease, _)| lease).ok_or_else(|| table.corrupt(key))
@@ -95,6 +113,7 @@ impl View {
         let state = self.reader();
         let mut sizes = RowSizes::default();
         let mut digest = 0;
+        let mut runs_digest = 0;
         'tables: for table in [Table::Latest, Table::Leases, Table::Attachments] {
             for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
                 let (key, row) = row?;
@@ -120,7 +139,10 @@ impl View {
                     Some(_) => sizes.add_needed(key, bytes),
                     None => sizes.add_unleased(key, image.modified.revision, bytes),
                 }
-                digest ^= hash::digest(row);
+                match is_record_of_run(key) {
+                    true => runs_digest ^= hash::digest(row),
+                    false => digest ^= hash::digest(row),
+                }
             }
         }
         let policy = state.tables.find_meta::<PolicyRow>(state.txn)?;
@@ -132,10 +154,13 @@ impl View {
             });
         }
         let selection = sizes.select(options.bytes_max);
-        let is_wanted = selection.usage.fits() && options.known_digest != Some(digest);
+        let is_known = options.known_digest.is_some_and(|known| {
+            known.digest == digest && known.runs_digest.is_none_or(|known| known == runs_digest)
+        });
+        let is_wanted = selection.usage.fits() && !is_known;
         let encode = || self.selected_rows(&selection, options, policy)?.into_backup(origin);
         let bytes = is_wanted.then(encode).transpose()?;
-        Ok(Excerpt { bytes, usage: selection.usage, digest })
+        Ok(Excerpt { bytes, usage: selection.usage, digest, runs_digest })
     }
 
     /// If the value of `key` has a row of its own, gives `visit` the key and the bytes of that row.

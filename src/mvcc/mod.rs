@@ -90,7 +90,7 @@ pub(crate) use apply::{
 pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
-pub(crate) use excerpt::{Excerpt, ExcerptOptions, keys_of_backup};
+pub(crate) use excerpt::{Excerpt, ExcerptOptions, KnownData, keys_of_backup};
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreFolder};
 pub(crate) use hash::HASH_FORMAT;

@@ -1,6 +1,6 @@
 //! An anchor in memory, whose store a test can break.
 
-use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use crate::poison::IgnorePoison;
 use crate::vec_map::VecMap;
 use std::io;
@@ -116,14 +116,26 @@ impl Anchor for MemoryAnchor {
     }
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        let swap = self.swap_with_version(slot, old, new);
+        Box::pin(async move { Ok(swap.await? != SwapOutcome::Refused) })
+    }
+
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(self.call(move |store| {
-            let is_unchanged = store.objects.get(&slot).map(|it| &it.version) == old.as_ref();
-            if is_unchanged {
+            let version = |store: &MemoryStore| Some(store.objects.get(&slot)?.version.clone());
+            let mut outcome = SwapOutcome::Refused;
+            if version(store) == old {
                 store.put(slot, new);
+                outcome = SwapOutcome::Written(version(store));
             }
             match store.fault {
                 Some(AnchorFault::LosesAnswers) => Err(io::ErrorKind::ConnectionReset.into()),
-                _ => Ok(is_unchanged),
+                _ => Ok(outcome),
             }
         }))
     }

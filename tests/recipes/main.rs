@@ -15,6 +15,7 @@ mod few_replicas;
 mod first_group;
 mod founding;
 mod group;
+mod job_saves;
 mod jobs;
 mod kit;
 mod late_settings;

@@ -4,7 +4,7 @@ use crate::anchor::objects::AnchorError;
 use crate::api::locate::LastEntry;
 use crate::error::Error;
 use crate::member::local_member::LocalMember;
-pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
+pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, KnownData, keys_of_backup};
 use crate::mvcc::{BackupVerifier, LogPosition};
 use crate::raft::format::position;
 use crate::raft::{LogId, calls, run_blocking};
@@ -16,7 +16,7 @@ impl LocalMember {
     pub(crate) async fn excerpt(
         &self,
         bytes_max: usize,
-        known_digest: Option<u128>,
+        known_digest: Option<KnownData>,
     ) -> Result<(LastEntry, Excerpt), Error> {
         let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
         self.excerpt_for(origin, bytes_max, known_digest).await
@@ -27,7 +27,7 @@ impl LocalMember {
         &self,
         origin: BackupOrigin,
         bytes_max: usize,
-        known_digest: Option<u128>,
+        known_digest: Option<KnownData>,
     ) -> BoxFuture<'_, Result<(LastEntry, Excerpt), Error>> {
         Box::pin(async move {
             self.catch_up().await?;

@@ -4,14 +4,18 @@
 //! |---|---|
 //! | at the start of a leadership, and if a client waits | at once |
 //! | after any other change, unless only sessions have changed | as soon as the budget allows |
+//! | after the end of a job's run | with the next backup, or after five minutes |
 //! | if the store has lost the backup | after the next check, of which a permit has at least three |
 //!
 //! A check asks only for the version of the backup. The task reads the backup if that has changed.
+//! A write names the version of the previous one, so it needs no read either.
 
+use crate::anchor::SwapOutcome;
 use crate::anchor::link::{AnchorLink, SaveProgress};
 use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
+use crate::member::backup::for_anchor::{Excerpt, KnownData};
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
 use futures::future::BoxFuture;
@@ -23,6 +27,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The leader reads a backup this often although its version is the same, to find damage.
 const READ_EVERY: Duration = Duration::from_secs(600);
+/// The start of a job's next run causes a backup anyway. So the end of a run waits this long for it.
+const RUN_END_DELAY: Duration = Duration::from_secs(300);
 /// The pauses after the smallest and the largest backup for which a client has waited.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -47,6 +53,8 @@ struct Saver<'a> {
     /// The applied index at which the task has last examined the data. `None` after a failure.
     examined: Option<u64>,
     next_examination: Instant,
+    /// Set while the backup lacks only the ends of runs: when it has to get them.
+    run_ends_due: Option<Instant>,
     next_check: Instant,
     /// The time up to which earlier backups have used the budget.
     budget_used_until: Instant,
@@ -57,14 +65,16 @@ struct Saver<'a> {
 struct WrittenBackup {
     position: CopyPosition,
     digest: u128,
+    runs_digest: u128,
     /// The latest applied index, and the latest time, at which the data had that digest.
     same_until: (u64, Instant),
 }
 
-/// A version of the stored object that the task has read, and found good.
+/// A version of the stored object that the task has written, or has read and found good.
 struct VerifiedVersion {
     version: String,
     position: CopyPosition,
+    /// When the task has last read a backup.
     read_at: Instant,
 }
 
@@ -98,6 +108,7 @@ pub(super) fn save_while_leading<'a>(
                 verified: None,
                 examined: None,
                 next_examination: now,
+                run_ends_due: None,
                 next_check: now,
                 budget_used_until: now,
             };
@@ -120,7 +131,8 @@ impl Saver<'_> {
                 _ = timeout(self.anchor.period(), progress.changed()).await;
             }
             let now = *progress.borrow();
-            let is_changed = self.leader.progress().applied > self.examined;
+            let is_changed =
+                self.leader.progress().applied > self.examined || self.are_run_ends_due();
             let mut pause = Duration::ZERO;
             if self.is_awaited(&now) || (is_changed && Instant::now() >= self.next_examination) {
                 pause = self.save().await;
@@ -147,6 +159,10 @@ impl Saver<'_> {
         sleep(GATHER_TIME).await;
     }
 
+    fn are_run_ends_due(&self) -> bool {
+        self.run_ends_due.is_some_and(|due| due <= Instant::now())
+    }
+
     /// Whether a client waits for a position that the task has not tried to save.
     fn is_awaited(&self, progress: &SaveProgress) -> bool {
         let own =
@@ -171,7 +187,13 @@ impl Saver<'_> {
     async fn try_save(&mut self) -> Result<Duration, String> {
         let began = Instant::now();
         let is_awaited = self.is_awaited(&self.anchor.saving.borrow());
-        let known = self.written.filter(|_| !is_awaited).map(|it| it.digest);
+        let known = match self.written {
+            Some(WrittenBackup { digest, runs_digest, .. }) if !is_awaited => {
+                let runs_digest = self.are_run_ends_due().then_some(runs_digest);
+                Some(KnownData { digest, runs_digest })
+            }
+            _ => None,
+        };
         self.examined = None;
         let (last, excerpt) = match self.leader.excerpt(self.anchor.bytes_max, known).await {
             Err(error) if error.is_retryable() => return Ok(PAUSE_MIN),
@@ -187,13 +209,18 @@ impl Saver<'_> {
                 self.anchor.saving.send_modify(|it| it.too_large = Some(position));
                 return Err(excerpt.usage.excess());
             }
-            self.written.iter_mut().for_each(|it| it.same_until = same_until);
+            if let Some(written) = &mut self.written {
+                written.same_until = same_until;
+                let due = self.run_ends_due.unwrap_or(began + RUN_END_DELAY);
+                self.run_ends_due = (written.runs_digest != excerpt.runs_digest).then_some(due);
+            }
             return Ok(Duration::ZERO);
         };
         let bytes = data.len();
         let backup = self.anchor.backup_at(position, data);
         // A write that fails may have replaced the earlier backup.
         self.written = None;
+        self.run_ends_due = None;
         if let Err(error) = self.store(&backup).await {
             // A store that refuses a large backup must not get it again each second.
             let cost = Duration::from_secs_f64(bytes as f64 / BUDGET_BYTES_PER_SECOND);
@@ -202,7 +229,8 @@ impl Saver<'_> {
         }
         point(Point::BackupStored);
         self.kept = Some(backup);
-        self.written = Some(WrittenBackup { position, digest: excerpt.digest, same_until });
+        let Excerpt { digest, runs_digest, .. } = excerpt;
+        self.written = Some(WrittenBackup { position, digest, runs_digest, same_until });
         self.examined = Some(last.index);
         self.note_stored(began);
         if is_awaited {
@@ -225,12 +253,19 @@ impl Saver<'_> {
     }
 
     async fn store(&mut self, backup: &AnchorBackup) -> Result<(), AnchorError> {
-        if let Some(old) = self.verified.take().filter(|it| it.position < backup.position)
-            && self.anchor.swap_backup(Some(old.version), backup).await?
-        {
-            return Ok(());
+        let position = backup.position;
+        let mut read_at = Instant::now();
+        let mut outcome = SwapOutcome::Refused;
+        if let Some(old) = self.verified.take().filter(|old| old.position < position) {
+            outcome = self.anchor.swap_backup(Some(old.version), backup).await?;
+            read_at = old.read_at;
         }
-        self.anchor.store_backup(backup, false).await
+        let version = match outcome {
+            SwapOutcome::Written(version) => version,
+            SwapOutcome::Refused => self.anchor.store_backup(backup, false).await?,
+        };
+        self.verified = version.map(|version| VerifiedVersion { version, position, read_at });
+        Ok(())
     }
 
     /// Records that the store has had the kept backup in a call that has begun at `began`.
@@ -298,7 +333,7 @@ impl Saver<'_> {
                 "the anchor's store has lost the latest backup: the leader writes it again"
             );
         }
-        self.anchor.store_backup(kept, false).await
+        self.anchor.store_backup(kept, false).await.map(drop)
     }
 
     fn note_usage(&mut self, usage: &AnchorUsage) {

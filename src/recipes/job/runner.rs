@@ -25,7 +25,7 @@ use crate::recipes::work_reports::shortened;
 use crate::types::{Compare, FencingToken, KeyRange, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
-use std::future::pending;
+use std::future::{pending, ready};
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -522,6 +522,12 @@ impl Runner<'_> {
                 break;
             }
             select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;
+        }
+        // An anchor gets the record only with the next start. After a recovery from its backup
+        // the run would count as interrupted, and start again.
+        if run.attempt() <= self.job.retries && !shutdown.is_terminated() {
+            let save = self.session.client().saving(ready(Result::<()>::Ok(())));
+            select(shutdown, Box::pin(self.session.run(save))).await;
         }
         Ok(())
     }

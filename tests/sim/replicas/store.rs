@@ -6,7 +6,7 @@ use crate::history::Moment;
 use crate::net::HostId;
 use futures::FutureExt;
 use quorate::LostWrites;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::testing::MemoryAnchor;
 use std::collections::BTreeMap;
 use std::io;
@@ -148,10 +148,7 @@ impl StoreClient {
 
 impl Anchor for StoreClient {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
-        Box::pin(self.call(move |store| match store.faults.get(&self.host) {
-            Some(StoreFault::UsesStandby) => store.standby.read(slot).now_or_never().unwrap(),
-            _ => store.objects.read(slot).now_or_never().unwrap(),
-        }))
+        Box::pin(self.call(move |store| self.read_in(store, slot)))
     }
 
     fn backup_bytes_max(&self) -> usize {
@@ -159,8 +156,37 @@ impl Anchor for StoreClient {
     }
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
-        let swap = Swap { slot, old, new };
-        Box::pin(self.call(move |store| match store.faults.get(&self.host) {
+        Box::pin(self.call(move |store| self.try_swap(store, Swap { slot, old, new })))
+    }
+
+    /// An adapter need not tell the version, so a fifth of the answers lack it.
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(self.call(move |store| {
+            if !self.try_swap(store, Swap { slot, old, new })? {
+                return Ok(SwapOutcome::Refused);
+            }
+            let version = self.read_in(store, slot)?.map(|object| object.version);
+            Ok(SwapOutcome::Written(if store.dice.percent(20) { None } else { version }))
+        }))
+    }
+}
+
+impl StoreClient {
+    fn read_in(&self, store: &Store, slot: AnchorSlot) -> io::Result<Option<StoredObject>> {
+        match store.faults.get(&self.host) {
+            Some(StoreFault::UsesStandby) => store.standby.read(slot).now_or_never().unwrap(),
+            _ => store.objects.read(slot).now_or_never().unwrap(),
+        }
+    }
+
+    fn try_swap(&self, store: &mut Store, swap: Swap) -> io::Result<bool> {
+        let slot = swap.slot;
+        match store.faults.get(&self.host) {
             Some(StoreFault::Late) => {
                 let delay = Duration::from_millis(store.dice.within(0, 15_000));
                 store.late.push((store.book.now() + delay, swap));
@@ -178,6 +204,6 @@ impl Anchor for StoreClient {
                 store.apply(swap)
             }
             _ => store.apply(swap),
-        }))
+        }
     }
 }

@@ -58,8 +58,9 @@ impl StoredGroup {
     /// **Writes that are only in the folders of replicas are lost** when
     /// the [draft](Takeover::draft) is committed.
     ///
-    /// Without `stops_replicas`, the call begins only if the record has missed three
-    /// renewals. With it, running replicas lose their sessions, and go on with the new data.
+    /// Without `stops_replicas`, the call begins only if the record has missed three renewals, and
+    /// fails at the first renewal that it sees. With it, running replicas lose their sessions, and
+    /// go on with the new data.
     ///
     /// # Errors
     ///
@@ -73,6 +74,7 @@ impl StoredGroup {
         Box::pin(async move {
             let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
             let began = Instant::now();
+            let mut first_nonce = None;
             let mut block = loop {
                 let old = read_or_mend(&link).await.map_err(|it| self.error(it))?;
                 let Some(old) = old else {
@@ -105,7 +107,9 @@ impl StoredGroup {
                     // Its swap would come between the tool's read and swap again and again.
                     sleep(sent.elapsed()).await;
                 }
-                if old.since - began > old.record.period() * PERIODS {
+                let is_renewed = *first_nonce.get_or_insert(old.record.nonce) != old.record.nonce;
+                let has_lost_races = old.since - began > old.record.period() * PERIODS;
+                if (is_renewed && !stops_replicas) || has_lost_races {
                     return Err(conflict("replicas keep renewing the anchor's record"));
                 }
                 sleep(POLL).await;

@@ -80,6 +80,9 @@ struct Set {
     /// Store it only if the last write of the key was at this revision; 0 if it must not exist
     #[arg(long, value_name = "REVISION", value_parser = typed::number)]
     if_revision: Option<u64>,
+    /// Also store it if the anchor is empty, so that a new service starts with this value
+    #[arg(long)]
+    create: bool,
     #[command(flatten)]
     waiting: Waiting,
     #[command(flatten)]
@@ -115,6 +118,10 @@ impl Args {
         self.replacing().is_none() && !matches!(self.action, Action::Status { .. })
     }
 
+    pub(crate) fn may_create(&self) -> bool {
+        matches!(self.action, Action::Set(Set { create: true, .. }))
+    }
+
     pub(crate) fn takes_over(&self) -> bool {
         self.replacing().is_some_and(|it| it.take_over)
     }
@@ -123,7 +130,9 @@ impl Args {
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let prefix = args.namespace.as_deref().unwrap_or_default().as_encoded_bytes();
     let connect = async || Ok::<_, Failure>(connection.connect().await?.namespace(prefix));
-    let target = |key, replacing, waiting| WriteTarget { prefix, key, replacing, waiting };
+    let may_create = args.may_create();
+    let target =
+        |key, replacing, waiting| WriteTarget { prefix, key, replacing, may_create, waiting };
     match &args.action {
         Action::Get(Key { key }) => get(&connect().await?, key, out).await,
         Action::History(Key { key }) => history(&connect().await?, key, out).await,
@@ -202,6 +211,7 @@ struct WriteTarget<'a> {
     prefix: &'a [u8],
     key: &'a String,
     replacing: &'a Replacing,
+    may_create: bool,
     waiting: &'a Waiting,
 }
 
@@ -212,7 +222,7 @@ impl WriteTarget<'_> {
         out: Output,
         write: impl AsyncFn(Client) -> Result<Written, Failure>,
     ) -> Result<(), Failure> {
-        let Self { prefix, key, replacing, waiting } = self;
+        let Self { prefix, key, replacing, may_create, waiting } = self;
         let limit = connection.timeout();
         let mut followed = None;
         if waiting.wait && connection.unserved().is_none() {
@@ -220,7 +230,7 @@ impl WriteTarget<'_> {
             followed = Some((Waiting::followers(&client, key, limit).await?, client));
         }
         let write = async |client: Client| write(client.namespace(prefix)).await;
-        let (revision, changes) = save(replacing, connection, out, write).await?;
+        let (revision, changes) = save(replacing, may_create, connection, out, write).await?;
         changes.iter().for_each(|it| note_changes(it, out));
         let text = format!("written at revision {revision}");
         if !waiting.wait {
@@ -248,6 +258,7 @@ fn note_changes(changes: &[FieldChange], out: Output) {
 /// Makes a write, and waits until it is saved. Changes the anchor itself if no member serves.
 async fn save(
     flags: &Replacing,
+    may_create: bool,
     connection: &Connection,
     out: Output,
     write: impl AsyncFn(Client) -> Result<Written, Failure>,
@@ -271,7 +282,7 @@ async fn save(
             return client.saving(write(client.clone())).await;
         }
     };
-    until_interrupted(replace::change(&group, flags, connection, out, write)).await
+    until_interrupted(replace::change(&group, flags, may_create, connection, out, write)).await
 }
 
 async fn roll_back(client: &Client, key: &str, revision: Revision) -> Result<Revision, Failure> {

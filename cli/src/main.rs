@@ -226,7 +226,12 @@ impl Command {
             return Box::pin(self.dispatch(&connection, out)).await;
         };
         let read = async {
-            let (copy, _) = BackupCopy::to_read(unserved, out).await?;
+            let copy = match &self {
+                Self::Config(args) if args.may_create() => {
+                    BackupCopy::to_read_or_empty(unserved, out).await?
+                }
+                _ => BackupCopy::to_read(unserved, out).await?.0,
+            };
             let connection = connection.to_copy(client_of(&copy.node, &connection).await?);
             Box::pin(self.dispatch(&connection, out)).await
         };

@@ -31,6 +31,24 @@ impl BackupCopy {
         Ok(Self { node, _folder: folder })
     }
 
+    /// The data of a new group.
+    pub(super) async fn empty() -> Result<Self, Failure> {
+        let folder = private_folder()?;
+        let node = Node::builder(folder.path()).hold_format_level().solo().await?;
+        Ok(Self { node, _folder: folder })
+    }
+
+    /// Like `to_read`, but an anchor that has never had data gives an empty copy.
+    pub(crate) async fn to_read_or_empty(
+        unserved: &Unserved,
+        out: Output,
+    ) -> Result<Self, Failure> {
+        match is_empty(&unserved.group.contents().await?) {
+            true => Self::empty().await,
+            false => Ok(Self::to_read(unserved, out).await?.0),
+        }
+    }
+
     /// Copies the anchor's backup, and tells the operator how current that is.
     pub(crate) async fn to_read(
         Unserved { group, cause }: &Unserved,
@@ -53,6 +71,11 @@ pub(crate) fn data_of(contents: &AnchorContents) -> Option<&[u8]> {
     contents.backup.as_ref().and(contents.bytes.as_deref())
 }
 
+/// Whether the anchor has no backup, and its record knows of none that is lost.
+pub(super) fn is_empty(contents: &AnchorContents) -> bool {
+    contents.bytes.is_none() && contents.fault.is_none()
+}
+
 /// Whether the backup certainly has all writes.
 pub(crate) fn is_current(contents: &AnchorContents) -> bool {
     contents.fault.is_none() && contents.record.as_ref().is_some_and(|it| it.is_closed)
@@ -65,7 +88,10 @@ pub(super) fn no_backup(group: &StoredGroup) -> Failure {
         Exit::Unavailable,
         format!("the anchor has no data, because {object} does not exist"),
     )
-    .hint("check QUORATE_ANCHOR and QUORATE_GROUP_NAME, or start the service first")
+    .hint(
+        "check QUORATE_ANCHOR and QUORATE_GROUP_NAME. For a new service, start it first, or \
+         store its first values with `quorate config set --create`",
+    )
 }
 
 /// A backup has all values and the hashes of passwords.

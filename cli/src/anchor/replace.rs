@@ -18,6 +18,11 @@ use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+/// Words in the library's errors for a missing secret, another secret, and a secret where the
+/// member has certificates. All are of the kind `Unreachable`.
+const SECRET_REFUSALS: [&str; 3] =
+    ["connections are encrypted there", "has another secret", "does one side have a secret"];
+
 #[derive(Debug, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct Replacing {
@@ -29,20 +34,32 @@ pub(crate) struct Replacing {
     keep_in: PathBuf,
 }
 
-/// Makes a write to the anchor's data. Calls `write` twice, the first time on a copy.
+/// Makes a write to the anchor's data. Calls `write` twice, the first time on a copy. With
+/// `may_create`, an empty anchor gets the result of the write as its first data.
 pub(crate) async fn change<T>(
     group: &StoredGroup,
     flags: &Replacing,
+    may_create: bool,
     connection: &Connection,
     out: Output,
     write: impl AsyncFn(Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let copy = BackupCopy::of_bytes(complete_data(group, &group.contents().await?)?).await?;
+    if let Some(unserved) = connection.unserved() {
+        refuse_without_secret(&unserved.cause)?;
+    }
+    let creates = |contents: &AnchorContents| may_create && copy::is_empty(contents);
+    let contents = group.contents().await?;
+    let copy = match creates(&contents) {
+        true => BackupCopy::empty().await?,
+        false => BackupCopy::of_bytes(complete_data(group, &contents)?).await?,
+    };
     write(client_of(&copy.node, connection).await?).await?;
     check_size(group, &copy.node).await?;
     let folder = private_folder()?;
     let (takeover, old) = take_over(group, flags, out).await?;
-    complete_data(group, takeover.contents())?;
+    if !creates(takeover.contents()) {
+        complete_data(group, takeover.contents())?;
+    }
     let draft = takeover.draft(old.as_deref(), folder.path()).await.map_err(refused)?;
     let written = write(client_of(draft.node(), connection).await?).await?;
     draft.commit().await.map_err(refused)?;
@@ -160,14 +177,27 @@ async fn refuse_if_serving(
     connection: &Connection,
     advice: &str,
 ) -> Result<(), Failure> {
-    if !flags.take_over
-        && let Ok(address) =
-            search(group, contents.record.as_ref(), connection, Need::Majority).await?
-    {
-        let text = format!("nothing was changed, because the group serves at {address}: {advice}");
-        return Err(Failure::new(Exit::Refused, text));
+    if flags.take_over {
+        return Ok(());
     }
-    Ok(())
+    match search(group, contents.record.as_ref(), connection, Need::Majority).await? {
+        Ok(address) => {
+            let text =
+                format!("nothing was changed, because the group serves at {address}: {advice}");
+            Err(Failure::new(Exit::Refused, text))
+        }
+        Err(cause) => refuse_without_secret(&cause),
+    }
+}
+
+/// Fails if `cause` says that a member has refused this command's secret. That member runs, so the
+/// anchor must not be changed behind it.
+fn refuse_without_secret(cause: &str) -> Result<(), Failure> {
+    if !SECRET_REFUSALS.iter().any(|words| cause.contains(words)) {
+        return Ok(());
+    }
+    let failure = Failure::new(Exit::Refused, cause).context("nothing was changed");
+    Err(failure.hint("set QUORATE_SECRET as the replicas have it"))
 }
 
 /// Also returns the file with the old backup, if the anchor has one.
@@ -191,19 +221,26 @@ async fn take_over(
             Failure::usage(text).hint("set QUORATE_PERMIT as for the replicas: 30s by default")
         );
     }
+    let has_had_group = record.as_ref().is_some_and(|record| record.group.is_some());
     if record.is_none_or(|it| !it.is_closed && !it.is_wait_ended) {
-        out.note(
-            "the group has not ended in order, so the command waits for the end of its permit. If \
-             it succeeds, writes that only the folders of replicas have are lost. If you end it, \
-             replicas go on with the old data after a permit",
-        );
+        out.note(match has_had_group {
+            true => {
+                "the group has not ended in order, so the command waits for the end of its permit. \
+                 If it succeeds, writes that only the folders of replicas have are lost. If you \
+                 end it, replicas go on with the old data after a permit"
+            }
+            false => {
+                "the command waits for one permit, because a new record looks like a deleted one. \
+                 If it succeeds, writes that only the folders of replicas have are lost"
+            }
+        });
     }
     let spinner = progress::spinner("taking the anchor over");
     let takeover =
         group.take_over(flags.take_over).await.map_err(|error| match error.reason() {
             Reason::ConditionFailed if !flags.take_over => refused(error).hint(
-                "nothing was changed. Run the command where it reaches them, as through `kubectl \
-             port-forward POD 7401`, with their secret. If they crash in a loop, add --take-over",
+                "the group lives, so nothing was changed. Run the command where it reaches the \
+                 replicas, as through `kubectl port-forward POD 7401`, with their secret",
             ),
             _ => refused(error),
         })?;

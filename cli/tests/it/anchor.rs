@@ -338,3 +338,41 @@ async fn a_replica_that_receives_its_first_snapshot_is_no_fault_of_the_group() {
     });
     service.store.stop().await;
 }
+
+#[tokio::test]
+async fn a_new_service_starts_with_the_values_that_were_created_before() {
+    let service = Service::new().await;
+    service.run("config set mode 1").exits(4, "config set --create");
+    assert!(service.run("config set mode 1 --create --dry-run").ok().stdout.contains('1'));
+    service.run("config get mode").exits(4, "the anchor has no data");
+    service.run("config set mode 1 --create").ok();
+    service.run("config set other 2 --create").ok();
+    let _replica = service.start();
+    assert_eq!(service.mode(), "1");
+    service.run("config set mode 3 --create").ok();
+    assert_eq!(service.run("config get other").ok().stdout, "2");
+}
+
+#[tokio::test]
+async fn a_value_is_created_while_a_replica_waits_for_its_first_permit() {
+    let service = Service::new().await;
+    let replica = Running::start(service.serve().env("QUORATE_PERMIT", "18s"));
+    wait_for("the wait", || service.run("health").stdout.contains("more seconds"));
+    service.run("config set mode 1 --create").ok();
+    replica.stderr_line("serves requests");
+    assert_eq!(service.mode(), "1");
+}
+
+#[tokio::test]
+async fn a_command_does_not_take_a_living_group_over_and_does_not_advise_that() {
+    let service = Service::new().await;
+    let secret = || service.run("secret").ok().stdout;
+    let replica = Running::start(service.serve().env("QUORATE_SECRET", secret()));
+    replica.stderr_line("serves requests");
+    wait_for("a backup", || service.run("config get mode").code == Some(3));
+    let set = || service.command("config set mode 1 --create --timeout 3s");
+    for refused in [run(&mut set()), run(set().env("QUORATE_SECRET", secret()))] {
+        let said = refused.exits(6, "set QUORATE_SECRET as the replicas have it").stderr;
+        assert!(!said.contains("take-over") && !said.contains("waits"), "{said}");
+    }
+}

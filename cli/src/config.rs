@@ -4,8 +4,12 @@
 //! `quorate/config/<escaped key>/<revision>`: the application's processes add a value there once they have accepted it.
 
 mod changes;
+mod document;
+mod from_toml;
+mod from_yaml;
 mod source;
 pub(crate) mod status;
+mod yaml_scalar;
 
 use crate::anchor::locate::required_group;
 use crate::anchor::replace::{self, Replacing};
@@ -15,8 +19,9 @@ use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table};
 use crate::{escape, input, keys, typed};
 use changes::FieldChange;
+use document::Document;
 use quorate::auth::recipe_prefix;
-use quorate::{Client, Codec, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision};
+use quorate::{Client, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision};
 use serde_json::{Value, json};
 use source::Format;
 use status::Waiting;
@@ -184,10 +189,8 @@ impl Set {
 }
 
 async fn changes_to(client: &Client, key: &str, new: &str) -> quorate::Result<Vec<FieldChange>> {
-    let parse =
-        |it: &[u8]| Codec::Json.decode(b"", it).unwrap_or_else(|_| json!(escape::bytes(it)));
-    let old = client.get(key).await?.map(|it| parse(&it.value));
-    Ok(changes::between(old.as_ref(), Some(&parse(new.as_bytes()))))
+    let old = client.get(key).await?.map(|entry| Document::of_stored(&entry.value));
+    Ok(changes::between(old.as_ref(), Some(&Document::of_stored(new.as_bytes()))))
 }
 
 async fn show_changes(client: &Client, set: &Set, new: &str, out: Output) -> Result<(), Failure> {

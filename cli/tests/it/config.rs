@@ -121,8 +121,8 @@ fn toml_and_yaml_become_json_and_a_dry_run_only_shows_the_changes() {
          changes on: true -> false\n"
     );
     for (name, text, words) in [
-        ("a.yaml", "a:\n  payouts: off", "a.payouts is ambiguous"),
-        ("a.yaml", "mode: 0755", "mode is ambiguous"),
+        ("a.yaml", "a:\n  payouts: off", "line 2 has a word that is ambiguous"),
+        ("a.yaml", "mode: 0755", "line 1 has a number that is ambiguous"),
         ("a.yaml", "a: 1\na: 2", "line 2"),
         ("a.yaml", "a: 1\n---\na: 2", "further documents"),
         ("a.yaml", "a: .inf", "line 1"),

@@ -7,6 +7,7 @@ mod auth;
 mod backup;
 mod check;
 mod config;
+mod config_files;
 mod connection;
 mod documents;
 mod exclusive;

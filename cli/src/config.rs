@@ -7,6 +7,7 @@ mod changes;
 mod document;
 mod from_toml;
 mod from_yaml;
+mod ignored;
 mod source;
 pub(crate) mod status;
 mod yaml_scalar;

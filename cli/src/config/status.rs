@@ -1,12 +1,15 @@
 //! `config status` and `--wait`: what the processes of a service report about a configuration.
 
+use super::document::Document;
+use super::ignored;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table, or_dash, rounded};
-use crate::{scan, typed};
+use crate::{replicas, scan, typed};
+use futures::future::try_join;
 use quorate::recipes::config::ConfigUse;
-use quorate::{Client, ErrorKind, KeyRange, Revision};
+use quorate::{Alarm, Client, ErrorKind, KeyRange, Revision, Status};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +38,8 @@ pub(crate) struct KeyStatus {
     uses: Vec<ConfigUse>,
     /// The addresses of the members without a report, if the service runs in the members.
     silent: Vec<String>,
+    /// Empty unless the service runs in the members.
+    members: MemberAddresses,
 }
 
 impl KeyStatus {
@@ -42,12 +47,14 @@ impl KeyStatus {
         let uses = client.config_uses(key).await?;
         let stored = client.range(KeyRange::key(key)).keys_only().await?.entries.pop();
         let reporting = BTreeSet::from_iter(uses.iter().filter_map(|it| it.member.as_ref()));
-        let mut silent = Vec::new();
-        if !reporting.is_empty() {
-            silent.extend(client.status().await?.members.into_iter().map(|(_, address)| address));
-            silent.retain(|it| !reporting.contains(it));
-        }
-        Ok(Self { revision: stored.map_or(0.into(), |it| it.mod_revision), uses, silent })
+        let members = match reporting.is_empty() {
+            true => MemberAddresses::default(),
+            false => MemberAddresses::read(client).await?,
+        };
+        let silent = members.present.iter().filter(|address| !reporting.contains(address));
+        let silent = silent.cloned().collect();
+        let revision = stored.map_or(0.into(), |entry| entry.mod_revision);
+        Ok(Self { revision, uses, silent, members })
     }
 
     /// Those that lack the stored value come first.
@@ -72,6 +79,43 @@ impl KeyStatus {
         let mut rows = Vec::from_iter(reporting.chain(silent));
         rows.sort_by_key(|it| it.state == "current");
         rows
+    }
+}
+
+#[derive(Default)]
+struct MemberAddresses {
+    present: Vec<String>,
+    /// The replicas that are unreachable and have no vote. The leader gives the vote of a dead
+    /// replica to its successor, and removes the dead one only much later.
+    lost: Vec<String>,
+}
+
+impl MemberAddresses {
+    async fn read(client: &Client) -> quorate::Result<Self> {
+        let Status { members, voters, alarms, .. } = client.status().await?;
+        let is_lost =
+            |member| alarms.contains(&Alarm::Unreachable { member }) && !voters.contains(&member);
+        // A member with a fixed address returns, so none takes its place.
+        let has_lost_replicas = members.iter().any(|(id, _)| is_lost(*id))
+            && replicas::autopilot(client).await.is_some();
+        let mut addresses = Self::default();
+        for (id, address) in members {
+            match has_lost_replicas && is_lost(id) {
+                true => addresses.lost.push(address),
+                false => addresses.present.push(address),
+            }
+        }
+        Ok(addresses)
+    }
+
+    fn has_lost(&self, report: &ConfigUse) -> bool {
+        report.member.as_ref().is_some_and(|member| self.lost.contains(member))
+    }
+
+    /// Whether the member of the report is lost, or has left the group.
+    fn lacks(&self, report: &ConfigUse) -> bool {
+        !self.present.is_empty()
+            && report.member.as_ref().is_some_and(|member| !self.present.contains(member))
     }
 }
 
@@ -150,8 +194,7 @@ impl Waiting {
         let began = Instant::now();
         let fail = |why: String| not_taken(revision, &why);
         let unreadable = |error| fail(format!("the reports cannot be read: {error}"));
-        // A process that is cut off loses its report with its session, but has not agreed.
-        let mut known = by_process(before);
+        let mut known = before.clone();
         loop {
             let mut status = KeyStatus::read(client, key).await.map_err(unreadable)?;
             if status.revision != revision
@@ -160,28 +203,31 @@ impl Waiting {
                 return Err(fail("another write has replaced it".to_owned()));
             }
             status.silent.retain(|_| self.processes.is_none());
-            for (name, mut reports) in by_process(status.uses) {
-                let mut vanished = ConfigUse::default();
-                vanished.process.clone_from(&name);
-                let earlier = known.entry(name).or_default();
-                reports.resize(reports.len().max(earlier.len()), vanished);
-                *earlier = reports;
-            }
-            let all = Vec::from_iter(known.values().flatten());
+            let vanished = vanished(&known, &status.uses);
+            known = [&status.uses[..], &vanished].concat();
+            let unreplaced = self.unreplaced(vanished, &status, &before);
+            let is_late = began.elapsed() >= limit;
+            // The session of a dead replica can outlast the wait.
+            let (dead, all): (Vec<_>, Vec<_>) = status.uses.iter().cloned().partition(|report| {
+                is_late && !report.has_seen(revision) && status.members.has_lost(report)
+            });
             let needed = self.processes.unwrap_or(1).max(1);
             let is_enough = all.len() as u64 >= needed;
-            let have_answered =
-                status.silent.is_empty() && all.iter().all(|it| it.has_seen(revision));
-            if !(is_enough && have_answered) && began.elapsed() < limit {
+            let have_answered = status.silent.is_empty()
+                && unreplaced.is_empty()
+                && all.iter().all(|report| report.has_seen(revision));
+            if !(is_enough && have_answered || is_late) {
                 sleep((began.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
                 continue;
             }
+            let silence = |report: &ConfigUse| {
+                format!("{} is silent after {}", report.process, rounded(limit))
+            };
             let mut faults = Vec::from_iter(all.iter().filter_map(|it| match &it.refused {
-                _ if !it.has_seen(revision) => {
-                    Some(format!("{} is silent after {}", it.process, rounded(limit)))
-                }
+                _ if !it.has_seen(revision) => Some(silence(it)),
                 refused => Some(format!("{} refuses it: {}", it.process, refused.as_ref()?.reason)),
             }));
+            faults.extend(unreplaced.iter().map(silence));
             faults.extend(status.silent.iter().map(|it| {
                 format!("the member {it} is silent: give --processes if it need not follow the key")
             }));
@@ -190,7 +236,13 @@ impl Waiting {
                 count => format!("only {count} of {needed} processes follow the key"),
             }));
             if faults.is_empty() {
-                let ignored = BTreeSet::from_iter(all.iter().copied().filter_map(ignored_by));
+                check_added_fields((client, key, revision), &before, &all).await?;
+                for ConfigUse { process, .. } in dead {
+                    out.note(format!(
+                        "{process} does not count, because the group cannot reach it"
+                    ));
+                }
+                let ignored = BTreeSet::from_iter(all.iter().filter_map(ignored_by));
                 ignored.into_iter().for_each(|it| out.note(format!("a process {it}")));
                 return Ok(all.len());
             }
@@ -198,6 +250,58 @@ impl Waiting {
             return Err(fail(faults.join("; ")));
         }
     }
+
+    /// A process that is cut off loses its report with its session, but has not agreed. So a
+    /// process of `vanished` counts until another one has taken its place.
+    fn unreplaced(
+        &self,
+        mut vanished: Vec<ConfigUse>,
+        status: &KeyStatus,
+        before: &[ConfigUse],
+    ) -> Vec<ConfigUse> {
+        if self.processes.is_some() || (1..=status.uses.len()).contains(&before.len()) {
+            return Vec::new();
+        }
+        let has_restarted = |report: &ConfigUse| {
+            report.member.is_some() && status.uses.iter().any(|other| other.member == report.member)
+        };
+        vanished.retain(|report| !status.members.lacks(report) && !has_restarted(report));
+        vanished
+    }
+}
+
+/// Fails if the write has added a field that all processes ignore, such as a misspelt one.
+async fn check_added_fields(
+    (client, key, revision): (&Client, &str, Revision),
+    before: &[ConfigUse],
+    reports: &[ConfigUse],
+) -> Result<(), Failure> {
+    if reports.iter().any(|report| report.unknown_fields.is_none()) {
+        return Ok(());
+    }
+    let read = async |at: u64| -> quorate::Result<_> {
+        let entry = client.get(key).at(Revision::from(at)).await?;
+        Ok(entry.map(|entry| Document::of_stored(&entry.value)))
+    };
+    let both = try_join(read(revision.get() - 1), read(revision.get())).await;
+    let (old, new) = match both {
+        Ok((old, Some(new))) => (old, new),
+        Err(error) if error.kind() != ErrorKind::Compacted => {
+            return Err(not_taken(revision, &format!("its fields cannot be checked: {error}")));
+        }
+        _ => return Ok(()),
+    };
+    let mut added = ignored::added(old.as_ref(), &new, before, reports);
+    if added.is_empty() {
+        return Ok(());
+    }
+    added.truncate(NAMED_MAX);
+    let why = format!(
+        "it adds fields that all processes ignore: {}; correct the spelling, or leave out --wait \
+         if they are for a later release",
+        added.join(", ")
+    );
+    Err(not_taken(revision, &why))
 }
 
 pub(super) fn not_taken(revision: Revision, why: &str) -> Failure {
@@ -205,11 +309,15 @@ pub(super) fn not_taken(revision: Revision, why: &str) -> Failure {
         .hint("see `quorate config status`; `config history KEY` has the revisions for a rollback")
 }
 
-/// Several processes can have one name.
-fn by_process(reports: Vec<ConfigUse>) -> BTreeMap<String, Vec<ConfigUse>> {
-    let mut named = BTreeMap::<_, Vec<_>>::new();
-    reports.into_iter().for_each(|it| named.entry(it.process.clone()).or_default().push(it));
-    named
+/// The reports of `known` that `present` lacks. Several processes can have one name.
+fn vanished(known: &[ConfigUse], present: &[ConfigUse]) -> Vec<ConfigUse> {
+    let mut vanished = known.to_vec();
+    for report in present {
+        if let Some(at) = vanished.iter().position(|other| other.process == report.process) {
+            vanished.remove(at);
+        }
+    }
+    vanished
 }
 
 /// Whether the key still has the bytes of the write of `revision`.

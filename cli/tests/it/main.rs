@@ -8,6 +8,7 @@ mod backup;
 mod check;
 mod config;
 mod config_files;
+mod config_wait;
 mod connection;
 mod documents;
 mod exclusive;

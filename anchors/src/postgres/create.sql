@@ -15,9 +15,25 @@ BEGIN
         RETURN;
     END IF;
     IF place IS NULL THEN
-        RAISE 'no schema of the search path exists: add schema=<name> to the address';
+        RAISE 'no schema of the search path exists: add schema=quorate to the address';
     END IF;
-    EXECUTE definition;
+    -- CREATE SCHEMA IF NOT EXISTS needs the right to create one, also if the schema exists.
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = place) THEN
+        BEGIN
+            EXECUTE format('CREATE SCHEMA %I', place);
+        EXCEPTION
+            -- A migration has just created it.
+            WHEN duplicate_schema OR unique_violation THEN NULL;
+            WHEN insufficient_privilege THEN
+                RAISE 'the schema % is missing, and the user may not create it. As the database''s '
+                    'owner, run: CREATE SCHEMA % AUTHORIZATION %',
+                    place, quote_ident(place), quote_ident(current_user);
+        END;
+        EXECUTE definition;
+        definition := format('CREATE SCHEMA %I; %s', place, definition);
+    ELSE
+        EXECUTE definition;
+    END IF;
 
     FOR other IN SELECT pubname FROM pg_catalog.pg_publication_tables
             WHERE schemaname = place AND tablename = 'quorate_anchor' LOOP
@@ -31,5 +47,17 @@ BEGIN
             FROM pg_catalog.pg_class, aclexplode(relacl)
             WHERE oid = target::regclass AND grantee <> relowner LOOP
         EXECUTE 'REVOKE ALL ON ' || target || ' FROM ' || other;
+    END LOOP;
+
+    -- pg_dump fails at a table that it cannot read. That also hits a role whose default privileges
+    -- cover only other schemas. The client gets the level INFO whatever its settings are.
+    FOR other IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+            FROM pg_catalog.pg_default_acl, aclexplode(defaclacl)
+            WHERE defaclobjtype = 'r' AND privilege_type = 'SELECT' AND grantee <> defaclrole
+                AND (grantee = 0 OR NOT has_table_privilege(grantee, target, 'SELECT')) LOOP
+        RAISE INFO 'the role % reads new tables by default, but not the anchor''s, which has all '
+            'values. If it runs pg_dump, add --exclude-table=''*.quorate_anchor'', or run: '
+            'GRANT USAGE ON SCHEMA % TO %; GRANT SELECT ON % TO %',
+            other, quote_ident(place), other, target, other USING ERRCODE = 'QA001';
     END LOOP;
 END $$

@@ -7,10 +7,14 @@
 //! |---|---|
 //! | the usual table has the group, as with version 0.1.3 | that one |
 //! | the address names a schema without a table, and the search path shows the group | none |
+//! | it names a missing schema or `quorate`, and another readable table has the group | none |
 //! | the address names a schema or a search path, or the usual table is empty | the usual one |
 //! | there is no usual table, and exactly one other has the group, and the user owns it | that one |
 //! | any other readable table has the group | none: the address has to name the schema |
 //! | otherwise | the usual one, or an empty one that the user owns, or a new one |
+//!
+//! An empty table in the address's schema is always used. An operator makes one to keep two
+//! services of one name apart.
 
 use super::errors::convert;
 use super::parameters::Parameters;
@@ -20,16 +24,22 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Row};
 
-/// Has a column for each of the first five fields of [`Candidate`].
+/// Has a column for each of the first six fields of [`Candidate`].
 const LIST: &str = "SELECT nspname::text,
         coalesce(nspname = $1, pg_table_is_visible(c.oid)),
         pg_table_is_visible(c.oid),
         relkind = 'r' AND has_schema_privilege(n.oid, 'USAGE')
             AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid),
         pg_get_userbyid(relowner) = current_user
-            OR (pg_has_role(relowner, 'USAGE') AND current_setting('is_superuser') = 'off')
+            OR (pg_has_role(relowner, 'USAGE') AND current_setting('is_superuser') = 'off'),
+        NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $1)
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
     WHERE relname = 'quorate_anchor' AND relpersistence <> 't' ORDER BY 1";
+/// The schema in the manual's addresses. It does not tell services apart, because an operator may
+/// have copied it onto a service that has its anchor elsewhere.
+const COMMON_SCHEMA: &str = "quorate";
+/// PostgreSQL would cut a longer name, and the search would then miss the new table.
+const SCHEMA_BYTES_MAX: usize = 63;
 const CREATE: &str = include_str!("create.sql");
 
 pub(super) struct TableSearch {
@@ -61,6 +71,8 @@ struct Candidate {
     is_readable: bool,
     /// A table's owner can read the backup. So a superuser's rights over other roles do not count.
     is_owned: bool,
+    /// Whether the address names no schema that exists. It is the same for all candidates.
+    lacks_schema: bool,
     is_empty: bool,
     has_group: bool,
 }
@@ -73,6 +85,7 @@ impl Candidate {
             is_visible: row.try_get(2)?,
             is_readable: row.try_get(3)?,
             is_owned: row.try_get(4)?,
+            lacks_schema: row.try_get(5)?,
             is_empty: false,
             has_group: false,
         })
@@ -89,6 +102,9 @@ impl TableSearch {
         // The parameters of some drivers are a search path.
         let mut path = parameters.list("schema")?.into_iter().map(|it| it.trim_matches('"'));
         let schema = path.find(|it| *it != "$user").map(str::to_owned);
+        if schema.as_ref().is_some_and(|name| name.len() > SCHEMA_BYTES_MAX) {
+            return Err(invalid(format!("schema has more than {SCHEMA_BYTES_MAX} bytes")));
+        }
         let has_search_path =
             parameters.word("options").is_some_and(|it| it.contains("search-path"));
         Ok(Self { group: group.to_owned(), schema, has_search_path })
@@ -107,7 +123,7 @@ impl TableSearch {
         let mut all = all.map_err(convert)?;
         all.sort_by_key(|it| !it.is_usual);
         for it in &mut all {
-            it.is_readable &= !foreign.contains(&it.schema) && (it.is_visible || !self.is_named());
+            it.is_readable &= !foreign.contains(&it.schema) && self.could_be_own(it);
             if it.is_usual || it.is_readable {
                 match self.examine(client, mark, it).await {
                     // Another program has a table of the same name.
@@ -151,13 +167,28 @@ impl TableSearch {
         self.schema.is_some() || self.has_search_path
     }
 
+    fn names_common_schema(&self) -> bool {
+        self.schema.as_deref() == Some(COMMON_SCHEMA)
+    }
+
+    /// Whether a group of the same name in `table` could be this service's.
+    fn could_be_own(&self, table: &Candidate) -> bool {
+        let is_new_schema = self.schema.is_some() && table.lacks_schema;
+        table.is_visible || !self.is_named() || is_new_schema || self.names_common_schema()
+    }
+
     fn choose<'a>(&self, all: &'a [Candidate]) -> io::Result<Option<&'a Candidate>> {
         let usual = all.iter().find(|it| it.is_usual);
-        // Version 0.1.3 refuses `schema`, so a service may have run without that parameter.
-        if let Some(old) = all.iter().find(|it| usual.is_none() && it.is_visible && it.has_group) {
+        let is_new = match usual {
+            None => self.schema.is_some(),
+            Some(table) => self.names_common_schema() && !table.has_group && !table.is_empty,
+        };
+        // The service may have run with another address, and its replicas may still use that one.
+        if is_new && let Some(old) = all.iter().find(|table| table.has_group) {
             return Err(invalid(format!(
-                "the address names a schema without an anchor, and the schema {0:?} has one of this \
-                 name: write schema={0}. For a separate service, create its table by hand",
+                "the address names a schema without this anchor, and the schema {0:?} has one of \
+                 this name: write schema={0}. For a separate service, create its table by hand, in \
+                 a schema of its own",
                 old.schema
             )));
         }

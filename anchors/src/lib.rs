@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `kubernetes-pod` | `kubernetes:billing`, or `kubernetes:<namespace>/billing` |
 //! | `kubernetes` | the same, also outside a pod. It adds the crate `kube` to read a kubeconfig |
-//! | `postgres` | `postgres://user:password@host/database?sslmode=verify-full` |
+//! | `postgres` | `postgres://user:password@host/database?schema=quorate&sslmode=verify-full` |
 //!
 //! ```no_run
 //! # fn f() -> quorate::Result<()> {
@@ -17,6 +17,8 @@
 mod conformance;
 #[cfg(feature = "kubernetes-pod")]
 mod kubernetes;
+#[cfg(any(feature = "kubernetes-pod", feature = "postgres"))]
+mod pause;
 #[cfg(feature = "postgres")]
 mod postgres;
 
@@ -59,13 +61,19 @@ pub fn open(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
             Ok(Arc::new(postgres::Postgres::new(address, group_name)?))
         }
         _ => Err(invalid(
-            "the store is unknown: write kubernetes:<name>, or postgres://<user>@<host>/<database>",
+            "the store is unknown: write kubernetes:<name>, or \
+             postgres://<user>@<host>/<database>?schema=quorate",
         )),
     }
 }
 
 fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text.into())
+}
+
+#[cfg(any(feature = "kubernetes-pod", feature = "postgres"))]
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// Runs `work`, which reads files, outside the threads of the replica's tasks.

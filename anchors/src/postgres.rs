@@ -18,14 +18,16 @@ mod table;
 mod tls;
 mod verifier;
 
+use crate::lock;
+use crate::pause::Pause;
 use connection::{Connection, row_of_primary};
-use errors::convert;
+use errors::{convert, is_refusal};
 use parameters::{Parameters, own_name};
 use pool::Pool;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use servers::Servers;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use table::{TableSearch, Tables, qualified};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
@@ -64,10 +66,8 @@ pub(crate) struct Postgres {
     /// lacks, and the replica would take a read of it for the lost answer.
     unconfirmed: Mutex<Vec<Vec<u8>>>,
     pool: Pool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Applies only to new connections.
+    pause: Mutex<Pause>,
 }
 
 /// Whether `address` is a list such as `host=db user=billing`.
@@ -93,15 +93,25 @@ impl Postgres {
             found: Mutex::default(),
             unconfirmed: Mutex::default(),
             pool: Pool::default(),
+            pause: Mutex::default(),
         })
     }
 
-    async fn connection(&self) -> io::Result<Connection> {
+    async fn connection(&self, slot: AnchorSlot) -> io::Result<Connection> {
         if let Some(open) = self.pool.take() {
             return Ok(open);
         }
-        let connection = self.servers.connect().await?;
-        connection.check_waiting(&self.mark, self.pool.stalled_after()).await?;
+        // The leader's renewals never pause, so they get the next free connection.
+        if slot != AnchorSlot::Record || !self.pool.is_writer() {
+            lock(&self.pause).check()?;
+        }
+        let connected = self.servers.connect().await;
+        match &connected {
+            Err(error) if is_refusal(error) => lock(&self.pause).note_refusal(error, None),
+            _ => lock(&self.pause).end(),
+        }
+        let mut connection = connected?;
+        connection.check_load(&self.mark, self.pool.stalled_after()).await?;
         Ok(connection)
     }
 
@@ -153,6 +163,9 @@ impl Postgres {
                 }
                 Err(error) => return Err(convert(error)),
             };
+            if statement != READ && !rows.is_empty() {
+                self.pool.note_write();
+            }
             if statement != READ
                 && !rows.is_empty()
                 && !tables.has_group
@@ -175,7 +188,7 @@ impl Postgres {
         slot: AnchorSlot,
         with_content: bool,
     ) -> io::Result<Option<StoredObject>> {
-        let connection = self.connection().await?;
+        let connection = self.connection(slot).await?;
         let loan = self.pool.begin_loan();
         let found =
             match self.query(&connection, READ, slot, &[(&with_content, Type::BOOL)]).await? {
@@ -227,7 +240,7 @@ impl Anchor for Postgres {
             let statement = format!("{} {DURABLY}", if old.is_some() { UPDATE } else { INSERT });
             let values: [(&(dyn ToSql + Sync), Type); 2] =
                 [(&new, Type::BYTEA), (&old, Type::TEXT)];
-            let connection = self.connection().await?;
+            let connection = self.connection(slot).await?;
             let loan = self.pool.begin_loan();
             if slot == AnchorSlot::Record {
                 let mut unconfirmed = lock(&self.unconfirmed);

@@ -26,9 +26,26 @@ const WAITING: &str = "SET LOCAL ROLE NONE;
     WHERE state = 'active' AND datname = current_database() AND starts_with(query, ':mark')
         AND query_start < now() - interval ':age ms'
         AND wait_event_type IS DISTINCT FROM 'Client'";
+/// Returns a null if four fifths of the connections are in use that the server, the database or
+/// the login allows. Each role sees these columns of all backends.
+const CROWDED: &str = "SELECT NULL FROM (
+        SELECT current_setting('max_connections')::int
+            - current_setting('superuser_reserved_connections')::int
+            - coalesce(current_setting('reserved_connections', true)::int, 0), NULL::oid, NULL::oid
+        UNION ALL SELECT datconnlimit, oid, NULL FROM pg_catalog.pg_database
+            WHERE datname = current_database()
+        UNION ALL SELECT rolconnlimit, NULL, oid FROM pg_catalog.pg_roles
+            WHERE rolname = session_user
+    ) limits (most, base, login)
+    WHERE most > 0 AND most * 0.8 <= (SELECT count(*) FROM pg_catalog.pg_stat_activity
+        WHERE datid = coalesce(base, datid) AND usesysid = coalesce(login, usesysid))";
+/// The code of the notices in `create.sql`, which are meant for the service's log.
+const OWN_NOTICE: &str = "QA001";
 
 pub(super) struct Connection {
     pub(super) client: Client,
+    /// Whether the database had few free connections when this one was opened.
+    pub(super) is_crowded: bool,
     has_skipped_standby: Arc<AtomicBool>,
     _task: JoinSet<()>,
 }
@@ -40,14 +57,21 @@ impl Connection {
         let flag = Arc::clone(&has_skipped_standby);
         let task = async move {
             while let Some(Ok(message)) = poll_fn(|it| connection.poll_message(it)).await {
+                let AsyncMessage::Notice(notice) = message else { continue };
                 // The text of this warning depends on the server's language.
-                if matches!(message, AsyncMessage::Notice(it) if it.routine() == Some("SyncRepWaitForLSN"))
-                {
+                if notice.routine() == Some("SyncRepWaitForLSN") {
                     flag.store(true, Ordering::SeqCst);
+                } else if notice.code().code() == OWN_NOTICE {
+                    tracing::warn!("{}", notice.message());
                 }
             }
         };
-        Ok(Self { client, has_skipped_standby, _task: JoinSet::from_iter([task]) })
+        Ok(Self {
+            client,
+            is_crowded: false,
+            has_skipped_standby,
+            _task: JoinSet::from_iter([task]),
+        })
     }
 
     pub(super) async fn check_primary(&self) -> io::Result<()> {
@@ -55,15 +79,19 @@ impl Connection {
         row_of_primary(rows.map_err(convert)?).map(drop)
     }
 
-    /// Fails if too many statements that begin with `mark` have waited for `age`.
-    pub(super) async fn check_waiting(&self, mark: &str, age: Duration) -> io::Result<()> {
-        let statement = WAITING.replace(":age", &age.as_millis().to_string());
+    /// Fails if too many statements that begin with `mark` have waited for `age`. The same round
+    /// trip sets [`Self::is_crowded`].
+    pub(super) async fn check_load(&mut self, mark: &str, age: Duration) -> io::Result<()> {
+        let waiting = WAITING.replace(":age", &age.as_millis().to_string());
+        let statement = format!("{waiting} UNION ALL {CROWDED}");
         // An administrator may have closed the view. The anchor has to work nevertheless.
         let answer = self.client.simple_query(&statement.replace(":mark", mark)).await;
-        let waiting = Vec::from_iter(answer.iter().flatten().filter_map(|it| match it {
-            SimpleQueryMessage::Row(row) => row.try_get(0).ok()?,
+        let rows = Vec::from_iter(answer.iter().flatten().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.try_get(0).ok(),
             _ => None,
         }));
+        self.is_crowded = rows.contains(&None);
+        let waiting = Vec::from_iter(rows.into_iter().flatten());
         if waiting.len() < WAITING_MAX {
             return Ok(());
         }
@@ -86,5 +114,10 @@ impl Connection {
 /// The only row of a statement whose first column is `pg_is_in_recovery()`.
 pub(super) fn row_of_primary(mut rows: Vec<Row>) -> io::Result<Row> {
     let row = rows.pop().filter(|it| matches!(it.try_get(0), Ok(false)));
-    row.ok_or_else(|| io::Error::other("the server is a standby, which may have old rows"))
+    row.ok_or_else(|| {
+        io::Error::other(
+            "the server is a standby, which may have old rows. If a pooler sends reads to \
+             standbys, give the anchor an address that leads only to the primary",
+        )
+    })
 }

@@ -11,6 +11,13 @@ pub(super) fn convert(error: Error) -> io::Error {
     if let Some(advice) = advice(&error) {
         return invalid(advice);
     }
+    if error.as_db_error().is_some_and(lacks_random_uuid) {
+        return invalid("the server lacks gen_random_uuid(): use PostgreSQL 13 or newer");
+    }
+    if let Some(full) = error.as_db_error().filter(|refusal| is_full(refusal)) {
+        let text = format!("the database has no free connection: {}", full.message());
+        return io::Error::new(ErrorKind::QuotaExceeded, text);
+    }
     if let Some(raised) = error.as_db_error().filter(|it| *it.code() == SqlState::RAISE_EXCEPTION) {
         return invalid(raised.message());
     }
@@ -24,7 +31,28 @@ pub(super) fn convert(error: Error) -> io::Error {
         "3D000" | "3F000" | "42703" => ErrorKind::InvalidInput,
         _ => ErrorKind::Other,
     };
-    io::Error::new(kind, error)
+    match error.as_db_error() {
+        // A pause repeats only the text of a refusal, and not its causes.
+        Some(refusal) if kind == ErrorKind::PermissionDenied => {
+            io::Error::new(kind, refusal.to_string())
+        }
+        _ => io::Error::new(kind, error),
+    }
+}
+
+fn lacks_random_uuid(error: &DbError) -> bool {
+    *error.code() == SqlState::UNDEFINED_FUNCTION && error.message().contains("gen_random_uuid")
+}
+
+fn is_full(error: &DbError) -> bool {
+    // PgBouncer has one code for all its errors.
+    *error.code() == SqlState::TOO_MANY_CONNECTIONS
+        || error.message().starts_with("no more connections allowed")
+}
+
+/// Whether a running server has refused a new connection. A server that restarts has not.
+pub(super) fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::QuotaExceeded | ErrorKind::PermissionDenied)
 }
 
 fn explain_denial(error: &DbError) -> Option<String> {

@@ -3,9 +3,12 @@
 //! A call takes a connection, and returns it only after a success. So a connection that hangs ends
 //! with its call. A new connection costs several round trips, and in a slow store the calls of a
 //! leader overlap all the time. So the pool keeps a second connection while calls need it.
+//!
+//! Idle replicas must not take the last connections from the application, or from the leader. So a
+//! connection to a crowded database is kept only as the single one of a replica that writes.
 
 use super::connection::Connection;
-use super::lock;
+use crate::lock;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -13,6 +16,8 @@ use tokio::time::Instant;
 const IDLE_MAX: usize = 2;
 /// The pool closes the second connection if no call has needed it for this time.
 const SPARE_TIME: Duration = Duration::from_secs(30);
+/// A replica that has only read for this time does not lead. A leader writes at least every 5 s.
+const WRITER_TIME: Duration = Duration::from_secs(15);
 /// The age at which a running statement counts as stalled. A younger one may only be slow.
 const STALLED_AFTER: Duration = Duration::from_secs(4);
 /// The lower limit of `stalled_after`. With a short permit a call times out before
@@ -28,6 +33,8 @@ struct PoolState {
     idle: Vec<IdleConnection>,
     /// When the latest call that has not succeeded got its connection.
     failed_since: Option<Instant>,
+    /// The time of the latest write. Only a successful call resets it, so it outlasts an outage.
+    written_at: Option<Instant>,
 }
 
 struct IdleConnection {
@@ -51,6 +58,15 @@ impl Pool {
         Some(newest.connection)
     }
 
+    pub(super) fn note_write(&self) {
+        lock(&self.0).written_at = Some(Instant::now());
+    }
+
+    /// Whether the replica has been writing when the database last answered, as a leader does.
+    pub(super) fn is_writer(&self) -> bool {
+        lock(&self.0).written_at.is_some()
+    }
+
     pub(super) fn begin_loan(&self) -> Loan<'_> {
         Loan { pool: self, since: Instant::now(), has_succeeded: false }
     }
@@ -66,9 +82,13 @@ impl Pool {
 impl Loan<'_> {
     pub(super) fn give_back(mut self, connection: Connection) {
         self.has_succeeded = true;
-        let idle = &mut lock(&self.pool.0).idle;
-        if idle.len() < IDLE_MAX {
-            idle.push(IdleConnection { connection, since: Instant::now() });
+        let mut pool = lock(&self.pool.0);
+        let is_writer = pool.written_at.is_some();
+        let idle_max = if connection.is_crowded { usize::from(is_writer) } else { IDLE_MAX };
+        // This comes second, because a leader reads once after an outage before it writes again.
+        pool.written_at.take_if(|at| at.elapsed() > WRITER_TIME);
+        if pool.idle.len() < idle_max {
+            pool.idle.push(IdleConnection { connection, since: Instant::now() });
         }
     }
 }
@@ -77,7 +97,9 @@ impl Drop for Loan<'_> {
     fn drop(&mut self) {
         if !self.has_succeeded {
             // The other connection may hang too, and would skip the count of stalled statements.
-            *lock(&self.pool.0) = PoolState { idle: Vec::new(), failed_since: Some(self.since) };
+            let mut pool = lock(&self.pool.0);
+            pool.idle.clear();
+            pool.failed_since = Some(self.since);
         }
     }
 }

@@ -125,10 +125,18 @@ async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) ->
         };
         match ended {
             Ok(Some(Ok(success))) => return Ok(success),
-            Ok(Some(Err(error))) if failure.kind() == ErrorKind::Other => failure = error,
+            Ok(Some(Err(error))) if is_replaced(&failure, &error) => failure = error,
             Ok(None) => return Err(failure),
             Ok(Some(Err(_))) | Err(_) => {}
         }
+    }
+}
+
+fn is_replaced(old: &io::Error, new: &io::Error) -> bool {
+    match old.kind() {
+        ErrorKind::Other => true,
+        ErrorKind::QuotaExceeded => new.kind() != ErrorKind::Other,
+        _ => false,
     }
 }
 

@@ -3,6 +3,7 @@
 mod addresses;
 #[path = "../../conformance/many_changes.rs"]
 mod many_changes;
+mod refusals;
 mod slow;
 mod stalls;
 mod tables;

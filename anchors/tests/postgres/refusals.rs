@@ -1,0 +1,116 @@
+//! A database that is full gets few attempts, and keeps room for the application and the leader.
+
+use crate::create;
+use quorate::anchor::Anchor;
+use quorate::anchor::AnchorSlot::{Backup, Record};
+use quorate_anchors::open;
+use quorate_test_kit::{Postgres, eventually, until};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+const BACKENDS: &str = "FROM pg_stat_activity WHERE usename = 'shop'";
+
+async fn server_with_user() -> Postgres {
+    let server = Postgres::new().await;
+    server.execute("CREATE USER shop");
+    server.execute("CREATE DATABASE shop OWNER shop");
+    server
+}
+
+fn anchor_of(server: &Postgres) -> Arc<dyn Anchor> {
+    open(&server.url().replace("postgres@", "shop@"), "billing").unwrap()
+}
+
+async fn await_backends(server: &Postgres, count: usize) {
+    let has_count = || server.value(&format!("SELECT count(*) {BACKENDS}")) == count.to_string();
+    until(&format!("the user has {count} backends"), has_count).await;
+}
+
+#[tokio::test]
+async fn after_refused_connections_only_the_renewals_of_the_leader_go_on_at_once() {
+    let mut server = server_with_user().await;
+    let leader = anchor_of(&server);
+    let follower = anchor_of(&server);
+    assert!(leader.swap(Record, None, b"record".into()).await.unwrap());
+    server.execute("ALTER USER shop CONNECTION LIMIT 0");
+    server.execute(&format!("SELECT pg_terminate_backend(pid) {BACKENDS}"));
+    await_backends(&server, 0).await;
+    // This call may still find its closed connection.
+    leader.read(Record).await.unwrap_err();
+    let log = server.folder().join("log");
+    let attempts = || std::fs::read_to_string(&log).unwrap().matches("too many conn").count();
+
+    for (anchor, slot) in [(&follower, Record), (&leader, Backup)] {
+        let before = attempts();
+        let began = Instant::now();
+        for _ in 0..50 {
+            let error = anchor.read(slot).await.unwrap_err();
+            assert!(error.to_string().contains("no free connection"), "{error}");
+        }
+        let allowed = 2 + began.elapsed().as_secs() as usize / 2;
+        assert!(attempts() - before <= allowed, "{} attempts", attempts() - before);
+    }
+    let before = attempts();
+    for _ in 0..5 {
+        leader.read(Record).await.unwrap_err();
+    }
+    assert_eq!(attempts() - before, 5);
+
+    server.execute("ALTER USER shop CONNECTION LIMIT -1");
+    leader.read(Record).await.unwrap();
+    eventually("the follower connects again", async || follower.read(Record).await).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_restart_of_the_database_causes_no_pause() {
+    let mut server = server_with_user().await;
+    let follower = anchor_of(&server);
+    server.stop().await;
+    for _ in 0..5 {
+        assert_eq!(follower.read(Record).await.unwrap_err().kind(), ErrorKind::Other);
+    }
+    server.start().await;
+    follower.read(Record).await.unwrap();
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn only_a_replica_that_writes_keeps_one_of_the_last_connections() {
+    let mut server = server_with_user().await;
+    for (limit, undo) in [
+        ("ALTER USER shop CONNECTION LIMIT 5", "ALTER USER shop CONNECTION LIMIT -1"),
+        ("ALTER DATABASE shop CONNECTION LIMIT 5", "ALTER DATABASE shop CONNECTION LIMIT -1"),
+        ("ALTER SYSTEM SET max_connections = 8", "ALTER SYSTEM RESET max_connections"),
+    ] {
+        server.execute(limit);
+        server.stop().await;
+        server.start().await;
+        let anchors = [(); 8].map(|()| anchor_of(&server));
+        // A backend that is ending also counts, so a replica may close a connection needlessly.
+        for (index, anchor) in anchors.iter().enumerate() {
+            let reads = async || {
+                let count = server.value(&format!("SELECT count(*) {BACKENDS}"));
+                anchor.read(Record).await.is_ok() && count == (index + 1).min(3).to_string()
+            };
+            eventually("the first three replicas keep a connection", reads).await;
+        }
+        let old = anchors[0].read(Record).await.unwrap().map(|record| record.version);
+        let swap = async || anchors[7].swap(Record, old.clone(), b"record".into()).await;
+        assert!(eventually("the last replica writes", swap).await);
+        await_backends(&server, 4).await;
+        server.execute(undo);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_server_without_random_uuids_is_refused_with_the_oldest_version() {
+    let mut server = Postgres::new().await;
+    server.execute("ALTER FUNCTION gen_random_uuid RENAME TO missing_in_12");
+    let error = create(&server.url(), "record").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    assert!(error.to_string().contains("PostgreSQL 13"), "{error}");
+    server.stop().await;
+}

@@ -4,25 +4,28 @@
 //! |---|---|
 //! | [`object`] | reads and changes the JSON of the two objects |
 //! | [`api`] | sends a request, and explains a refusal |
+//! | [`throttle`] | pauses the requests after a refusal |
 //! | [`pod`] | connects with the service account |
-//! | `kubeconfig` | connects outside a pod, through the crate `kube` |
+//! | `kubeconfig` | connects with a kubeconfig, through the crate `kube` |
 
 mod api;
 #[cfg(feature = "kubernetes")]
 mod kubeconfig;
 mod object;
 mod pod;
+mod throttle;
 
-use crate::invalid;
+use crate::{invalid, lock};
 use api::{Api, METADATA, WHOLE};
 use hyper::Method;
 use object::Object;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 pub(crate) struct Kubernetes {
     namespace: Option<String>,
@@ -68,18 +71,12 @@ impl Kubernetes {
     }
 
     async fn get(&self, slot: AnchorSlot, form: &str) -> io::Result<Option<Object>> {
-        let api = self.api().await?;
-        let path = format!("{}/{}", api.collection(slot), self.name);
-        let answer = api.call(Method::GET, &path, form, Vec::new()).await?;
-        match answer.is_missing() {
-            true => Ok(None),
-            false => Object::from_json(slot, answer.into_json()?).map(Some),
-        }
+        self.api().await?.get(slot, &self.name, form).await
     }
 
     /// The object of an earlier read, if that has found `version`.
     fn known(&self, slot: AnchorSlot, version: &str) -> Option<Object> {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = lock(&self.latest);
         latest.get(&slot).filter(|it| it.version() == version).cloned()
     }
 
@@ -96,17 +93,42 @@ impl Kubernetes {
     /// Returns `false` if the stored object has changed since it was read.
     async fn write(&self, object: Object, bytes: &[u8], query: &str) -> io::Result<bool> {
         let api = self.api().await?;
-        let collection = api.collection(object.slot);
+        let slot = object.slot;
+        let collection = api.collection(slot);
         let exists = object.exists();
         let (method, path) = match exists {
             true => (Method::PUT, format!("{collection}/{}{query}", self.name)),
             false => (Method::POST, format!("{collection}{query}")),
         };
-        let answer = api.call(method, &path, METADATA, object.with_bytes(bytes)?).await?;
+        let permit = object.renewed_permit(bytes);
+        let began = Instant::now();
+        let answer = api.call(slot, method, &path, METADATA, object.with_bytes(bytes)?).await?;
+        if answer.is_success()
+            && let Some(permit) = permit
+        {
+            lock(&api.throttle).note_renewal(began, permit);
+        }
         if answer.is_conflict() || (exists && answer.is_missing()) {
             return Ok(false);
         }
         answer.into_json().map(|_| true)
+    }
+
+    /// Up to version 0.1.4 a pod ignores `KUBECONFIG`, so an upgrade could found a second group.
+    async fn check_pods_cluster(&self) -> io::Result<()> {
+        let Some(pod) = &self.api().await?.of_pod else { return Ok(()) };
+        let in_pods_cluster = pod.get(AnchorSlot::Record, &self.name, WHOLE).await;
+        // Both can be the same cluster, in which another replica has just created the Lease.
+        if in_pods_cluster.is_ok_and(|lease| lease.is_some())
+            && self.get(AnchorSlot::Record, WHOLE).await?.is_none()
+        {
+            return Err(invalid(format!(
+                "the pod's service account finds the Lease {}/{}, and KUBECONFIG does not: unset \
+                 KUBECONFIG for this process. For a separate service, choose another name",
+                pod.namespace, self.name
+            )));
+        }
+        Ok(())
     }
 
     /// Keeps a new service from starting if a policy, a quota or its Role forbids the Secret.
@@ -128,7 +150,7 @@ impl Anchor for Kubernetes {
             let Some(bytes) = object.bytes()? else { return Ok(None) };
             let version = object.version();
             self.is_admitted.store(true, Ordering::Relaxed);
-            self.latest.lock().unwrap_or_else(PoisonError::into_inner).insert(slot, object);
+            lock(&self.latest).insert(slot, object);
             Ok(Some(StoredObject { bytes, version }))
         })
     }
@@ -136,6 +158,7 @@ impl Anchor for Kubernetes {
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
         Box::pin(async move {
             if slot == AnchorSlot::Record && old.is_none() {
+                self.check_pods_cluster().await?;
                 self.try_secret().await?;
             }
             match self.base(slot, old).await? {

@@ -5,6 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate::anchor::AnchorSlot;
 use serde_json::{Value, json};
 use std::io;
+use std::time::Duration;
 
 const RECORD_KEY: &str = "quorate-record";
 const BACKUP_KEY: &str = "quorate-backup";
@@ -86,6 +87,19 @@ impl Object {
             self.json["metadata"]["annotations"][RECORD_KEY] = text.into();
         }
         Ok(serde_json::to_vec(&self.json)?)
+    }
+
+    /// The permit that a write of `new` gives this replica. A waiting replica keeps the nonce.
+    pub(super) fn renewed_permit(&self, new: &[u8]) -> Option<Duration> {
+        let old = self.json["metadata"]["annotations"][RECORD_KEY].as_str()?;
+        let old: Value = serde_json::from_str(old).ok()?;
+        let new: Value = serde_json::from_slice(new).ok()?;
+        let record = &new["record"];
+        if record["phase"] != "serving" || record["nonce"] == old["record"]["nonce"] {
+            return None;
+        }
+        let permit_ms = u32::try_from(record["permit_ms"].as_u64()?).ok()?;
+        Some(Duration::from_millis(permit_ms.into()))
     }
 
     /// Only operators read the holder. A waiting replica also writes, but keeps the nonce.

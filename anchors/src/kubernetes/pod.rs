@@ -4,7 +4,7 @@ use crate::unblocked;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use hyper::{Request, StatusCode};
+use hyper::{Request, Response};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -37,10 +37,7 @@ impl Pod {
         Ok(Self { client, server, namespace: account_file("namespace")? })
     }
 
-    pub(super) async fn send(
-        &self,
-        mut request: Request<Vec<u8>>,
-    ) -> io::Result<(StatusCode, Bytes)> {
+    pub(super) async fn send(&self, mut request: Request<Vec<u8>>) -> io::Result<Response<Bytes>> {
         // The kubelet replaces the token before it expires.
         let token = unblocked(|| account_file("token")).await?;
         let mut token =
@@ -56,9 +53,8 @@ impl Pod {
         if answer.as_ref().is_err_and(|it| it.is_connect()) {
             *client() = unblocked(new_client).await?;
         }
-        let answer = answer.map_err(io::Error::other)?;
-        let status = answer.status();
-        Ok((status, answer.collect().await.map_err(io::Error::other)?.to_bytes()))
+        let (head, body) = answer.map_err(io::Error::other)?.into_parts();
+        Ok(Response::from_parts(head, body.collect().await.map_err(io::Error::other)?.to_bytes()))
     }
 }
 

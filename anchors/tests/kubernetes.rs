@@ -1,0 +1,206 @@
+//! The adapter in a pod, against stand-ins for the API server.
+//!
+//! Each test runs again in a mount namespace of its own, where it writes a pod's files.
+
+#![cfg(target_os = "linux")]
+
+use quorate::anchor::Anchor;
+use quorate::anchor::AnchorSlot::{Backup, Record};
+use quorate_test_kit::free_port;
+use serde_json::json;
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+const MAKE_POD: &str = "mount -t tmpfs none /var/run
+    account=/var/run/secrets/kubernetes.io/serviceaccount
+    mkdir -p $account; cd $account; echo shop > namespace; echo word > token
+    new='openssl req -x509 -nodes -newkey ec -pkeyopt group:P-256'
+    $new -subj /CN=ca -keyout ca.key -out ca.crt
+    $new -subj /CN=api -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1
+    exec \"$0\" --exact \"$1\" --nocapture";
+const KUBECONFIG: &str = "/var/run/kubeconfig";
+const THROTTLED: &str = "429 Too Many Requests\r\nRetry-After: 60";
+
+/// In a pod, returns its API server. Otherwise runs the calling test in a pod, and returns `None`.
+fn enter_pod() -> Option<ApiServer> {
+    if std::env::var_os("IS_IN_POD").is_some() {
+        let port = std::env::var("KUBERNETES_SERVICE_PORT").unwrap();
+        return Some(ApiServer::new(port.parse().unwrap()));
+    }
+    let port = free_port().to_string();
+    let mut pod = Command::new("unshare");
+    pod.args(["--map-root-user", "--mount", "sh", "-ec", MAKE_POD]);
+    pod.arg(std::env::current_exe().unwrap()).arg(std::thread::current().name().unwrap());
+    pod.env("IS_IN_POD", "true").env("KUBECONFIG", KUBECONFIG);
+    pod.env("KUBERNETES_SERVICE_HOST", "127.0.0.1").env("KUBERNETES_SERVICE_PORT", port);
+    let ended = pod.output().unwrap();
+    let said = String::from_utf8_lossy(&ended.stdout) + String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+    None
+}
+
+fn anchor() -> Arc<dyn Anchor> {
+    quorate_anchors::open("kubernetes:shop/billing", "billing").unwrap()
+}
+
+fn record(nonce: u64) -> String {
+    json!({ "record": { "nonce": nonce, "phase": "serving", "permit_ms": 30_000 } }).to_string()
+}
+
+#[derive(Clone, Default)]
+struct ApiServer(Arc<Mutex<Script>>);
+
+#[derive(Default)]
+struct Script {
+    /// The status and the headers of the next answers. All later requests get a Lease.
+    refusals: VecDeque<&'static str>,
+    requests: usize,
+}
+
+impl ApiServer {
+    fn new(port: u16) -> Self {
+        let certificate = CertificateDer::from_pem_file("server.crt").unwrap();
+        let key = PrivateKeyDer::from_pem_file("server.key").unwrap();
+        let tls = ServerConfig::builder_with_provider(quorate::Tls::crypto_provider().into());
+        let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let tls = Arc::new(tls.with_single_cert(vec![certificate], key).unwrap());
+        let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+        let server = Self::default();
+        let shared = server.clone();
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let connection = ServerConnection::new(Arc::clone(&tls)).unwrap();
+                _ = shared.answer(StreamOwned::new(connection, client));
+            }
+        });
+        server
+    }
+
+    fn answer(&self, stream: StreamOwned<ServerConnection, TcpStream>) -> io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        let mut length = 0;
+        for line in stream.by_ref().lines() {
+            match line?.split_once(' ') {
+                Some(("content-length:", number)) => length = number.parse().unwrap(),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        stream.read_exact(&mut vec![0; length])?;
+        let mut script = self.0.lock().unwrap();
+        script.requests += 1;
+        let head = script.refusals.pop_front().unwrap_or("200 OK");
+        let annotations = json!({ "quorate-record": record(1) });
+        let metadata = json!({ "uid": "a", "resourceVersion": "1", "annotations": annotations });
+        let body = match &head[..3] {
+            "200" => json!({ "metadata": metadata }).to_string(),
+            "429" => "Too many requests, please try again later.".to_owned(),
+            _ => json!({ "reason": &head[4..], "message": head }).to_string(),
+        };
+        let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
+        write!(stream.get_mut(), "HTTP/1.1 {head}\r\n{headers}\r\n\r\n{body}")?;
+        stream.get_mut().flush()
+    }
+
+    fn refuse(&self, head: &'static str, times: usize) {
+        self.0.lock().unwrap().refusals = vec![head; times].into();
+    }
+
+    fn take_requests(&self) -> usize {
+        std::mem::take(&mut self.0.lock().unwrap().requests)
+    }
+}
+
+#[tokio::test]
+async fn retry_after_pauses_all_requests_but_a_renewal_near_the_end_of_the_permit() {
+    let Some(server) = enter_pod() else { return };
+    let leader = anchor();
+    let follower = anchor();
+    let old = leader.read(Record).await.unwrap().unwrap().version;
+    let renewed = Instant::now();
+    assert!(leader.swap(Record, Some(old), record(2).into()).await.unwrap());
+    server.take_requests();
+    server.refuse(THROTTLED, 2);
+    for slot in [Record, Record, Backup] {
+        for anchor in [&leader, &follower] {
+            let error = anchor.read(slot).await.unwrap_err();
+            assert!(error.to_string().contains("the API server throttles"), "{error}");
+        }
+    }
+    assert_eq!(server.take_requests(), 2);
+
+    while leader.read(Record).await.is_err() {
+        sleep(Duration::from_millis(200)).await;
+    }
+    assert!((20..60).contains(&renewed.elapsed().as_secs()), "{:?}", renewed.elapsed());
+    follower.read(Record).await.unwrap_err();
+    assert_eq!(server.take_requests(), 1);
+}
+
+#[tokio::test]
+async fn neither_an_outage_nor_a_throttled_secret_pauses_the_requests_for_the_lease() {
+    let Some(server) = enter_pod() else { return };
+    let anchor = anchor();
+    server.refuse(THROTTLED, 1);
+    anchor.read(Backup).await.unwrap_err();
+    server.refuse("503 Unavailable", 5);
+    for _ in 0..5 {
+        anchor.read(Record).await.unwrap_err();
+    }
+    anchor.read(Record).await.unwrap();
+    anchor.read(Backup).await.unwrap_err();
+    assert_eq!(server.take_requests(), 7);
+}
+
+#[tokio::test]
+async fn a_token_is_refused_at_its_second_failure_and_then_sent_less_often() {
+    let Some(server) = enter_pod() else { return };
+    let anchor = anchor();
+    server.refuse("401 Unauthorized", 1);
+    anchor.read(Record).await.unwrap();
+    server.take_requests();
+    server.refuse("401 Unauthorized", 100);
+    let began = Instant::now();
+    for _ in 0..50 {
+        assert_eq!(anchor.read(Record).await.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    }
+    assert!(server.take_requests() <= 4 + began.elapsed().as_secs() as usize);
+}
+
+#[tokio::test]
+async fn a_kubeconfig_wins_if_the_build_reads_one_and_founds_no_second_group() {
+    let Some(own) = enter_pod() else { return };
+    let port = free_port();
+    let other = ApiServer::new(port);
+    let authority = std::path::absolute("ca.crt").unwrap();
+    let url = format!("https://127.0.0.1:{port}");
+    let cluster = json!({ "server": url, "certificate-authority": authority });
+    let kubeconfig = json!({
+        "current-context": "other",
+        "clusters": [{ "name": "other", "cluster": cluster }],
+        "users": [{ "name": "other", "user": { "token": "word" } }],
+        "contexts": [{ "name": "other", "context": { "cluster": "other", "user": "other" } }],
+    });
+    std::fs::write(KUBECONFIG, kubeconfig.to_string()).unwrap();
+    anchor().read(Record).await.unwrap();
+    let requests = [own.take_requests(), other.take_requests()];
+    if !cfg!(feature = "kubernetes") {
+        return assert_eq!(requests, [1, 0]);
+    }
+    assert_eq!(requests, [0, 1]);
+
+    other.refuse("404 NotFound", 1);
+    let error = anchor().swap(Record, None, record(1).into()).await.unwrap_err();
+    assert!(error.to_string().contains("unset KUBECONFIG"), "{error}");
+    std::fs::write(KUBECONFIG, "[").unwrap();
+    assert_eq!(anchor().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+}

@@ -64,6 +64,8 @@ spec:
       labels:
         app.kubernetes.io/name: counter
       annotations:
+        # Otherwise the emptyDir keeps the Cluster Autoscaler from removing the pod's host.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: data
         # Replicas call each other's IP addresses, which Istio's sidecars refuse under strict mTLS.
         # QUORATE_SECRET encrypts and authenticates these connections.
         traffic.sidecar.istio.io/excludeInboundPorts: "7401"

@@ -70,7 +70,12 @@ fn number(text: &str) -> Result<Option<String>, &'static str> {
         return Ok(spelt_integer(sign, unsigned));
     }
     let (whole, rest) = unsigned.split_at(unsigned.find(['.', 'e', 'E']).unwrap_or(unsigned.len()));
+    let whole_zeros = whole.len().saturating_sub(whole.trim_start_matches('0').len().max(1));
     let json = match (whole, rest.as_bytes()) {
+        // Both versions of YAML read a number with a point as a decimal one.
+        (_, [b'.', ..]) if whole.len() > 1 && whole.starts_with('0') => {
+            return number(&format!("{sign}{}", &unsigned[whole_zeros..]));
+        }
         _ if whole.len() > 1 && whole.starts_with('0') => return Err(LEADING_ZERO),
         // serde_json reads `-0` as a float.
         ("0", []) => "0".to_owned(),

@@ -192,3 +192,10 @@ fn the_limit_is_the_size_of_the_expanded_value() {
     check("toml", &keys(&|at| format!("{name}.a{at} = 1\n"))).ok();
     check("toml", &keys(&|at| format!("[{name}.a{at}]\n"))).ok();
 }
+
+#[test]
+fn a_fraction_with_leading_zeros_is_stored_as_by_version_0_1_4() {
+    let group = Group::start(1);
+    group.run(&["config", "set", "k", "[00.5, -01.25, 000.0, x]", "--format=yaml"]).ok();
+    assert_eq!(group.run(&["config", "get", "k"]).ok().stdout.trim(), r#"[0.5,-1.25,0.0,"x"]"#);
+}

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 pub(crate) struct Kubernetes {
     namespace: Option<String>,
     name: String,
+    prefers_kubeconfig: bool,
     /// The first call connects, so that the client's tasks run on the replica's runtime.
     api: OnceCell<Api>,
     /// The latest objects that had bytes. An update has to repeat the fields that others have set.
@@ -40,7 +41,7 @@ pub(crate) struct Kubernetes {
 
 impl Kubernetes {
     /// `path` is a name, or a namespace and a name.
-    pub(crate) fn new(path: &str) -> io::Result<Self> {
+    pub(crate) fn new(path: &str, prefers_kubeconfig: bool) -> io::Result<Self> {
         let path = path.trim().trim_start_matches("//").to_ascii_lowercase();
         let (namespace, name) =
             path.split_once('/').map_or((None, &*path), |it| (Some(it.0), it.1));
@@ -60,6 +61,7 @@ impl Kubernetes {
         Ok(Self {
             namespace,
             name: format!("{name}-anchor"),
+            prefers_kubeconfig,
             api: OnceCell::new(),
             latest: Mutex::default(),
             is_admitted: AtomicBool::new(false),
@@ -67,7 +69,9 @@ impl Kubernetes {
     }
 
     async fn api(&self) -> io::Result<&Api> {
-        self.api.get_or_try_init(|| Api::connect(self.namespace.clone())).await
+        self.api
+            .get_or_try_init(|| Api::connect(self.namespace.clone(), self.prefers_kubeconfig))
+            .await
     }
 
     async fn get(&self, slot: AnchorSlot, form: &str) -> io::Result<Option<Object>> {
@@ -114,23 +118,6 @@ impl Kubernetes {
         answer.into_json().map(|_| true)
     }
 
-    /// Up to version 0.1.4 a pod ignores `KUBECONFIG`, so an upgrade could found a second group.
-    async fn check_pods_cluster(&self) -> io::Result<()> {
-        let Some(pod) = &self.api().await?.of_pod else { return Ok(()) };
-        let in_pods_cluster = pod.get(AnchorSlot::Record, &self.name, WHOLE).await;
-        // Both can be the same cluster, in which another replica has just created the Lease.
-        if in_pods_cluster.is_ok_and(|lease| lease.is_some())
-            && self.get(AnchorSlot::Record, WHOLE).await?.is_none()
-        {
-            return Err(invalid(format!(
-                "the pod's service account finds the Lease {}/{}, and KUBECONFIG does not: unset \
-                 KUBECONFIG for this process. For a separate service, choose another name",
-                pod.namespace, self.name
-            )));
-        }
-        Ok(())
-    }
-
     /// Keeps a new service from starting if a policy, a quota or its Role forbids the Secret.
     async fn try_secret(&self) -> io::Result<()> {
         if !self.is_admitted.load(Ordering::Relaxed)
@@ -158,7 +145,6 @@ impl Anchor for Kubernetes {
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
         Box::pin(async move {
             if slot == AnchorSlot::Record && old.is_none() {
-                self.check_pods_cluster().await?;
                 self.try_secret().await?;
             }
             match self.base(slot, old).await? {

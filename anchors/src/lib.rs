@@ -33,8 +33,23 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// If the address is malformed, or its feature is off. The text never contains the address.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
 pub fn open(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
+    open_with(address, group_name, false)
+}
+
+/// Like [`open`], for an operator's tool. In a pod, a `KUBECONFIG` that names a file wins over the
+/// service account, as for `kubectl`. A replica ignores that variable, which may be meant for the
+/// service's own work in another cluster.
+///
+/// # Errors
+///
+/// As for `open`.
+pub fn open_for_tool(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
+    open_with(address, group_name, true)
+}
+
+#[cfg_attr(not(all(feature = "kubernetes-pod", feature = "postgres")), expect(unused_variables))]
+fn open_with(address: &str, group_name: &str, is_tool: bool) -> io::Result<Arc<dyn Anchor>> {
     let address = &match address.trim().strip_prefix("jdbc:") {
         // Unlike libpq, JDBC verifies the server with `ssl=true`.
         Some(url) if !url.contains("sslmode=") => url.replace("ssl=true", "sslmode=verify-full"),
@@ -45,7 +60,7 @@ pub fn open(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
     let scheme = scheme.split('+').next().unwrap_or_default();
     match scheme.trim().to_ascii_lowercase().as_str() {
         #[cfg(feature = "kubernetes-pod")]
-        "kubernetes" | "k8s" => Ok(Arc::new(kubernetes::Kubernetes::new(rest)?)),
+        "kubernetes" | "k8s" => Ok(Arc::new(kubernetes::Kubernetes::new(rest, is_tool)?)),
         #[cfg(not(feature = "kubernetes-pod"))]
         "kubernetes" | "k8s" => {
             Err(invalid("enable the feature `kubernetes-pod` of quorate-anchors"))

@@ -177,7 +177,7 @@ async fn a_token_is_refused_at_its_second_failure_and_then_sent_less_often() {
 }
 
 #[tokio::test]
-async fn a_kubeconfig_wins_if_the_build_reads_one_and_founds_no_second_group() {
+async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_replica() {
     let Some(own) = enter_pod() else { return };
     let port = free_port();
     let other = ApiServer::new(port);
@@ -192,15 +192,15 @@ async fn a_kubeconfig_wins_if_the_build_reads_one_and_founds_no_second_group() {
     });
     std::fs::write(KUBECONFIG, kubeconfig.to_string()).unwrap();
     anchor().read(Record).await.unwrap();
+    assert_eq!([own.take_requests(), other.take_requests()], [1, 0]);
+    let of_tool = || quorate_anchors::open_for_tool("kubernetes:shop/billing", "billing").unwrap();
+    of_tool().read(Record).await.unwrap();
     let requests = [own.take_requests(), other.take_requests()];
     if !cfg!(feature = "kubernetes") {
         return assert_eq!(requests, [1, 0]);
     }
     assert_eq!(requests, [0, 1]);
 
-    other.refuse("404 NotFound", 1);
-    let error = anchor().swap(Record, None, record(1).into()).await.unwrap_err();
-    assert!(error.to_string().contains("unset KUBECONFIG"), "{error}");
     std::fs::write(KUBECONFIG, "[").unwrap();
-    assert_eq!(anchor().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+    assert_eq!(of_tool().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
 }

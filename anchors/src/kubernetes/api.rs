@@ -24,8 +24,6 @@ pub(super) struct Api {
     transport: Transport,
     pub(super) namespace: String,
     pub(super) throttle: Mutex<Throttle>,
-    /// The pod's own cluster, if `KUBECONFIG` overrides it.
-    pub(super) of_pod: Option<Box<Self>>,
 }
 
 enum Transport {
@@ -47,7 +45,10 @@ fn has_kubeconfig() -> bool {
 }
 
 impl Api {
-    pub(super) async fn connect(namespace: Option<String>) -> io::Result<Self> {
+    pub(super) async fn connect(
+        namespace: Option<String>,
+        prefers_kubeconfig: bool,
+    ) -> io::Result<Self> {
         let pod = match unblocked(Pod::load).await {
             Ok(pod) => Self::new(Transport::Pod(Box::new(pod)), namespace.clone()),
             #[cfg(feature = "kubernetes")]
@@ -64,15 +65,14 @@ impl Api {
                 )));
             }
         };
-        match unblocked(|| Ok(has_kubeconfig())).await? {
+        match prefers_kubeconfig && unblocked(|| Ok(has_kubeconfig())).await? {
             false => Ok(pod),
             #[cfg(feature = "kubernetes")]
             true => {
                 let client = super::kubeconfig::connect_in_pod().await?;
-                let api = Self::new(Transport::Kubeconfig(client), namespace);
-                Ok(Self { of_pod: Some(Box::new(pod)), ..api })
+                Ok(Self::new(Transport::Kubeconfig(client), namespace))
             }
-            // An error would stop a service whose kubeconfig is meant for its own work.
+            // An error would stop a script whose kubeconfig is meant for its own work.
             #[cfg(not(feature = "kubernetes"))]
             true => {
                 tracing::warn!(
@@ -90,7 +90,7 @@ impl Api {
             #[cfg(feature = "kubernetes")]
             Transport::Kubeconfig(client) => client.default_namespace().to_owned(),
         });
-        Self { transport, namespace, throttle: Mutex::default(), of_pod: None }
+        Self { transport, namespace, throttle: Mutex::default() }
     }
 
     pub(super) fn collection(&self, slot: AnchorSlot) -> String {

@@ -32,7 +32,8 @@ async fn stored_group(connection: &Connection) -> Result<Option<StoredGroup>, Fa
         return Ok(None);
     }
     let variables = VARIABLES.into_iter().filter_map(|it| Some((it, std::env::var_os(it)?)));
-    let options = NodeOptions::from_vars("QUORATE", variables)?.anchors(quorate_anchors::open);
+    let options =
+        NodeOptions::from_vars("QUORATE", variables)?.anchors(quorate_anchors::open_for_tool);
     Ok(options.stored_group(connection.timeout()).await?)
 }
 

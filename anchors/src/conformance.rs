@@ -1,7 +1,7 @@
 //! The test that every implementation of `Anchor` has to pass against its real store.
 
 use futures::future::try_join_all;
-use quorate::anchor::{Anchor, AnchorSlot};
+use quorate::anchor::{Anchor, AnchorSlot, SwapOutcome};
 use std::io;
 
 /// How many writers race for one version.
@@ -29,7 +29,8 @@ pub async fn check(anchor: &dyn Anchor, mut delete: impl AsyncFnMut(AnchorSlot))
         object.refuses(Some(&first), "a swap of an outdated version fails").await?;
         let earlier = anchor.read(slot).await?.map(|it| it.bytes).unwrap_or_default();
         let largest = object.write(Some(&second), object.largest()).await?;
-        let last = object.write(Some(&largest), earlier).await?;
+        let told = object.write_twice(largest).await?;
+        let last = object.write(Some(&told), earlier).await?;
         object.refuses(Some(&second), "equal bytes do not bring a version back").await?;
 
         delete(slot).await;
@@ -87,6 +88,24 @@ impl Object<'_> {
         let is_written = self.anchor.swap(self.slot, old.cloned(), bytes.clone()).await?;
         self.ensure(is_written, "a swap of the present version succeeds")?;
         self.version_of(&bytes).await
+    }
+
+    /// Writes twice without a read in between, if the store tells the version of a write.
+    async fn write_twice(&self, old: String) -> io::Result<String> {
+        let mut version = old;
+        for number in [2, 3] {
+            let swap =
+                self.anchor.swap_with_version(self.slot, Some(version), self.content(number));
+            let outcome = swap.await?;
+            self.ensure(outcome != SwapOutcome::Refused, "a swap of a told version succeeds")?;
+            version = match outcome {
+                SwapOutcome::Written(Some(told)) => told,
+                _ => self.version_of(&self.content(number)).await?,
+            };
+        }
+        let found = self.version_of(&self.content(3)).await?;
+        self.ensure(found == version, "a write tells the version that a read finds")?;
+        Ok(version)
     }
 
     async fn refuses(&self, old: Option<&String>, rule: &str) -> io::Result<()> {

@@ -19,7 +19,7 @@ use crate::{invalid, lock};
 use api::{Api, METADATA, WHOLE};
 use hyper::Method;
 use object::Object;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
@@ -78,7 +78,7 @@ impl Kubernetes {
         self.api().await?.get(slot, &self.name, form).await
     }
 
-    /// The object of an earlier read, if that has found `version`.
+    /// The object of the latest read or write, if that has `version`.
     fn known(&self, slot: AnchorSlot, version: &str) -> Option<Object> {
         let latest = lock(&self.latest);
         latest.get(&slot).filter(|it| it.version() == version).cloned()
@@ -94,8 +94,8 @@ impl Kubernetes {
         Ok((version == old).then_some(object))
     }
 
-    /// Returns `false` if the stored object has changed since it was read.
-    async fn write(&self, object: Object, bytes: &[u8], query: &str) -> io::Result<bool> {
+    /// Returns the written object, or `None` if the stored one has changed since it was read.
+    async fn write(&self, object: Object, bytes: &[u8], query: &str) -> io::Result<Option<Object>> {
         let api = self.api().await?;
         let slot = object.slot;
         let collection = api.collection(slot);
@@ -106,16 +106,17 @@ impl Kubernetes {
         };
         let permit = object.renewed_permit(bytes);
         let began = Instant::now();
-        let answer = api.call(slot, method, &path, METADATA, object.with_bytes(bytes)?).await?;
+        let object = object.with_bytes(bytes)?;
+        let answer = api.call(slot, method, &path, METADATA, object.body()?).await?;
         if answer.is_success()
             && let Some(permit) = permit
         {
             lock(&api.throttle).note_renewal(began, permit);
         }
         if answer.is_conflict() || (exists && answer.is_missing()) {
-            return Ok(false);
+            return Ok(None);
         }
-        answer.into_json().map(|_| true)
+        Ok(Some(object.with_metadata_of(answer.into_json()?)))
     }
 
     /// Keeps a new service from starting if a policy, a quota or its Role forbids the Secret.
@@ -143,14 +144,30 @@ impl Anchor for Kubernetes {
     }
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        let swap = self.swap_with_version(slot, old, new);
+        Box::pin(async move { Ok(swap.await? != SwapOutcome::Refused) })
+    }
+
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
             if slot == AnchorSlot::Record && old.is_none() {
                 self.try_secret().await?;
             }
-            match self.base(slot, old).await? {
-                Some(object) => self.write(object, &new, "").await,
-                None => Ok(false),
+            let Some(object) = self.base(slot, old).await? else { return Ok(SwapOutcome::Refused) };
+            let Some(written) = self.write(object, &new, "").await? else {
+                return Ok(SwapOutcome::Refused);
+            };
+            if !written.exists() {
+                return Ok(SwapOutcome::Written(None));
             }
+            let version = written.version();
+            lock(&self.latest).insert(slot, written);
+            Ok(SwapOutcome::Written(Some(version)))
         })
     }
 

@@ -24,7 +24,7 @@ use connection::{Connection, row_of_primary};
 use errors::{convert, is_refusal};
 use parameters::{Parameters, own_name};
 use pool::Pool;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use servers::Servers;
 use std::io;
 use std::sync::Mutex;
@@ -236,8 +236,19 @@ impl Anchor for Postgres {
     }
 
     fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+        let swap = self.swap_with_version(slot, old, new);
+        Box::pin(async move { Ok(swap.await? != SwapOutcome::Refused) })
+    }
+
+    fn swap_with_version(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
-            let statement = format!("{} {DURABLY}", if old.is_some() { UPDATE } else { INSERT });
+            let write = if old.is_some() { UPDATE } else { INSERT };
+            let statement = format!("{write} {DURABLY}, version::text");
             let values: [(&(dyn ToSql + Sync), Type); 2] =
                 [(&new, Type::BYTEA), (&old, Type::TEXT)];
             let connection = self.connection(slot).await?;
@@ -258,7 +269,10 @@ impl Anchor for Postgres {
             connection.check_replicated()?;
             lock(&self.unconfirmed).retain(|it| *it != new);
             loan.give_back(connection);
-            Ok(rows.is_some_and(|it| !it.is_empty()))
+            Ok(match rows.unwrap_or_default().first() {
+                Some(row) => SwapOutcome::Written(row.try_get("version").ok()),
+                None => SwapOutcome::Refused,
+            })
         })
     }
 }

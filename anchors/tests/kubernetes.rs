@@ -6,6 +6,7 @@
 
 use quorate::anchor::Anchor;
 use quorate::anchor::AnchorSlot::{Backup, Record};
+use quorate::anchor::SwapOutcome;
 use quorate_test_kit::free_port;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -203,4 +204,15 @@ async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_rep
 
     std::fs::write(KUBECONFIG, "[").unwrap();
     assert_eq!(of_tool().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+}
+
+#[tokio::test]
+async fn a_write_tells_the_version_so_that_the_next_one_needs_no_read() {
+    let Some(server) = enter_pod() else { return };
+    let anchor = anchor();
+    let outcome = anchor.swap_with_version(Backup, None, vec![1]).await.unwrap();
+    assert_eq!(outcome, SwapOutcome::Written(Some("a/1".to_owned())));
+    server.take_requests();
+    assert!(anchor.swap(Backup, Some("a/1".to_owned()), vec![2]).await.unwrap());
+    assert_eq!(server.take_requests(), 1);
 }

@@ -77,8 +77,7 @@ impl Object {
         }
     }
 
-    /// The body of the request that stores `bytes`. The API server compares its uid and version.
-    pub(super) fn with_bytes(mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn with_bytes(mut self, bytes: &[u8]) -> io::Result<Self> {
         if self.slot == AnchorSlot::Backup {
             self.json["data"][BACKUP_KEY] = BASE64_STANDARD.encode(bytes).into();
         } else {
@@ -86,7 +85,21 @@ impl Object {
             let text = str::from_utf8(bytes).map_err(io::Error::other)?;
             self.json["metadata"]["annotations"][RECORD_KEY] = text.into();
         }
+        Ok(self)
+    }
+
+    /// The body of the request that stores this object. The API server compares its uid and version.
+    pub(super) fn body(&self) -> io::Result<Vec<u8>> {
         Ok(serde_json::to_vec(&self.json)?)
+    }
+
+    /// This object as the API server has stored it. The answer to a write has only the metadata. If
+    /// that is invalid, the result does not [exist](Self::exists).
+    pub(super) fn with_metadata_of(mut self, answer: Value) -> Self {
+        let slot = self.slot;
+        let Ok(mut answer) = Self::from_json(slot, answer) else { return Self::new(slot, "") };
+        self.json["metadata"] = answer.json["metadata"].take();
+        self
     }
 
     /// The permit that a write of `new` gives this replica. A waiting replica keeps the nonce.

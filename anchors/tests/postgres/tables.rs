@@ -182,3 +182,12 @@ async fn creates_in_a_process_of_its_own() {
     tracing_subscriber::fmt().with_ansi(false).init();
     create(&address, "record").await.unwrap();
 }
+
+#[tokio::test]
+async fn a_write_tells_its_version() {
+    use quorate::anchor::{AnchorSlot::Backup, SwapOutcome};
+    let server = quorate_test_kit::Postgres::new().await;
+    let anchor = quorate_anchors::open(&server.url(), "billing").unwrap();
+    let outcome = anchor.swap_with_version(Backup, None, vec![1]).await.unwrap();
+    assert_eq!(outcome, SwapOutcome::Written(anchor.read_version(Backup).await.unwrap()));
+}

@@ -10,7 +10,7 @@ use crate::output::Output;
 use crate::survey::{self, Answer, confirm_majority};
 use crate::{names, progress, typed};
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate::{NodeOptions, RecordInfo, StoredGroup};
+use quorate::{ClientBuilder, NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -19,6 +19,13 @@ const VARIABLES: [&str; 3] = ["QUORATE_ANCHOR", "QUORATE_GROUP_NAME", "QUORATE_P
 /// How often the search begins again, if the record has changed during it.
 const SEARCHES_MAX: usize = 3;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Words in the library's errors for a missing secret, another secret, and a secret where the
+/// member has certificates. All are of the kind `Unreachable`.
+const SECRET_REFUSALS: [&str; 3] =
+    ["connections are encrypted there", "has another secret", "does one side have a secret"];
+/// A member that has not answered after this time is asked again, with this timeout.
+const REFUSAL_TIME: Duration = Duration::from_millis(400);
 
 /// What a command needs from the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,7 +170,10 @@ pub(super) async fn search(
     };
     let builder = connection.builder()?;
     let ask = async |address: &str| {
-        let answer = survey::ask(builder.clone(), address).await?;
+        let answer = tokio::select! {
+            answer = survey::ask(builder.clone(), address) => answer?,
+            refusal = refusal_of_secret(builder.clone(), address) => return Err(refusal),
+        };
         if answer.status.group != id {
             return Err(Failure::new(Exit::Unavailable, format!("{address} is of another group")));
         }
@@ -230,6 +240,20 @@ pub(super) async fn search(
              the backup and lose that member's unsaved writes, add --take-over",
         )),
         false => Ok(Err(cause)),
+    }
+}
+
+pub(super) fn is_refused_secret(cause: &str) -> bool {
+    SECRET_REFUSALS.iter().any(|words| cause.contains(words))
+}
+
+/// Completes only if the member at `address` refuses the secret. The library repeats a refused
+/// handshake until its timeout, because the secret of a member may be about to change.
+async fn refusal_of_secret(builder: ClientBuilder, address: &str) -> Failure {
+    tokio::time::sleep(REFUSAL_TIME).await;
+    match survey::ask(builder.timeout(REFUSAL_TIME), address).await {
+        Err(error) if is_refused_secret(&error.to_string()) => error.into(),
+        _ => std::future::pending().await,
     }
 }
 

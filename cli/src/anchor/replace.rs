@@ -7,7 +7,7 @@
 //! A takeover stops the service for a permit. So each refusal that can come before it does.
 
 use super::copy::{self, BackupCopy, client_of, data_of, private_folder};
-use super::locate::{Need, search};
+use super::locate::{Need, is_refused_secret, search};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, counted};
@@ -17,11 +17,6 @@ use quorate::{AnchorContents, Backup, Client, Node, Reason, StoredGroup, Takeove
 use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-
-/// Words in the library's errors for a missing secret, another secret, and a secret where the
-/// member has certificates. All are of the kind `Unreachable`.
-const SECRET_REFUSALS: [&str; 3] =
-    ["connections are encrypted there", "has another secret", "does one side have a secret"];
 
 #[derive(Debug, clap::Args)]
 #[command(about = None, long_about = None)]
@@ -193,7 +188,7 @@ async fn refuse_if_serving(
 /// Fails if `cause` says that a member has refused this command's secret. That member runs, so the
 /// anchor must not be changed behind it.
 fn refuse_without_secret(cause: &str) -> Result<(), Failure> {
-    if !SECRET_REFUSALS.iter().any(|words| cause.contains(words)) {
+    if !is_refused_secret(cause) {
         return Ok(());
     }
     let failure = Failure::new(Exit::Refused, cause).context("nothing was changed");

@@ -174,8 +174,13 @@ impl From<Reason> for Error {
     }
 }
 
+/// Shows the text and the causes, because a `main` that returns an error prints this form.
+/// `{:#?}` shows the fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !f.alternate() {
+            return f.write_str(&with_causes(self));
+        }
         f.debug_struct("Error")
             .field("reason", &self.0.reason)
             .field("may_have_applied", &self.0.may_have_applied)

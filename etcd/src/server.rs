@@ -99,7 +99,6 @@ struct Listener {
 }
 
 /// Why a server has ended.
-#[derive(Debug)]
 #[non_exhaustive]
 pub enum ServeError {
     /// A listener without TLS is on this address, which is not loopback, and [`Server::plaintext`] was not called.
@@ -124,6 +123,13 @@ impl fmt::Display for ServeError {
             Self::Listener(error) => write!(f, "cannot read the address of a listener: {error}"),
             Self::NodeFailed(error) => write!(f, "the member has stopped: {error}"),
         }
+    }
+}
+
+/// Shows the text, because a `main` that returns an error prints this form.
+impl fmt::Debug for ServeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

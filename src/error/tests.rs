@@ -41,3 +41,19 @@ fn a_report_of_all_sources_has_the_cause_of_a_closing_once() {
     assert!(error.to_string().contains(&Reason::NoLeader.to_string()));
     assert!(std::error::Error::source(&error).is_none());
 }
+
+#[test]
+fn the_debug_form_that_main_prints_has_the_text_and_each_cause_once() {
+    let open = Error::new(Reason::AlreadyOpen { path: "data".to_owned() });
+    assert_eq!(format!("{open:?}"), "data is open in another node");
+    assert!(format!("{open:#?}").contains("AlreadyOpen"));
+
+    let work = anyhow::anyhow!("no space").context("cannot write the report");
+    assert_eq!(format!("{:?}", Error::of_work(work)), "cannot write the report: no space");
+
+    let stopped = Error::new(Reason::Closed).worded("it stops".to_owned()).because(open);
+    assert_eq!(format!("{stopped:?}"), "it stops: data is open in another node");
+
+    let permission = "fly".parse::<crate::types::Permission>().unwrap_err();
+    assert_eq!(format!("{permission:?}"), permission.to_string());
+}

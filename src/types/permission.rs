@@ -121,7 +121,7 @@ pub enum RecipeUse {
 /// let error = "read billing/".parse::<quorate::auth::Permission>().unwrap_err();
 /// assert!(error.to_string().contains("read prefix PREFIX"));
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct BadPermission(String);
 
 /// For each use of a recipe: its word in the text form, the kinds in the recipe's keys, and the access that it needs.
@@ -445,6 +445,13 @@ impl<'de> Deserialize<'de> for Permission {
 impl fmt::Display for BadPermission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// Shows the text, because a `main` that returns an error prints this form.
+impl fmt::Debug for BadPermission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

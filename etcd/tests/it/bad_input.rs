@@ -77,6 +77,7 @@ async fn plain_text_is_refused_on_an_address_that_is_not_loopback() {
         .await
         .unwrap_err();
     assert!(matches!(error, ServeError::PlaintextRefused(_)), "{error}");
+    assert_eq!(format!("{error:?}"), error.to_string(), "`main` prints a sentence");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -411,8 +411,8 @@ impl AnchorLink {
             let (version, old) = self.fetch_backup().await?;
             match old.map(|it| it.position) {
                 Some(old) if old.group > new.position.group => {
-                    let text =
-                        "the anchor has the backup of a later group: if this lasts, delete it";
+                    let text = "the anchor has the backup of a later group, which may still run: \
+                                if this lasts, check that no other environment uses this anchor";
                     Err(AnchorError::Refused(text.to_owned()))
                 }
                 Some(old) if old > new.position || (old == new.position && !is_last) => Ok(None),

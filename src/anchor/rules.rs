@@ -547,8 +547,8 @@ pub(crate) fn choose_source(
     if own.max(backup) < record.saved {
         let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
                     replica that still has its folder, or go on without those writes with \
-                    `quorate anchor accept-loss`. After a shutdown, `quorate recover` reads the \
-                    folder retired-<time>";
+                    `quorate anchor accept-loss`. After a shutdown, a replica's folder \
+                    retired-<time> may have them: see \"Data is missing\" in the manual";
         return Err(AnchorError::Refused(text.to_owned()));
     }
     Ok(match backup {

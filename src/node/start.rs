@@ -13,7 +13,7 @@ use crate::erased::Tasks;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
-use crate::logging::Awaited;
+use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
 use crate::member::bootstrap::join;
 use crate::member::bootstrap::{BootstrapState, Founders};
@@ -425,7 +425,10 @@ impl NodeBuilder {
                 name: self.name.clone(),
                 heartbeat: self.timing.heartbeat,
             };
-            let joined = join::ask(seeds, &join, &self.security, self.patience, awaited).await?;
+            // Only a replica knows its group before it joins.
+            let advice = if group.is_some() { "The replica tries again" } else { IF_NO_MAJORITY };
+            let joined =
+                join::ask(seeds, &join, &self.security, self.patience, awaited, advice).await?;
             if group.is_some_and(|group| group != joined.founding.group) {
                 return Err(Reason::GroupMismatch.into());
             }

@@ -21,7 +21,7 @@
 use crate::api::{Call, Join, Request, Response};
 use crate::codec;
 use crate::error::{Error, ErrorKind, Reason};
-use crate::logging::{Awaited, IF_NO_MAJORITY};
+use crate::logging::Awaited;
 use crate::raft::identity::{BootstrapRecord, FOUNDERS_MAX, Joined};
 use crate::wire::{Endpoint, RpcClient, Security};
 use futures::future::BoxFuture;
@@ -36,12 +36,14 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
+/// `advice` tells the operator what to do while no seed answers.
 pub(crate) fn ask<'a>(
     seeds: &'a [String],
     join: &'a Join,
     security: &'a Security,
     limit: Duration,
     awaited: &'a Awaited,
+    advice: &'a str,
 ) -> BoxFuture<'a, Result<Joined, Error>> {
     Box::pin(async move {
         let new_client = |seed: &String| {
@@ -51,7 +53,7 @@ pub(crate) fn ask<'a>(
         let started = Instant::now();
         let mut is_logged = false;
         let admission = format!("the leader of the group at {} to add this node", seeds.join(", "));
-        awaited.set(format!("{admission}: the seeds have not answered yet. {IF_NO_MAJORITY}"));
+        awaited.set(format!("{admission}: the seeds have not answered yet. {advice}"));
         loop {
             let (mut unanswered, mut unreached) = (Vec::new(), None);
             for (seed, client) in seeds.iter().zip(&mut clients) {
@@ -97,7 +99,7 @@ pub(crate) fn ask<'a>(
             }
             awaited.set(match unreached {
                 Some(error) => format!("{admission}: {error}"),
-                None => format!("{admission}: {}. {IF_NO_MAJORITY}", unanswered.join("; ")),
+                None => format!("{admission}: {}. {advice}", unanswered.join("; ")),
             });
             tokio::time::sleep(ASK_EVERY).await;
         }

@@ -153,9 +153,9 @@ impl Course {
             && self.descent(adopter, rules) == Descent::Foreign
         {
             return Some(AnchorError::Refused(format!(
-                "the anchor has the data of another group than the one at {}: delete both objects \
-                 of the anchor to keep the data of the peers, or stop all replicas and unset the \
-                 peers to keep that of the anchor. `quorate anchor show` names the objects",
+                "the anchor has the data of another group than the one at {}, and that group may \
+                 still run: choose an unused anchor to keep the data of the peers, or stop all \
+                 replicas and unset the peers to keep that of the anchor",
                 adopter.address
             )));
         }

@@ -26,6 +26,9 @@ use tokio::time::{sleep, timeout};
 pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 /// How many retired folders a replica with an anchor keeps. Each successor group adds one.
 const RETIRED_MAX: usize = 3;
+/// The advice for a folder that a replica with an anchor has set aside. It names no command,
+/// because a group that is made from the folder would run beside the anchor's group.
+const OTHER_FOLDERS: &str = "see \"Other data folders\" in the manual's page on anchors";
 
 impl Pilot {
     /// Starts the member that the folder holds, if there is one.
@@ -256,22 +259,24 @@ impl Pilot {
         let log = self.builder.log_dir.as_ref().zip(folder.file_name());
         let flag =
             log.map(|(log_dir, name)| format!(" --log-dir {}", log_dir.join(name).display()));
-        let file = self.roster.anchor.as_ref().map_or("", |_| " --backup FILE");
         let folder = folder.display();
-        format!("quorate recover {folder}{} --into NEW_DIR{file}", flag.unwrap_or_default())
+        format!("quorate recover {folder}{} --into NEW_DIR", flag.unwrap_or_default())
     }
 
     /// Names the newest retired folder, which may have the data that a new, empty group lacks.
     pub(super) async fn log_earlier_data(&self) {
         let data = self.builder.folder.clone();
-        if let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await {
-            tracing::warn!(
-                group = self.roster.name,
-                "the new group is empty, although this replica has had data. To get that back, run \
-                 `{}`, and follow the printed steps",
-                self.recover_command(&folder)
-            );
-        }
+        let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await else { return };
+        let steps = match self.roster.anchor {
+            Some(_) => format!("keep {}, and {OTHER_FOLDERS}", folder.display()),
+            None => {
+                format!("run `{}`, and follow the printed steps", self.recover_command(&folder))
+            }
+        };
+        tracing::warn!(
+            group = self.roster.name,
+            "the new group is empty, although this replica has had data. To get that back, {steps}"
+        );
     }
 
     /// Says where a foreign or restored state is now, and how an operator can use it.
@@ -289,10 +294,11 @@ impl Pilot {
                 recover,
             ),
         };
-        let into_anchor = "`quorate restore FILE --into-anchor`";
         let steps = match self.roster.anchor {
-            Some(_) if is_restored => format!("stop all replicas, and run {into_anchor}"),
-            Some(_) => format!("run `{command}`, stop all replicas, and run {into_anchor}"),
+            Some(_) if is_restored => {
+                "stop all replicas, and run `quorate restore FILE --into-anchor`".to_owned()
+            }
+            Some(_) => OTHER_FOLDERS.to_owned(),
             None => format!(
                 "run `{command}`, stop all replicas, empty their data folders, and start a replica \
                  on NEW_DIR first"

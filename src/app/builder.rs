@@ -120,6 +120,9 @@ impl AppBuilder {
     /// Stops the service at SIGTERM and SIGINT (Ctrl-C). From [`run`](Self::run) on, these signals
     /// no longer end the process by themselves. A further Ctrl-C cuts the shutdown short. In a
     /// test group this option has no effect.
+    ///
+    /// If supervised work still blocks a thread when `main` returns, tokio waits for that thread.
+    /// A further SIGINT or SIGTERM then ends the process, with the exit code 130 or 143.
     pub fn stop_on_signals(mut self) -> Self {
         self.handles_signals = true;
         self

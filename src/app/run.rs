@@ -12,7 +12,7 @@
 use super::builder::AppBuilder;
 use super::handle::{App, ServiceStops};
 use super::participant::{Participant, RELEASE_TIME};
-use super::signals::StopSignals;
+use super::signals::{StopSignals, outlast_blocked_work};
 use crate::client::Task;
 use crate::erased::Tasks;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work, causes, with_causes};
@@ -48,6 +48,7 @@ struct RunningApp {
     relay: Option<RelayClient>,
     background: Vec<Task>,
     signals: Option<StopSignals>,
+    handles_signals: bool,
     /// The destructor publishes this result, so that `shutdown` also returns after a drop.
     closed: Result<()>,
     _folder: Option<Box<dyn Send>>,
@@ -258,6 +259,7 @@ impl RunningApp {
                 relay,
                 background: Vec::new(),
                 signals,
+                handles_signals,
                 closed: Err(Reason::Closed.into()),
                 _folder: folder,
             };
@@ -376,6 +378,9 @@ impl Drop for RunningApp {
         drop(tasks);
         drop(self.take_participant());
         self.relay = None;
+        if self.handles_signals {
+            outlast_blocked_work(&self.app);
+        }
         self.app.0.outcome.send_replace(Some(self.closed.clone()));
     }
 }

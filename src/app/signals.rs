@@ -1,15 +1,28 @@
 //! Turns SIGTERM and SIGINT into a stop, and a further SIGINT into the end of the shutdown's waits.
+//!
+//! tokio never removes its signal handlers, and the drop of its runtime waits for each blocked
+//! thread. So no signal would end a process whose work still blocks after the service has ended.
+//! [`outlast_blocked_work`] lets a signal end that process, and no other: a program that goes on
+//! with its runtime may handle the signals itself.
 
 use super::handle::App;
 use crate::error::{Error, Reason, Result};
 use futures::{FutureExt, select_biased};
+use std::thread;
 use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 /// Signals within this time count as one. A wrapper such as `timeout` passes on a Ctrl-C that the
 /// terminal has already sent to this process.
 const ECHO_TIME: Duration = Duration::from_millis(100);
+
+/// The pause between two checks of work that has outlasted its service.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// A shell reports a process that a signal has ended with this number plus that of the signal.
+const EXIT_BY_SIGNAL: i32 = 128;
 
 pub(super) struct StopSignals {
     terminate: Signal,
@@ -26,17 +39,94 @@ impl StopSignals {
         })
     }
 
+    async fn next(&mut self) -> SignalKind {
+        select_biased! {
+            _ = self.terminate.recv().fuse() => SignalKind::terminate(),
+            _ = self.interrupt.recv().fuse() => SignalKind::interrupt(),
+        }
+    }
+
     /// Stops the service at the first signal, and returns at a further SIGINT.
     pub(super) async fn until_repeated(mut self, app: App) -> Error {
-        select_biased! {
-            _ = self.terminate.recv().fuse() => {}
-            _ = self.interrupt.recv().fuse() => {}
-        }
+        self.next().await;
         app.stop();
-        _ = timeout(ECHO_TIME, async { while self.interrupt.recv().await.is_some() {} }).await;
+        select_biased! {
+            () = async { while self.interrupt.recv().await.is_some() {} }.fuse() => {}
+            () = wait_for_echoes(&app).fuse() => {}
+        }
         self.interrupt.recv().await;
         let text = "a second Ctrl-C has cut the shutdown short, which counts as a crash";
         let error = Error::new(Reason::Closed).worded(text.to_owned());
         app.0.failure.get_or_init(|| error).clone()
     }
+}
+
+/// Prefers the member's timer, because the application's timers stand still if work blocks the
+/// only worker thread. The member's timer ends early if the member has shut down.
+async fn wait_for_echoes(app: &App) {
+    let own_timer = sleep(ECHO_TIME);
+    app.client().sleep(ECHO_TIME).await;
+    if app.client().ended().is_some() {
+        own_timer.await;
+    }
+}
+
+/// If work still runs after the end of its service, starts a thread that lasts as long as the work.
+pub(super) fn outlast_blocked_work(app: &App) {
+    if running_work(app).is_empty() {
+        return;
+    }
+    let app = app.clone();
+    let watch = move || {
+        let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
+        runtime.block_on(async {
+            select_biased! {
+                () = until_work_ends(&app).fuse() => {}
+                () = exit_at_signal(&app).fuse() => {}
+            }
+        });
+    };
+    // If the system refuses the thread, only SIGKILL ends the process.
+    _ = thread::Builder::new().name("quorate-signals".to_owned()).spawn(watch);
+}
+
+fn running_work(app: &App) -> Vec<String> {
+    app.0.work.added_within(Duration::MAX)
+}
+
+async fn until_work_ends(app: &App) {
+    while !running_work(app).is_empty() {
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Ends the process at the first signal after the drop of the application's runtime has begun.
+async fn exit_at_signal(app: &App) {
+    while !is_shut_down(&app.0.runtime) {
+        sleep(CHECK_EVERY).await;
+    }
+    // The runtime needs a moment to drop work that does not block.
+    sleep(CHECK_EVERY).await;
+    let Ok(mut signals) = StopSignals::listen() else { return };
+    let work = running_work(app).join(", ");
+    if work.is_empty() {
+        return;
+    }
+    // The work may be blocked in the log subscriber, and hold its lock.
+    let warn = move || {
+        tracing::warn!(
+            work,
+            "the process cannot end, because work blocks a thread: Ctrl-C ends it"
+        );
+    };
+    _ = thread::Builder::new().name("quorate-warn".to_owned()).spawn(warn);
+    let signal = signals.next().await;
+    if !running_work(app).is_empty() {
+        std::process::exit(EXIT_BY_SIGNAL + signal.as_raw_value());
+    }
+}
+
+/// A runtime cancels each new blocking task from the beginning of its drop on.
+fn is_shut_down(runtime: &Handle) -> bool {
+    runtime.spawn_blocking(|| ()).now_or_never().is_some_and(|ended| ended.is_err())
 }

@@ -27,6 +27,7 @@ mod roles;
 mod saves;
 mod service;
 mod shards;
+mod signals;
 mod slow_store;
 mod stored_values;
 mod supervised;

@@ -4,9 +4,9 @@
 
 use super::state::state_machine::{Raft, SnapshotOf};
 use super::{LogId, Payload, Peer, Types, Vote};
-use crate::logging::{Library::Openraft, ScopedFuture, quietly};
-use futures::stream::BoxStream;
-use futures::{FutureExt, TryFutureExt};
+use crate::logging::{Library::Openraft, ScopedFuture, quiet, quietly};
+use futures::stream::{BoxStream, poll_fn};
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use openraft::entry::RaftPayload;
 use openraft::errors::{
     ClientWriteError, Fatal, Infallible, InitializeError, LinearizableReadError, RaftError,
@@ -55,7 +55,11 @@ pub(super) fn client_write_many(
     raft: &Raft,
     payloads: Vec<Payload>,
 ) -> PlainCall<'_, BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>> {
-    quietly(Openraft, raft.client_write_many(payloads, WriteOption::default()))
+    // The stream of the answers logs an error if openraft stops before it has answered.
+    let silenced = |mut answers: BoxStream<'static, _>| {
+        poll_fn(move |cx| quiet(Openraft, || answers.poll_next_unpin(cx))).boxed()
+    };
+    quietly(Openraft, raft.client_write_many(payloads, WriteOption::default()).map_ok(silenced))
 }
 
 pub(crate) fn append_membership_if(

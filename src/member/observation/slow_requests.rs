@@ -21,6 +21,8 @@ pub(crate) struct SlowRequests {
     /// A request is slow if it takes at least this long.
     pub(crate) from: Duration,
     period: Mutex<Period>,
+    /// When [`Self::is_excused`] has last begun to excuse requests.
+    excused_since: Mutex<Option<Instant>>,
     /// At most `LOGGED_MAX` warnings that wait for the monitor task.
     queued: Mutex<Vec<QueuedWarning>>,
 }
@@ -43,7 +45,20 @@ struct Period {
 
 impl SlowRequests {
     pub(crate) fn new(from: Duration) -> Self {
-        Self { from, period: Mutex::default(), queued: Mutex::default() }
+        Self {
+            from,
+            period: Mutex::default(),
+            excused_since: Mutex::default(),
+            queued: Mutex::default(),
+        }
+    }
+
+    /// Call this for a slow request that has waited for a change of the leader, which is logged
+    /// itself. One change in each `PERIOD` excuses requests, if it takes at most `election`.
+    pub(crate) fn is_excused(&self, took: Duration, election: Duration) -> bool {
+        let mut since = self.excused_since.lock().ignore_poison();
+        since.take_if(|since| since.elapsed() >= PERIOD);
+        took <= election && since.get_or_insert_with(Instant::now).elapsed() <= election
     }
 
     /// Leaves `warn` to the next call of [`Self::log_queued`].
@@ -84,5 +99,17 @@ mod tests {
         assert_eq!((0..100_000).filter_map(|_| slow.may_log()).collect::<Vec<_>>(), [0; 5]);
         tokio::time::advance(PERIOD).await;
         assert_eq!([slow.may_log(), slow.may_log()], [Some(99_995), Some(0)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_one_quick_change_of_the_leader_in_a_minute_excuses_slow_requests() {
+        let slow = SlowRequests::new(Duration::ZERO);
+        let election = Duration::from_secs(2);
+        assert!(!slow.is_excused(election * 2, election));
+        assert!(slow.is_excused(election, election));
+        tokio::time::advance(election * 2).await;
+        assert!(!slow.is_excused(election, election));
+        tokio::time::advance(PERIOD).await;
+        assert!(slow.is_excused(election, election));
     }
 }

@@ -65,6 +65,13 @@ fn log_if_slow(
         return;
     }
     context.state.meters.count(Count::SlowRequests, count as u64);
+    let lacked_leader = context.known_leader().is_none()
+        || context.leader.was_unreachable(context.leader.current().term)
+        || context.leader.changed_at().elapsed() <= took;
+    let election = context.timing.patience();
+    if lacked_leader && context.observation.slow_requests.is_excused(took, election) {
+        return;
+    }
     let Some(skipped) = context.observation.slow_requests.may_log() else { return };
     let Phases { wait, forward, sync, commit, quorum, apply, read } = phases();
     let node = context.identity.node;

@@ -281,7 +281,7 @@ impl PeerServer {
         let begun =
             state.begin_repair_source(from, transfer).await.map_err(|fault| state.fail(fault))?;
         let at = begun.ok_or_else(|| malformed("repair: this member has applied nothing"))?;
-        tracing::info!(to = from, ?at, "sending the state for a repair");
+        tracing::info!(to = from, index = at.index, "sending the state for a repair");
         Ok(at.to_bytes())
     }
 

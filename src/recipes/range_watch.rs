@@ -232,7 +232,7 @@ pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
         Reason::WrongType { detail }.into()
     });
     match error.kind() {
-        ErrorKind::Closed => tracing::info!("a local copy ends with its client"),
+        ErrorKind::Closed => tracing::debug!("a local copy ends with its client"),
         _ => tracing::warn!(%error, "a local copy does not change any more"),
     }
     error

@@ -85,6 +85,10 @@ impl<S: tracing::Subscriber> Layer<S> for WarningLog {
     }
 
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        // The subscriber of another test can raise the level of the whole process.
+        if *event.metadata().level() > tracing::Level::WARN {
+            return;
+        }
         let mut line = String::new();
         event.record(&mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
             line += &format!("{value:?} ");

@@ -20,6 +20,7 @@ mod jobs;
 mod kit;
 mod late_settings;
 mod leases;
+mod log;
 mod numbers;
 mod permissions;
 mod queue;

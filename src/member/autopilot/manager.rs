@@ -57,7 +57,10 @@ pub(crate) fn manage_members(
                 Ok(()) => {
                     note_step(&roster, &situation, &step);
                     let decision = format!("the leader {why}");
-                    tracing::info!(node, "{decision}");
+                    match situation.has_fault(&step) {
+                        true => tracing::info!(node, "{decision}"),
+                        false => tracing::debug!(node, "{decision}"),
+                    }
                     context.state.meters.count(Count::Decisions, 1);
                     context.observation.events.push(GroupEvent::Decided { decision });
                     failing.ends();
@@ -106,7 +109,7 @@ async fn take(local: &LocalMember, metrics: &RaftMetrics<Types>, step: Step) -> 
         Step::Remove(id) => {
             changes::propose(local, ChangeMembers::RemoveNodes([id].into()), &members).await
         }
-        Step::HandOver(id) => hand_over::move_leader(local, id.into()).await.map(drop),
+        Step::HandOver(id) => hand_over::hand_to(local, id.into()).await.map(drop),
     }
 }
 

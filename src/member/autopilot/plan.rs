@@ -232,6 +232,18 @@ impl Situation {
         Step::SetVoters(kept.chain(added).map(|seat| seat.id).collect())
     }
 
+    /// Whether a fault may be the reason for `step`, rather than a start or a stop.
+    pub(super) fn has_fault(&self, step: &Step) -> bool {
+        let is_silent = |seat: &Seat| self.is_silent(seat, SILENT_HEARTBEATS);
+        match step {
+            Step::Remove(id) => self.seats.iter().any(|seat| seat.id == *id && is_silent(seat)),
+            Step::HandOver(_) => self.lacks_store,
+            Step::SetVoters(_) => {
+                self.voters().any(|seat| is_silent(seat) || self.has_crashed(seat))
+            }
+        }
+    }
+
     /// The next change, and a sentence that gives its reason.
     pub(super) fn next_step(&self) -> Option<(Step, String)> {
         self.remove_learner()
@@ -301,7 +313,7 @@ impl Situation {
             return Some((self.set_voters(Some(new), |seat| seat.id == old.id), why));
         }
         let staying = self.voters().filter(|seat| !seat.is_leaving()).count();
-        let why = format!("promotes member {}: {staying} of {wanted} wanted voters stay", new.id);
+        let why = format!("promotes member {}: the group has {staying} of {wanted} voters", new.id);
         (staying < wanted).then(|| (self.set_voters(Some(new), |_| false), why))
     }
 

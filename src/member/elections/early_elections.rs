@@ -72,7 +72,7 @@ pub(crate) fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFu
                 tracing::info!(
                     node,
                     member,
-                    "the leader is unreachable: this node starts an election"
+                    "the leader of the group does not answer, so the members choose another"
                 );
             }
         }

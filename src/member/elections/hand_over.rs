@@ -94,11 +94,18 @@ pub(crate) fn before_shutdown<'a>(
     })
 }
 
+/// Serves an operator's request for [`hand_to`].
+pub(crate) async fn move_leader(local: &LocalMember, to: NodeId) -> Result<Response, Error> {
+    let moved = hand_to(local, to).await?;
+    let node = local.identity.node;
+    if to.get() != node {
+        tracing::info!(node, successor = to.get(), "the leadership is handed over on request");
+    }
+    Ok(moved)
+}
+
 /// Hands the leadership to the member `to`, and waits until that member leads. Call this only on the leader.
-pub(crate) fn move_leader(
-    local: &LocalMember,
-    to: NodeId,
-) -> BoxFuture<'_, Result<Response, Error>> {
+pub(crate) fn hand_to(local: &LocalMember, to: NodeId) -> BoxFuture<'_, Result<Response, Error>> {
     Box::pin(async move {
         let (own, asked, successor) = (local.identity.node, Instant::now(), to.get());
         if local.read_index.confirm().await?.node != own {
@@ -130,7 +137,7 @@ pub(crate) fn move_leader(
             return Err(Reason::LeaderChanged.into());
         }
         let mut leadership = local.leader.changes();
-        tracing::info!(node = own, successor, "handing the leadership over on request");
+        tracing::debug!(node = own, successor, "handing the leadership over");
         if !begin(local, successor).await {
             return Err(local.stopped());
         }

@@ -314,7 +314,7 @@ impl StateRepair {
                         tracing::info!(
                             node = requester.identity.node,
                             from = node,
-                            ?at,
+                            index = at.index,
                             "the state was replaced"
                         );
                         return Ok(());

@@ -223,7 +223,11 @@ async fn add_learner(
     let own = own_entry(local, settled.membership()).map(|own| (local.identity.node, own));
     let change = ChangeMembers::SetNodes(own.into_iter().chain([(node, peer)]).gather());
     propose(local, change, settled).await?;
-    tracing::info!(node, address = join.address, "a member has joined, as a learner");
+    let address = &join.address;
+    match local.roster {
+        Some(_) => tracing::info!(node, address, "a replica has joined the group"),
+        None => tracing::info!(node, address, "a member has joined, as a learner"),
+    }
     Ok(node)
 }
 
@@ -244,6 +248,7 @@ pub(crate) fn change(
         // member was removed.
         let was_assigned =
             |node: u64| (1..=founders).contains(&node) || (id_after(0)..next).contains(&node);
+        let asked = describe(&change);
         let change = match plan(settled.membership(), change, was_assigned)? {
             Plan::Done => return Ok(Response::ChangeMembers),
             Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
@@ -261,10 +266,18 @@ pub(crate) fn change(
                 ChangeMembers::ReplaceAllVoters(voters)
             }
         };
-        tracing::info!(?change, "changing the members");
+        tracing::info!("the leader {asked}, on request");
         propose(local, change, &settled).await?;
         Ok(Response::ChangeMembers)
     })
+}
+
+fn describe(change: &MembershipChange) -> String {
+    match change {
+        MembershipChange::Promote(node) => format!("promotes member {node}"),
+        MembershipChange::Remove(node) => format!("removes member {node}"),
+        MembershipChange::Replace { old, .. } => format!("replaces member {old}"),
+    }
 }
 
 /// Replaces the voters of `members`, and keeps former voters as learners. Call this only on the leader, and only with

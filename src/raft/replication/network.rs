@@ -443,7 +443,7 @@ impl PeerConnection {
                 }
                 return Err(error);
             }
-            tracing::info!(to = self.target, ?at, "sending a snapshot");
+            tracing::debug!(to = self.target, ?at, "sending a snapshot");
             let mut reader = SnapshotReader::new(*view);
             let (mut offset, mut progress) = (0u64, self.state().transfer(&reader)?);
             let own = self.network.identity.node;

@@ -28,7 +28,7 @@ use crate::node::autopilot::course::start_error;
 use crate::node::autopilot::route::CallRoute;
 use crate::raft::identity::{random_u64, random_u128, wall_clock};
 use crate::raft::run_blocking;
-use crate::types::GroupEvent;
+use crate::types::{Alarm, GroupEvent};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
@@ -61,6 +61,7 @@ impl Pilot {
                 self.announce(&record);
                 if had_others && ground != ClaimGround::Closed {
                     self.roster.own().lost_replica = Some(Instant::now());
+                    tracing::warn!(group = self.roster.name, "{}", Alarm::ReplicaLost);
                 }
                 self.found(Founding { group: new.into(), state, reserved: None }).await?;
                 // A round with the silent members would delay the renewals of this process's

@@ -22,11 +22,7 @@ impl Pilot {
             self.roster.set_leaving(true);
             let limit = self.roster.options.leave_within;
             let node = context.identity.node;
-            tracing::info!(
-                node,
-                ?limit,
-                "the replica leaves its group, when another one has its data and its vote"
-            );
+            tracing::info!(node, ?limit, "the replica hands its data over, and leaves its group");
             let began = Instant::now();
             if timeout(limit, self.wait_for_removal(&context)).await == Ok(true)
                 || !has_vote(&context)

@@ -2,6 +2,7 @@
 
 use crate::anchor::serve;
 use crate::kit::{SECOND, begin};
+use futures::future::join_all;
 use quorate::anchor::AnchorSlot;
 use quorate::recipes::Leadership;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
@@ -133,6 +134,24 @@ async fn two_replicas_warn_only_of_the_loss_of_their_leader() {
 #[tokio::test]
 async fn three_replicas_warn_only_of_the_loss_of_their_leader() {
     only_the_loss_of_the_leader_warns(3).await;
+}
+
+#[tokio::test]
+async fn replicas_that_stop_at_the_same_time_do_not_warn() {
+    let (log, _guard) = Log::capture();
+    // The leader does not always end before the others have heard of their removal.
+    for replicas in [2, 2, 3, 3] {
+        let builder = Group::builder(replicas).anchor(MemoryAnchor::default());
+        let group = builder.start_service(serve).await.unwrap();
+        group.run_for(SECOND * 5).await;
+        log.take();
+        for index in (0..replicas).rev() {
+            let app = group.app(index).await;
+            group.on(index, async |_| app.stop()).await;
+        }
+        join_all((0..replicas).rev().map(|index| group.shutdown(index))).await;
+        assert_eq!(log.take_warnings(replicas), [""; 0]);
+    }
 }
 
 #[tokio::test]

@@ -103,7 +103,15 @@ impl Pilot {
                 Parting::Released => return true,
                 Parting::NeverReleased => return false,
                 Parting::Close => return self.leave_through_anchor(context).await,
-                Parting::AwaitLeader => _ = timeout(timing.heartbeat, leadership.changed()).await,
+                Parting::AwaitLeader => {
+                    // The leader may have removed this member, closed the record and ended.
+                    if let Some(anchor) = &self.roster.anchor
+                        && context.known_leader().is_some()
+                    {
+                        anchor.prompted.notify_one();
+                    }
+                    _ = timeout(timing.heartbeat, leadership.changed()).await;
+                }
                 Parting::AwaitRemoval => sleep(timing.heartbeat / URGENT_ROUNDS).await,
             }
         }

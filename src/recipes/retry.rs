@@ -2,7 +2,7 @@
 
 use crate::backoff::Backoff;
 use crate::client::{Client, Session};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 
 /// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
 pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
@@ -24,9 +24,11 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
 }
 
 /// Logs why a request is repeated. The client logs a lost session itself, and a compaction is no
-/// failure.
+/// failure. A successor group does not know the client, which then registers again by itself.
 pub(super) fn report_retry(client: &Client, error: &Error) {
-    if !matches!(error.kind(), ErrorKind::Compacted | ErrorKind::LeaseExpired) {
+    let is_expected = matches!(error.kind(), ErrorKind::Compacted | ErrorKind::LeaseExpired)
+        || *error.reason() == Reason::ClientForgotten;
+    if !is_expected {
         client.warn("a request of a recipe has failed, and is repeated", error);
     }
 }

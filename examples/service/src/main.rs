@@ -66,8 +66,9 @@ async fn run() -> Result<()> {
     let running = builder.run(async |app| {
         let probed = Arc::new(Probed::new(app.clone()));
         tasks.spawn(http::serve(listener, recorder, Arc::clone(&probed)));
-        logger.spawn(log_events(app.clone()));
+        // Replicas change their group with each rollout, and log what needs an operator themselves.
         if is_fixed {
+            logger.spawn(log_events(app.clone()));
             tasks.spawn(learner::advise(app.clone(), options.heartbeat, probed.advice.clone()));
         }
         let settings = counter::settings(&app, step_max).await?;

@@ -2,6 +2,7 @@
 
 use crate::anchor::serve;
 use crate::kit::SECOND;
+use futures::FutureExt;
 use quorate::AppBuilder;
 use quorate::anchor::AnchorSlot::Backup;
 use quorate::recipes::Schedule;
@@ -15,7 +16,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 async fn start(anchor: &MemoryAnchor, processes: usize, period: Duration, retries: u32) -> Group {
     let service = async move |_, builder: AppBuilder| {
         let app = builder.start().await?;
-        let work = async |(), _| anyhow::Ok(sleep(SECOND).await);
+        let work = async |(), _| sleep(SECOND).map(anyhow::Ok).await;
         let schedule = Schedule::every(period)?;
         app.spawn_job_with("sweep", schedule, move |job| job.retry_interrupted(retries), (), work);
         app.stopping().await;

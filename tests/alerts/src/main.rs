@@ -54,6 +54,7 @@ async fn relay((): (), lead: Arc<Leadership>) -> io::Result<()> {
             std::process::exit(70);
         }
         while has_fault("freeze") {
+            #[allow(clippy::disallowed_methods, reason = "this is the fault")]
             std::thread::sleep(STEP);
         }
     }

@@ -87,6 +87,10 @@ impl Participant {
         !matches!(self, Self::Replica(replica) if !replica.has_joined() && !replica.relies_on_anchor())
     }
 
+    pub(super) fn follows_crash(&self) -> bool {
+        matches!(self, Self::Replica(replica) if replica.follows_crash())
+    }
+
     /// The address under which the group lists this process, whenever it is a member.
     pub(super) fn member_address(&self) -> Option<String> {
         if let Self::Replica(replica) = self {

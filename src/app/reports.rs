@@ -23,6 +23,8 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// The group confirms configurations a moment after it has opened the session. So work counts as
 /// waiting for one only after this many samples.
 const SAMPLES_BEFORE_WAITING: u32 = 10;
+/// After a crash, work that has not lasted counts as failing for this many samples with a session.
+const SAMPLES_AFTER_CRASH: u32 = 60;
 
 /// Warns once that a command does not show this process.
 pub(super) struct ReportWarning {
@@ -95,10 +97,12 @@ impl App {
 
     async fn sample_work(&self) {
         let mut waiting_samples = 0;
+        let follows_crash = self.look(Participant::follows_crash) == Some(true);
+        let mut samples_after_crash = if follows_crash { SAMPLES_AFTER_CRASH } else { 0 };
         loop {
             self.until_work_exists().await;
-            sleep(SAMPLE_EVERY).await;
             let has_session = self.live_session().is_some();
+            samples_after_crash = samples_after_crash.saturating_sub(has_session.into());
             let table = self.0.configs.table.borrow();
             let blocking = table.blocking.values().next().cloned();
             let unconfirmed = table.unconfirmed.first().cloned();
@@ -119,8 +123,10 @@ impl App {
                 now_ms: since_1970.unwrap_or_default().as_millis() as u64,
                 has_session,
                 gives_up_when_frozen: self.0.settings.gives_up_when_frozen,
+                follows_crash: samples_after_crash > 0,
                 obstacle,
             });
+            sleep(SAMPLE_EVERY).await;
         }
     }
 

@@ -18,6 +18,8 @@ use tokio::time::Instant;
 /// While failures go on, the report is updated after this time, or when their number has doubled.
 const FAILURES_REPORTED_EVERY: Duration = Duration::from_secs(300);
 const FAILING_SHARDS_MAX: usize = 10;
+const AFTER_CRASH: &str =
+    "the process has started after a crash, and the work has not lasted since";
 
 const DECLARED: Metric = Metric {
     name: "quorate_work_declared",
@@ -52,6 +54,8 @@ pub(super) struct WorkConditions {
     pub(super) now_ms: u64,
     pub(super) has_session: bool,
     pub(super) gives_up_when_frozen: bool,
+    /// Whether the process has lately started after a crash, which its work may have caused.
+    pub(super) follows_crash: bool,
     /// `Blocked` or `Waiting`, with the reason.
     pub(super) obstacle: Option<(WorkState, String)>,
 }
@@ -63,6 +67,8 @@ struct LocalWork {
     task: Option<Weak<WatchedTask>>,
     /// For a job, an attempt is one call of the recipe, and not one run.
     attempts: Attempts,
+    /// Whether any attempt has been proven.
+    has_lasted: bool,
     /// The shards whose latest attempts have failed.
     shards: BTreeMap<u32, Attempts>,
     /// Set during a run of a job.
@@ -113,6 +119,7 @@ impl WorkStates {
             kind,
             task: None,
             attempts: Attempts::default(),
+            has_lasted: false,
             shards: BTreeMap::new(),
             overdue_at: None,
             sample: None,
@@ -169,6 +176,7 @@ impl LocalWork {
     fn take_sample(&mut self, conditions: &WorkConditions) -> bool {
         let now = conditions.now;
         self.attempts.advance(now);
+        self.has_lasted |= self.attempts.is_proven(now);
         self.shards.retain(|_, attempts| {
             attempts.advance(now);
             attempts.failures > 0 && attempts.idle_for(now) < RESTART_TIME
@@ -200,7 +208,7 @@ impl LocalWork {
         }
     }
 
-    /// Also returns why the work is blocked or waits.
+    /// Also returns the reason for the state, unless that is the last error.
     fn state(&self, conditions: &WorkConditions) -> (WorkState, Option<String>) {
         let task = self.task.as_ref().and_then(Weak::upgrade);
         if task.is_some_and(|task| task.is_frozen()) {
@@ -210,9 +218,13 @@ impl LocalWork {
             return (WorkState::Overdue, None);
         }
         let is_running = self.attempts.is_running() && self.kind != WorkKind::Job;
+        // A job records the runs that a crash has interrupted.
+        let may_crash_again =
+            conditions.follows_crash && !self.has_lasted && self.kind != WorkKind::Job;
         match &conditions.obstacle {
             Some((state, reason)) if !is_running => (*state, Some(shortened(reason.clone()))),
             _ if self.attempts.is_failing() => (WorkState::Failing, None),
+            _ if may_crash_again => (WorkState::Failing, Some(AFTER_CRASH.to_owned())),
             _ if is_running => (WorkState::Running, None),
             _ => (WorkState::Standby, None),
         }
@@ -234,8 +246,8 @@ impl LocalWork {
     }
 
     fn set_gauges(&mut self, report: &WorkReport, conditions: &WorkConditions) {
-        // A process in a crash loop must not count as running. A campaign has no failures that
-        // this process could see, and its leaderships may be short on purpose.
+        // Work counts only when its attempt has lasted, so that a crash loop does not count.
+        // `App::campaign` is exempt, because the application may lead briefly on purpose.
         let is_campaign = self.task.is_none();
         let has_lasted = self.attempts.is_proven(conditions.now) || is_campaign;
         let does_work = match report.state {

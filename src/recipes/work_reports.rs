@@ -69,7 +69,8 @@ pub enum WorkState {
     Waiting,
     /// It refuses a stored configuration, and therefore does no work.
     Blocked,
-    /// At least two attempts in a row have failed, and no later one has lasted.
+    /// At least two attempts in a row have failed, or the process has started after a crash. No
+    /// later attempt has lasted.
     Failing,
     /// A deadlock or a blocking call holds the thread of the work.
     Frozen,

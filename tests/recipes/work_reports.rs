@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use quorate::recipes::work_reports::{WorkReport, WorkState};
 use quorate::recipes::{Leadership, Schedule};
-use quorate::testing::Group;
+use quorate::testing::{Group, MemoryAnchor};
 use quorate::{App, AppBuilder, KeyRange};
 use std::future::pending;
 use std::io;
@@ -238,4 +238,27 @@ async fn a_campaign_is_reported_also_on_a_new_session() {
     group.lose_sessions(0).await;
     group.run_for(15 * SECOND).await;
     assert_eq!((count(&group, WorkState::Running).await, reports(&group).await.len()), (1, 1));
+}
+
+#[tokio::test]
+async fn work_counts_as_failing_after_a_crash_until_it_has_lasted() {
+    let service = async |_, builder: AppBuilder| {
+        let app = builder.start().await?;
+        app.spawn_leader("relay", (), lead_until_stop);
+        app.stopping().await;
+        app.shutdown().await
+    };
+    let group = Group::builder(1).anchor(MemoryAnchor::default());
+    let group = group.start_service(service).await.unwrap();
+    group.run_for(3 * SECOND).await;
+    assert_eq!(count(&group, WorkState::Running).await, 1);
+    group.restart(0).await.unwrap();
+    let app = group.app(0).await;
+    group.run_until(|| app.leadership("relay").is_some()).await;
+    group.run_for(SECOND / 2).await;
+    let report = &reports(&group).await[0];
+    assert_eq!(report.state, WorkState::Failing);
+    assert!(report.detail.as_ref().unwrap().contains("after a crash"));
+    group.run_for(7 * SECOND).await;
+    assert_eq!(count(&group, WorkState::Running).await, 1);
 }

@@ -186,7 +186,7 @@ fn print_tables(view: &WorkView, has_processes: bool, out: Output) -> Result<(),
                 report.process.clone(),
                 report.kind.name().to_owned(),
                 Standing::of(report).word().to_owned(),
-                age(report.since_ms),
+                or_dash(report.failing_shards.is_empty().then(|| age(report.since_ms))),
                 or_dash(verdict::detail_of(report)),
             ]);
         }

@@ -208,7 +208,9 @@ pub(super) fn detail_of(report: &WorkReport) -> Option<String> {
             let failures = failures_text(report.failures, error);
             return Some(format!("{noun} {}: {failures}", shards.join(", ")));
         }
-        _ if report.failures > 0 => return Some(failures_text(report.failures, error)),
+        _ if report.failures > 0 || report.state == WorkState::Failing => {
+            return Some(failures_text(report.failures, error));
+        }
         _ => return Some(format!("an earlier attempt has failed: {}", error?)),
     };
     Some(text.to_owned())
@@ -218,6 +220,7 @@ pub(super) fn detail_of(report: &WorkReport) -> Option<String> {
 fn failures_text(failures: u32, error: Option<&str>) -> String {
     let error = error.unwrap_or("unknown");
     match failures {
+        0 => error.to_owned(),
         1 => format!("the last attempt has failed: {error}"),
         _ => {
             format!("at least {} in a row, the last: {error}", counted(failures.into(), "failure"))

@@ -428,6 +428,11 @@ impl Replica {
         self.0.shared.rollout.has_been_ready()
     }
 
+    /// Whether the previous process on the folder has not shut down. It takes an anchor to know.
+    pub(crate) fn follows_crash(&self) -> bool {
+        self.0.shared.roster.own().found_crash.is_some()
+    }
+
     /// Whether the anchor's backup has the saved data of any group that this replica can join.
     pub(crate) fn relies_on_anchor(&self) -> bool {
         self.0.shared.roster.anchor.as_ref().is_some_and(|it| !it.is_adopting)

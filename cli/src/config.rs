@@ -86,7 +86,8 @@ struct Set {
     /// Store it only if the last write of the key was at this revision; 0 if it must not exist
     #[arg(long, value_name = "REVISION", value_parser = typed::number)]
     if_revision: Option<u64>,
-    /// Also store it if the anchor is empty, so that a new service starts with this value
+    /// Also store it if the anchor is empty, so that a new service starts with this value. Set
+    /// QUORATE_PERMIT as for the replicas: 30s by default
     #[arg(long)]
     create: bool,
     #[command(flatten)]

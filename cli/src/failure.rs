@@ -95,7 +95,8 @@ impl From<io::Error> for Failure {
 }
 
 /// Words in the library's messages, which name Rust methods and not flags, and the hint for each.
-const HINTS: [(&str, &str); 5] = [
+const HINTS: [(&str, &str); 6] = [
+    ("or the group's secret", "the variable for the secret is QUORATE_SECRET"),
     ("feature `kubernetes`", "install this program with --features kubernetes"),
     ("CertificateRequired", "give this client a certificate with --cert and --key"),
     ("plaintext()", "the flag for plaintext() is --plaintext"),

@@ -185,6 +185,8 @@ async fn permit_wait(
         Ok(survey) if survey.leader().is_none() && !survey.has_only_joiner() => {
             recorded_wait(connection, Some(survey.newest.group)).await
         }
+        // With a wrong or malformed secret, the command has learnt nothing about the majority.
+        Err(failure) if failure.to_string().to_lowercase().contains("secret") => None,
         Err(failure) if failure.is(Exit::Unavailable) => recorded_wait(connection, None).await,
         _ => None,
     }

@@ -2,8 +2,8 @@
 //!
 //! tokio never removes its signal handlers, and the drop of its runtime waits for each blocked
 //! thread. So no signal would end a process whose work still blocks after the service has ended.
-//! [`outlast_blocked_work`] lets a signal end that process, and no other: a program that goes on
-//! with its runtime may handle the signals itself.
+//! [`outlast_blocked_work`] lets a signal end the process only in that case, because a program
+//! that keeps its runtime may handle the signals itself.
 
 use super::handle::App;
 use crate::error::{Error, Reason, Result};
@@ -112,7 +112,8 @@ async fn exit_at_signal(app: &App) {
     if work.is_empty() {
         return;
     }
-    // The work may be blocked in the log subscriber, and hold its lock.
+    // Warn from another thread. The blocked work may hold the lock of the log subscriber, and this
+    // thread still has to receive the signal.
     let warn = move || {
         tracing::warn!(
             work,

@@ -135,8 +135,8 @@ impl Api {
             .body(body)
             .map_err(io::Error::other)?;
         let mut answer = self.send(request.clone()).await?;
-        // The API server also answers so if it has failed to look the token up. That must not end
-        // a starting replica.
+        // The API server also answers 401 if its own lookup of a valid token fails. So try once
+        // more, because a 401 ends a starting replica.
         if answer.status == StatusCode::UNAUTHORIZED {
             sleep(LOOKUP_PAUSE).await;
             answer = self.send(request).await?;

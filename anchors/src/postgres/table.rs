@@ -6,11 +6,11 @@
 //! | the first case that holds | the table |
 //! |---|---|
 //! | the usual table has the group, as with version 0.1.3 | that one |
-//! | the address names a schema without a table, and the search path shows the group | none |
-//! | it names a missing schema or `quorate`, and another readable table has the group | none |
+//! | the address names a schema without a table, and the search path shows the group | an error |
+//! | it names a missing schema or `quorate`, and another readable table has the group | an error |
 //! | the address names a schema or a search path, or the usual table is empty | the usual one |
 //! | there is no usual table, and exactly one other has the group, and the user owns it | that one |
-//! | any other readable table has the group | none: the address has to name the schema |
+//! | any other readable table has the group | an error: the address has to name the schema |
 //! | otherwise | the usual one, or an empty one that the user owns, or a new one |
 //!
 //! An empty table in the address's schema is always used. An operator makes one to keep two

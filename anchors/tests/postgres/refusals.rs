@@ -1,4 +1,5 @@
-//! A database that is full gets few attempts, and keeps room for the application and the leader.
+//! If the database has few free connections, replicas retry rarely, and leave connections for the
+//! application and the leader.
 
 use crate::create;
 use quorate::anchor::Anchor;

@@ -90,7 +90,7 @@ pub(super) fn no_backup(group: &StoredGroup) -> Failure {
     )
     .hint(
         "check QUORATE_ANCHOR and QUORATE_GROUP_NAME. For a new service, start it first, or \
-         store its first values with `quorate config set --create`",
+         store its first values with `quorate config set --create` and QUORATE_PERMIT",
     )
 }
 

@@ -226,7 +226,7 @@ async fn take_over(
             }
             false => {
                 "the command waits for one permit, because a new record looks like a deleted one. \
-                 If it succeeds, writes that only the folders of replicas have are lost"
+                 If this service has run before, the command replaces all its data"
             }
         });
     }

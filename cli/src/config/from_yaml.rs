@@ -241,8 +241,8 @@ fn check_size(bytes: usize, span: Span) -> Result<(), String> {
     if bytes > BYTES_MAX { Err(refusal(span, &document::too_large())) } else { Ok(()) }
 }
 
-/// The fields of a map. Merged fields stand in the place of their `<<`. A field of the map itself
-/// replaces the value of a merged one, and keeps the earlier of the two places.
+/// The fields of a map. If the map and a merge (`<<`) both have a key, the map's value wins, at the
+/// position where the key first appears.
 #[derive(Default)]
 struct MapFields {
     by_name: HashMap<String, MapField>,
@@ -354,12 +354,16 @@ fn describe(error: &ScanError, text: &str) -> String {
             "a `:` is out of place: check the indentation, or quote the text".to_owned()
         }
         ErrorKind::SimpleKeyExpected => "a key lacks its `: `".to_owned(),
+        kind if kind.to_string().contains("unknown anchor") => {
+            format!("{kind}. Put a text that begins with `*` in quotes")
+        }
         kind => kind.to_string(),
     };
     format!("line {line} is not YAML: {cause}")
 }
 
-/// A special space after `:` joins a line to the next one, so the parser stops only there.
+/// Finds the line in which a space such as U+00A0 has caused an error. After `:` such a space is no
+/// separator, so the parser reports the next line, and the line before has to be checked too.
 fn line_with_special_space(text: &str, stopped_at: usize) -> Option<usize> {
     let lines = (1..=stopped_at).zip(text.lines().map(|line| line.trim_start_matches(' ')));
     let filled = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

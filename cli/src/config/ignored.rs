@@ -71,7 +71,7 @@ fn find<'a>(value: &'a Document, path: &str, at: &mut Place<'a>, found: &mut BTr
                 match step {
                     _ if is_last_step(name, path) => _ = found.insert(at.clone()),
                     Some((first, rest)) if first == inner_step(name) => find(part, rest, at, found),
-                    // The only field of an object can be the variant of an enum.
+                    // Reported paths leave out variants, and a single field may be a variant.
                     _ if fields.len() == 1 => find(part, path, at, found),
                     _ => {}
                 }

@@ -370,6 +370,8 @@ async fn a_command_does_not_take_a_living_group_over_and_does_not_advise_that() 
     let replica = Running::start(service.serve().env("QUORATE_SECRET", secret()));
     replica.stderr_line("serves requests");
     wait_for("a backup", || service.run("config get mode").code == Some(3));
+    let health = service.run("health").exits(4, "").stdout;
+    assert!(health.contains("QUORATE_SECRET") && !health.contains("majority"), "{health}");
     let set = || service.command("config set mode 1 --create --timeout 3s");
     for refused in [run(&mut set()), run(set().env("QUORATE_SECRET", secret()))] {
         let said = refused.exits(6, "set QUORATE_SECRET as the replicas have it").stderr;

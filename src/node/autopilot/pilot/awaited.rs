@@ -81,6 +81,10 @@ impl Pilot {
                 "{wait}, because a new anchor looks like a deleted one. If you know that no group \
                  runs, `quorate anchor end-wait` ends this wait"
             ),
+            RecordPhase::Closed => "the founding of a group from the anchor's backup".to_owned(),
+            _ if record.members.is_empty() => {
+                format!("a command that is changing the anchor, or for {wait} after its end")
+            }
             _ => format!(
                 "a leader at {}, or for {wait} without a renewal of the anchor. If that time does \
                  not run out, check the network, and that no other environment uses this anchor. \

@@ -103,10 +103,9 @@ impl App {
             self.until_work_exists().await;
             let has_session = self.live_session().is_some();
             samples_after_crash = samples_after_crash.saturating_sub(has_session.into());
-            let table = self.0.configs.table.borrow();
-            let blocking = table.blocking.values().next().cloned();
-            let unconfirmed = table.unconfirmed.first().cloned();
-            drop(table);
+            let table = &self.0.configs.table;
+            let blocking = table.borrow().blocking.values().next().cloned();
+            let unconfirmed = table.borrow().unconfirmed.first().cloned();
             let waits = has_session && unconfirmed.is_some();
             waiting_samples = if waits { waiting_samples + 1 } else { 0 };
             let obstacle = match (blocking, unconfirmed) {

@@ -129,9 +129,13 @@ impl ProcessLeases {
 
     /// Whether the lease id is in this member's ranges but was not allocated by this process, so it predates a restart.
     pub(crate) fn is_of_earlier_process(&self, lease: LeaseId) -> bool {
+        self.member.contains(lease) && !self.has_allocated(lease)
+    }
+
+    /// Whether [`next`](Self::next) has returned this lease id.
+    pub(crate) fn has_allocated(&self, lease: LeaseId) -> bool {
         let since_first = (lease.get() % NUMBERS + NUMBERS - self.first) % NUMBERS;
-        let is_own = is_in(self.range, lease) && since_first < self.count.load(Ordering::SeqCst);
-        self.member.contains(lease) && !is_own
+        is_in(self.range, lease) && since_first < self.count.load(Ordering::SeqCst)
     }
 }
 

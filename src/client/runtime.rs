@@ -323,6 +323,19 @@ impl RuntimeHandle {
         self.0.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
+    /// Whether a client with this handle has opened the session of this lease.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_opened_session(&self, lease: LeaseId) -> bool {
+        let sessions = &self.0.sessions;
+        // A session of a replica can be older than the replica's current `ProcessLeases`.
+        if sessions.live_leases.lock().ignore_poison().contains(&lease) {
+            return true;
+        }
+        let of_replica = sessions.replica_leases.lock().ignore_poison();
+        let leases = sessions.leases.as_ref().or(of_replica.as_ref().map(|(_, leases)| leases));
+        leases.is_some_and(|leases| leases.has_allocated(lease))
+    }
+
     /// Whether this process has a live session that the leader would end early if it suspected the process had exited.
     pub(crate) fn has_watched_sessions(&self) -> bool {
         let is_watched = self.0.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);

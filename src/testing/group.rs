@@ -4,11 +4,11 @@ use super::anchor::MemoryAnchor;
 use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup};
 use super::network::TestNetwork;
 use super::process::{ProcessEntry, ServiceStarter, TaskResult, TestFailure, TestProcess};
+use super::turns::{GroupTurn, TURNS};
 use crate::client::Client;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::node::NodeBuilder;
 use crate::poison::IgnorePoison;
-use crate::types::SessionOwner;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use std::fmt;
@@ -59,6 +59,8 @@ pub struct Group {
     members: usize,
     processes: Arc<AtomicUsize>,
     timeout: Duration,
+    /// Ends after the destructor has closed the group's files.
+    _turn: GroupTurn,
 }
 
 impl GroupBuilder {
@@ -88,7 +90,8 @@ impl GroupBuilder {
         self
     }
 
-    /// Starts the members, and returns when all are ready.
+    /// Starts the members, and returns when all are ready. If the groups of other tests need most
+    /// of the files that the program may open, it first waits until one of them ends.
     ///
     /// # Errors
     ///
@@ -109,6 +112,9 @@ impl GroupBuilder {
             return Err(Reason::BadMembers { detail }.into());
         }
         let cannot = |what: &'static str| move |error| Error::from(Fault::disk(what, error));
+        let limit = crate::lmdb::open_files_limit().unwrap_or(u64::MAX);
+        let turn = TURNS.take(members, limit).await;
+        let turn = turn.map_err(cannot("cannot start the thread of a test group"))?;
         let folder =
             tempfile::tempdir().map_err(cannot("cannot make the folder of a test group"))?;
         let (network, elapsed) = (TestNetwork::default(), Arc::default());
@@ -125,7 +131,7 @@ impl GroupBuilder {
         let driver =
             Some((jobs, thread.map_err(cannot("cannot start the thread of a test group"))?));
         let processes = Arc::new(members.into());
-        let group = Group { driver, network, elapsed, members, processes, timeout };
+        let group = Group { driver, network, elapsed, members, processes, timeout, _turn: turn };
         let launch = move |driver: &mut Driver| {
             driver.anchor = anchor;
             driver.slots.iter_mut().for_each(|slot| slot.service = service.clone());
@@ -387,20 +393,13 @@ impl Group {
     /// If the process does not run, or the group has no leader.
     pub async fn lose_sessions(&self, index: usize) {
         self.check(index);
-        let look = move |driver: &mut Driver| {
-            let process = driver.slots[index].running.as_ref()?;
-            let member = process.node.as_ref().map(|node| SessionOwner::Member(node.id()));
-            Some((process.entry()?.client, member.unwrap_or(SessionOwner::RemoteClient)))
-        };
-        let Some((holder, owner)) = self.ask(look).await else {
+        let look = move |driver: &mut Driver| driver.slots[index].running.as_ref()?.entry();
+        let Some(holder) = self.ask(look).await else {
             panic!("process {index} does not run: restart it first")
         };
         let revoke = async |client: Client| {
-            let status = client.status().await?;
             for lease in client.lease_list().without_keys().await? {
-                // The ids of all remote clients are in one range, and so are those of all processes of a member.
-                let is_of_other = holder.sender().runtime().is_of_earlier_process(lease.id);
-                if status.session_owner(lease.id) == Some(owner) && !is_of_other {
+                if holder.client.sender().runtime().has_opened_session(lease.id) {
                     match client.lease_revoke(lease.id).await {
                         Err(error) if !matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
                             return Err(error);

@@ -29,7 +29,8 @@
 //!   files are not synced.
 //! - The group's time moves only during calls of its methods, unless it runs in [real time](GroupBuilder::real_time).
 //!   Inside its processes, `tokio::time` shows that time.
-//! - Groups do not affect each other, nor real nodes and clients in the same program.
+//! - Groups do not affect each other, nor real nodes and clients in the same program. But if the
+//!   program may not open enough files for all groups, a start waits for the end of another group.
 //! - A run is not repeatable in detail: Raft's timeouts are random, as in production.
 
 mod anchor;
@@ -40,6 +41,7 @@ mod network;
 mod process;
 mod service;
 mod solo;
+mod turns;
 
 pub use anchor::{AnchorFault, MemoryAnchor};
 pub use group::{Group, GroupBuilder};

@@ -20,6 +20,7 @@ mod majority_lost;
 mod members;
 mod moves;
 mod new_groups;
+mod open_files;
 mod options;
 mod outage_errors;
 mod public_api;

@@ -2,10 +2,10 @@
 
 use futures::StreamExt;
 use quorate::testing::Group;
-use quorate::{Client, ErrorKind, Node, Reason};
+use quorate::{AppBuilder, Client, ErrorKind, Node, Reason};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
 const TTL: Duration = Duration::from_secs(5);
@@ -175,6 +175,61 @@ async fn only_the_chosen_process_loses_its_sessions() {
     group.run_for(TTL).await;
     for (index, session) in sessions.iter().enumerate() {
         assert_eq!(group.on(index, async |_| session.is_alive()).await, index != 1 && index != 4);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Blow {
+    LoseSessions,
+    Kill,
+    Shutdown,
+    Restart,
+    Pause,
+    Isolate,
+    SetClock,
+}
+
+/// The sessions of all replicas and remote clients have their ids in one range.
+#[tokio::test]
+async fn a_fault_of_one_replica_leaves_the_sessions_and_clocks_of_other_processes_alone() {
+    use Blow::{Isolate, Kill, LoseSessions, Pause, Restart, SetClock, Shutdown};
+    let service = async |_, builder: AppBuilder| {
+        let main = async |app: quorate::App| {
+            app.stopping().await;
+            quorate::Result::Ok(())
+        };
+        builder.run(main).await
+    };
+    for blow in [LoseSessions, Kill, Shutdown, Restart, Pause, Isolate, SetClock] {
+        let group = Group::builder(3).start_service(service).await.unwrap();
+        group.add_client().await.unwrap();
+        let mut sessions = Vec::new();
+        for index in 0..4 {
+            let session = group.on(index, async |client| client.session(TTL).await).await;
+            sessions.push(session.unwrap());
+        }
+        let victim = group.leader().await;
+        match blow {
+            LoseSessions => group.lose_sessions(victim).await,
+            Kill => group.kill(victim).await,
+            Shutdown => group.shutdown(victim).await,
+            Restart => group.restart(victim).await.unwrap(),
+            Pause => group.pause(victim).await,
+            Isolate => group.isolate(victim).await,
+            SetClock => group.set_clock(victim, UNIX_EPOCH).await,
+        }
+        group.run_for(TTL * 3).await;
+        let list = async |client: Client| client.lease_list().await.unwrap();
+        let leases = group.on((victim + 1) % 3, list).await;
+        for (index, session) in sessions.iter().enumerate() {
+            let exists = leases.iter().any(|lease| lease.id == session.lease_id());
+            assert_eq!(exists, index != victim || matches!(blow, SetClock), "{blow:?}, {index}");
+            if index != victim {
+                assert!(group.on(index, async |_| session.is_alive()).await, "{blow:?}, {index}");
+                let now = group.on(index, async |client| client.system_time()).await;
+                assert!(now > UNIX_EPOCH + SECOND * 3600, "{blow:?}, {index}");
+            }
+        }
     }
 }
 

@@ -89,7 +89,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
         ],
     ),
     ("auth", &["types", "error", "client", "node"]), // only exports
-    ("testing", &["anchor", "types", "error", "client", "node", "recipes", "app"]),
+    ("testing", &["anchor", "types", "error", "lmdb", "client", "node", "recipes", "app"]),
 ];
 
 #[test]

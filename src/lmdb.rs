@@ -268,7 +268,7 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
             {
                 return Err(Fault::already_open(folder));
             }
-            Err(error) => return Err(errors::lmdb_fault("open", &file, error)),
+            Err(error) => return Err(errors::open_fault(&file, error)),
             Ok(env) => {
                 return match close_on_exec(&env) {
                     Err(fault) if lacks_descriptors(&fault) => Err(fault),

@@ -108,6 +108,25 @@ pub(super) fn lmdb_fault(action: &str, path: &Path, error: heed::Error) -> Fault
     }
 }
 
+/// Like [`lmdb_fault`], for the opening of an environment. LMDB then creates robust mutexes, which
+/// QEMU's user mode lacks. glibc ignores that on most processors, and musl reports it.
+pub(super) fn open_fault(path: &Path, error: heed::Error) -> Fault {
+    let is_unsupported =
+        |error| matches!(Errno::from_io_error(error), Some(Errno::NOSYS | Errno::NOTSUP));
+    match error {
+        heed::Error::Io(error) if is_unsupported(&error) => {
+            let context = format!(
+                "cannot open {}: the system lacks a call that LMDB needs. Under an emulator such as \
+                 QEMU, build the program with CFLAGS=-DMDB_USE_ROBUST=0, or for the host's own \
+                 processor. Otherwise put the folder on a local disk",
+                path.display()
+            );
+            Fault::disk(context, error)
+        }
+        error => lmdb_fault("open", path, error),
+    }
+}
+
 impl From<heed::Error> for Fault {
     fn from(error: heed::Error) -> Self {
         by_kind("LMDB".to_owned(), error)
@@ -176,6 +195,18 @@ mod tests {
             let text = text_of(errno);
             assert!(text.starts_with(&format!("{context}: ")), "{text}");
         }
+    }
+
+    #[test]
+    fn an_opening_without_robust_mutexes_names_the_flag_that_builds_lmdb_without_them() {
+        let text_of =
+            |errno: Errno| open_fault(Path::new(DATA), heed::Error::Io(errno.into())).to_string();
+        for errno in [Errno::NOSYS, Errno::NOTSUP] {
+            let text = text_of(errno);
+            assert!(text.starts_with("cannot open data.mdb: "), "{text}");
+            assert!(text.contains("CFLAGS=-DMDB_USE_ROBUST=0"), "{text}");
+        }
+        assert!(text_of(Errno::ACCESS).starts_with("cannot open data.mdb: Permission denied"));
     }
 
     #[test]

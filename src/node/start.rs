@@ -398,7 +398,11 @@ impl NodeBuilder {
         awaited.set(format!(
             "the lookup of {address}, on which it is to listen. Check the name servers of this host, or listen on an IP address"
         ));
-        wire::bind(address, self.security.clone()).await.map(Some)
+        let listener = wire::bind(address, self.security.clone()).await?;
+        if let (Some(_), Ok(advertised)) = (&self.advertise, self.own_address()) {
+            wire::check_advertised(address, &advertised).await?;
+        }
+        Ok(Some(listener))
     }
 
     /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id. Fails

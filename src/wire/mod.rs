@@ -22,6 +22,7 @@
 //! |---|---|
 //! | [`preamble`], [`frame`] | the byte formats |
 //! | [`socket`], [`tcp`] | byte streams; connecting and listening |
+//! | `own_address` | the address that a node announces, and its version of IP |
 //! | [`security`], `tls` | plain text or TLS, and the certificates of members |
 //! | [`shown`], [`login`] | what a caller shows in the handshake, and the credentials that a client sends after it |
 //! | [`connection`] | frames over a byte stream, with timeouts |
@@ -65,6 +66,8 @@ mod login;
 mod memory;
 #[cfg(any(test, feature = "node"))]
 mod overload;
+#[cfg(feature = "node")]
+mod own_address;
 #[cfg(any(test, feature = "node"))]
 mod peer;
 mod preamble;
@@ -93,6 +96,8 @@ pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
 #[cfg(any(test, feature = "node"))]
 pub(crate) use listener::{ClientSlots, Listener, Server, bind, serve, serve_with};
 pub(crate) use login::{ClientLogin, read_credentials};
+#[cfg(feature = "node")]
+pub(crate) use own_address::{accepts_version_of, check_advertised, default_address};
 #[cfg(any(test, feature = "node"))]
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{

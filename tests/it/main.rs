@@ -12,6 +12,7 @@ mod crash;
 mod disk;
 mod folder_backup;
 mod group;
+mod ip_versions;
 mod kit;
 mod leftovers;
 mod lifecycle;

@@ -186,7 +186,7 @@ impl Replica {
             builder.own_address()?;
         }
         roster.own().address = match builder.own_address() {
-            Err(_) if !autopilot.has_list() => Some(options::default_address(listen)?),
+            Err(_) if !autopilot.has_list() => Some(crate::wire::default_address(listen)?),
             own => own.ok(),
         };
         // The application may change its working directory before the replica starts a member.

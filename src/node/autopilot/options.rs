@@ -348,21 +348,6 @@ fn whole_millis(time: Duration) -> Duration {
     Duration::from_millis(time.min(Duration::from_secs(u32::MAX.into())).as_millis() as u64)
 }
 
-/// The address of this host on its default route, with the port of `listen`. Sends no packet.
-pub(super) fn default_address(listen: &str) -> Result<String> {
-    let (_, port) = address::parse(listen).map_err(|detail| Reason::BadAddress { detail })?;
-    // These two addresses are reserved for documentation, so no other route leads to them.
-    let targets = ["192.0.2.1:9", "[2001:db8::1]:9"].into_iter().filter_map(|it| it.parse().ok());
-    let mut targets = targets.filter(|it: &SocketAddr| it.is_ipv4() || !is_ipv4(listen));
-    let own = targets.find_map(wire::source_towards).ok_or_else(|| Reason::BadAddress {
-        detail: format!(
-            "the replica listens on {listen}, and this host has no default route that would show \
-             its address: set advertise to the host and port at which other replicas reach it"
-        ),
-    })?;
-    Ok(SocketAddr::new(own, port).to_string())
-}
-
 pub(super) fn is_ipv4(address: &str) -> bool {
     matches!(address::parse(address), Ok((Host::Ip(ip), _)) if ip.is_ipv4())
 }

@@ -36,7 +36,7 @@ async fn a_list_that_omits_unready_replicas_is_named_as_the_cause() {
 async fn a_list_with_only_ipv6_addresses_is_named_as_the_cause() {
     let service = Service::new(|it| it);
     let place = service.place();
-    let remedy = format!("listen on [::]:{}", port(&place.1));
+    let remedy = format!("listen on [::]:{} (QUORATE_LISTEN)", port(&place.1));
     *service.list.lock().unwrap() = vec![format!("[::1]:{}", port(&place.1))];
     until_it_waits_for(&service.open(place).await.replica, &remedy).await;
 }

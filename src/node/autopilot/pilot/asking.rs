@@ -13,7 +13,6 @@ use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
 use crate::node::autopilot::course::{SILENT_HEARTBEATS, has_permit, is_leader_for, is_of_group};
-use crate::node::autopilot::options::is_ipv4;
 use crate::node::autopilot::round::Round;
 use crate::wire;
 use futures::future::BoxFuture;
@@ -261,7 +260,7 @@ impl Pilot {
         let (member, _) = round.answers.values().find(|(_, it)| it.callee.member.is_some())?;
         let resolved = timeout(self.builder.timing.patience(), wire::resolve(member)).await;
         let peers = resolved.ok()?.ok()?.into_iter();
-        let mut peers = peers.filter(|peer| peer.is_ipv4() || !is_ipv4(listen));
+        let mut peers = peers.filter(|peer| wire::accepts_version_of(listen, peer.ip()));
         Some(SocketAddr::new(peers.find_map(wire::source_towards)?, port).to_string())
     }
 }

@@ -131,7 +131,7 @@ impl Pilot {
             let port = listen.rsplit(':').next().unwrap_or_default();
             Some(format!(
                 "The list has only IPv6 addresses, and this replica listens only on IPv4: listen \
-                 on [::]:{port}"
+                 on [::]:{port} (QUORATE_LISTEN)"
             ))
         } else if let Some(all) = self.contacts.list_history.alternates_among() {
             Some(format!(

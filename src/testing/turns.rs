@@ -1,8 +1,8 @@
 //! Lets test groups take turns if the program may not open enough files for all of them.
 //!
-//! `cargo test` runs a test on each core, and macOS allows a program 256 file descriptors. A process
-//! of a group holds 11: four for its runtime, four for LMDB, two for its log and one for its lock.
-//! Its tasks may use real sockets, so the runtime needs its four.
+//! `cargo test` runs a test on each core, and macOS allows a program 256 file descriptors. A member
+//! holds about twelve: four for its runtime, four for LMDB, three for its log and one for its lock.
+//! The test's tasks may use real sockets, so the runtime needs its four.
 //!
 //! Invariants
 //! - A group waits only before its start, and only while other groups run.

@@ -180,7 +180,7 @@ impl NodeBuilder {
 
     /// The address at which other members reach this node, if it differs from the `listen` address. It must be a
     /// specific host and port: `0.0.0.0` and port 0 are refused. So is an IPv6 address of this host
-    /// if the node listens at that port only on IPv4, and the reverse, unless a proxy listens there.
+    /// if the node listens at that port only on IPv4, and the reverse, unless a proxy is there.
     ///
     /// ```
     /// // The port is mapped: the node listens on one address, and the others connect to another.

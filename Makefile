@@ -53,6 +53,7 @@ run-examples:
 	$(DEBUG)/examples/takeover 1 > target/takeover.log
 	$(DEBUG_PROGRAMS)
 	$(DEBUG)/quorate-example-balance > target/balance.log
+	tests/remote/run $(DEBUG)/quorate
 
 BASE ?= HEAD
 # The top-level modules of the library that differ from BASE, as filters for its unit tests.

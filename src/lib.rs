@@ -33,6 +33,9 @@
 //! - `QUORATE_SECRET` is the [*secret*](_docs::tls), which encrypts the traffic and shuts other
 //!   processes out. Enable the feature `tls`. The command `quorate secret` prints a new secret.
 //!
+//! With `QUORATE_ENDPOINTS` the program is a *remote client* of a group that runs elsewhere. That
+//! also works with `default-features = false`, and so on Windows.
+//!
 //! Continue with the [tutorial](_docs::tutorial), [A service](_docs::service) or
 //! [An existing service](_docs::existing).
 //!
@@ -76,8 +79,10 @@
 // On non-Unix systems the modules that implement a member are not compiled, so this is the only error the user sees.
 #[cfg(all(feature = "node", not(unix)))]
 compile_error!(
-    "a member of a quorate group needs Linux or another Unix. On Windows, either use the client alone, with \
-     `default-features = false` in the dependency on quorate, or build and run the member in WSL"
+    "a member of a quorate group, the feature `node`, needs Linux or another Unix. On Windows, set \
+     `default-features = false` in the dependency on quorate, and leave out quorate-anchors and the features \
+     `auth` and `testing`, which enable `node`. `App` then is a remote client of the group that \
+     QUORATE_ENDPOINTS names. Or build and run the program in WSL"
 );
 
 #[cfg(doc)]
@@ -86,7 +91,7 @@ pub mod _docs;
 #[cfg(all(feature = "node", unix))]
 pub mod anchor;
 mod api;
-#[cfg(all(feature = "node", unix))]
+#[cfg(any(unix, not(feature = "node")))]
 mod app;
 pub mod auth;
 mod backoff;
@@ -113,6 +118,13 @@ mod meters;
 mod mvcc;
 #[cfg(all(feature = "node", unix))]
 mod node;
+// `App` reads the same variables with and without the feature.
+#[cfg(not(feature = "node"))]
+#[expect(unreachable_pub)]
+mod node {
+    mod options;
+    pub(crate) use options::{NodeOptions, mode::StartMode};
+}
 mod poison;
 #[cfg(all(feature = "node", unix))]
 mod raft;
@@ -130,8 +142,8 @@ mod vec_map;
 mod wire;
 mod world;
 
-#[cfg(all(feature = "node", unix))]
-pub use app::{App, AppBuilder, Owner};
+#[cfg(any(unix, not(feature = "node")))]
+pub use app::{App, AppBuilder, GroupEvents, Owner};
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(feature = "sim")]
@@ -139,8 +151,8 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{
-    AnchorContents, AnchorDraft, Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions,
-    RecordInfo, Replica, SecretText, StoredGroup, Takeover,
+    AnchorContents, AnchorDraft, Autopilot, Backup, Node, NodeBuilder, NodeOptions, RecordInfo,
+    Replica, SecretText, StoredGroup, Takeover,
 };
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;

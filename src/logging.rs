@@ -6,11 +6,9 @@
 //! - openraft and tarpc log every message and every call. [`mod@quiet`] keeps these records from the application's
 //!   subscriber, unless the application asks for them.
 
-#[cfg(feature = "node")]
 mod awaited;
 mod quiet;
 
-#[cfg(feature = "node")]
 pub(crate) use awaited::{Awaited, IF_NO_MAJORITY};
 pub(crate) use quiet::{Library, ScopedFuture, audible, quiet, quietly};
 

@@ -1,7 +1,6 @@
 //! The options of a service.
 
 use super::handle::{App, AppSettings};
-use crate::anchor::OpenAnchor;
 use crate::client::ClientBuilder;
 use crate::error::Result;
 use crate::node::{NodeOptions, StartMode};
@@ -36,7 +35,8 @@ impl App {
     /// # Errors
     ///
     /// [`BadOption`](crate::Reason::BadOption) if a variable is wrong, or if none says how to
-    /// start. The text lists the ways to start.
+    /// start. The text lists the ways to start. Without the feature `node` the only way is
+    /// `QUORATE_ENDPOINTS`, and a variable that asks for a member is an error.
     pub fn from_env(service: &str) -> Result<AppBuilder> {
         Self::from_vars(service, std::env::vars_os())
     }
@@ -70,6 +70,7 @@ impl App {
     /// # Errors
     ///
     /// As for `from_env`.
+    #[cfg(feature = "node")]
     pub fn from_options(service: &str, options: NodeOptions) -> Result<AppBuilder> {
         AppBuilder::of_options(service, options, &[])
     }
@@ -119,7 +120,8 @@ impl AppBuilder {
 
     /// Stops the service at SIGTERM and SIGINT (Ctrl-C). From [`run`](Self::run) on, these signals
     /// no longer end the process by themselves. A further Ctrl-C cuts the shutdown short. In a
-    /// test group this option has no effect.
+    /// test group this option has no effect. On Windows, Ctrl-Break, the closing of the console
+    /// and the shutdown of the system take the place of SIGTERM.
     ///
     /// If supervised work still blocks a thread when `main` returns, tokio waits for that thread.
     /// A further SIGINT or SIGTERM then ends the process, with the exit code 130 or 143.
@@ -129,7 +131,8 @@ impl AppBuilder {
     }
 
     /// Lets `QUORATE_ANCHOR` name an [anchor](crate::_docs::anchor). Pass `quorate_anchors::open`.
-    pub fn anchors(mut self, open: OpenAnchor) -> Self {
+    #[cfg(feature = "node")]
+    pub fn anchors(mut self, open: crate::anchor::OpenAnchor) -> Self {
         self.mode = self.mode.anchors(open);
         self
     }

@@ -1,15 +1,15 @@
 //! [`App`], the handle that the application clones into its tasks and handlers.
 
-use super::participant::Participant;
+use super::participant::{Participant, ReadParticipant};
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
 use super::work_states::WorkStates;
 use crate::backoff::Backoff;
+use crate::client::group_events::GroupEvents;
 use crate::client::{Client, Session, Task};
 use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
-use crate::node::GroupEvents;
 use crate::poison::IgnorePoison;
 use crate::recipes::config::{OpenConfigs, SavedKeysReader};
 use crate::recipes::{
@@ -67,7 +67,7 @@ pub(super) struct AppState {
     pub(super) runtime: Handle,
     pub(super) client: Client,
     /// `None` before the start and from the shutdown on. Only `run` clones the `Arc`.
-    pub(super) participant: watch::Sender<Option<Arc<Participant>>>,
+    pub(super) participant: watch::Sender<Option<Arc<dyn Participant>>>,
     pub(super) awaited: Awaited,
     pub(super) is_stopping: watch::Sender<bool>,
     /// Set by `shutdown`: the application no longer needs its sessions.
@@ -406,7 +406,7 @@ impl App {
     /// May be dropped and called again.
     pub async fn events(&self) -> GroupEvents {
         let events = self.unless_stopping(self.when_started(Participant::events)).await;
-        events.unwrap_or_else(|_| GroupEvents::of(None))
+        events.unwrap_or_else(|_| GroupEvents::empty())
     }
 
     /// The [address](super::AppBuilder::address) under which this process holds locks and work.
@@ -437,22 +437,11 @@ impl App {
         }
     }
 
-    pub(super) fn look<T>(&self, read: fn(&Participant) -> T) -> Option<T> {
+    pub(super) fn look<T>(&self, read: ReadParticipant<T>) -> Option<T> {
         self.0.participant.borrow().as_deref().map(read)
     }
 
-    #[cfg(feature = "sim")]
-    pub(crate) fn with_replica<T>(
-        &self,
-        read: impl FnOnce(&crate::node::Replica) -> T,
-    ) -> Option<T> {
-        match self.0.participant.borrow().as_deref()? {
-            Participant::Replica(replica) => Some(read(replica)),
-            _ => None,
-        }
-    }
-
-    async fn when_started<T>(&self, read: fn(&Participant) -> T) -> T {
+    async fn when_started<T>(&self, read: ReadParticipant<T>) -> T {
         let mut participant = self.0.participant.subscribe();
         loop {
             if let Some(value) = self.look(read) {

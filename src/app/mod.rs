@@ -7,7 +7,8 @@
 //! | [`builder`] | the options |
 //! | [`run`] | starts the service, and ends it on every path |
 //! | [`signals`] | handles SIGTERM and Ctrl-C |
-//! | [`participant`] | starts and stops the replica, the node or the remote client |
+//! | [`participant`] | what the service needs from its part of the group, and the remote client |
+//! | [`member`] | the replica and the node as such parts. It needs the feature `node` |
 //! | [`handle`] | what handlers use: the client, the session, locks, configurations and probes |
 //! | [`configs`] | makes readiness and work wait for the configurations, and reports these |
 //! | [`work`] | supervises the work of a leader, of shards and of jobs |
@@ -24,6 +25,8 @@ mod builder;
 mod campaign;
 mod configs;
 mod handle;
+#[cfg(feature = "node")]
+mod member;
 mod owners;
 mod participant;
 mod reports;
@@ -34,6 +37,7 @@ mod work;
 mod work_list;
 mod work_states;
 
+pub use crate::client::group_events::GroupEvents;
 pub use builder::AppBuilder;
 pub use handle::App;
 pub use owners::Owner;

@@ -11,20 +11,22 @@
 
 use super::builder::AppBuilder;
 use super::handle::{App, ServiceStops};
-use super::participant::{Participant, RELEASE_TIME};
+#[cfg(feature = "node")]
+use super::member;
+use super::participant::{Participant, RELEASE_TIME, connect};
 use super::signals::{StopSignals, outlast_blocked_work};
 use crate::client::Task;
+use crate::client::relay::Relay;
 use crate::erased::Tasks;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work, causes, with_causes};
 use crate::logging::Awaited;
-use crate::node::{RelayClient, StartMode};
+use crate::node::StartMode;
 use crate::poison::IgnorePoison;
-use crate::recipes::process_name;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all};
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::pending;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -45,7 +47,7 @@ struct RunningApp {
     /// Set until the start of a fixed member or a remote client begins.
     unstarted: Option<StartMode>,
     /// The application's client, if it is needed before the participant has started.
-    relay: Option<RelayClient>,
+    relay: Option<Relay>,
     background: Vec<Task>,
     signals: Option<StopSignals>,
     handles_signals: bool,
@@ -199,8 +201,7 @@ fn serve<'a>(app: &'a App, stops: Vec<BoxFuture<'static, ()>>) -> BoxFuture<'a, 
         if let Some(error) = app.0.failure.get().filter(|_| !app.0.settings.owns_main) {
             tracing::error!(error = with_causes(error), "all work stops: restart the process");
         }
-        let saving = app.look(save_in_background).flatten();
-        app.look(Participant::begin_drain);
+        let saving = app.look(Participant::begin_drain).flatten();
         let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
         let limit = app.0.settings.stop_within;
         if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
@@ -219,13 +220,26 @@ fn serve<'a>(app: &'a App, stops: Vec<BoxFuture<'static, ()>>) -> BoxFuture<'a, 
     })
 }
 
-/// Starts a save to the anchor now. A busy group delays its saves, and Kubernetes or systemd may
-/// kill the process before its work has stopped.
-fn save_in_background(participant: &Participant) -> Option<Task> {
-    let Participant::Replica(replica) = participant else { return None };
-    let client = replica.client();
-    let save = async move { _ = client.saving(ready(Result::<()>::Ok(()))).await };
-    Some(replica.client().spawn(save))
+/// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
+fn start_participant(
+    mode: StartMode,
+    awaited: &Awaited,
+) -> BoxFuture<'_, Result<Arc<dyn Participant>>> {
+    Box::pin(async move {
+        match mode {
+            StartMode::Remote(builder) => connect(&builder, awaited).await,
+            #[cfg(feature = "node")]
+            StartMode::Solo(options) => options.start().await.map(member::of_node),
+            #[cfg(feature = "node")]
+            StartMode::Member(options) => {
+                member::start(&options, awaited).await.map(member::of_node)
+            }
+            #[cfg(feature = "node")]
+            StartMode::Replica(options) => options.open_replica().await.map(member::of_replica),
+            #[cfg(feature = "testing")]
+            StartMode::TestReplica(open) => open.await.map(member::of_replica),
+        }
+    })
 }
 
 impl RunningApp {
@@ -263,12 +277,12 @@ impl RunningApp {
                 closed: Err(Reason::Closed.into()),
                 _folder: folder,
             };
-            let running = if matches!(mode, StartMode::Member(_) | StartMode::Remote(_)) {
-                let relay = RelayClient::new(runtime.clone());
+            let running = if mode.waits_for_others() {
+                let relay = Relay::new(runtime.clone());
                 let app = App::new(settings, runtime, &relay.client, None);
                 assemble(app, Some(mode), Some(relay))
             } else {
-                let participant = Participant::start(mode, &Awaited::default()).await?;
+                let participant = start_participant(mode, &Awaited::default()).await?;
                 let app =
                     App::new(settings, runtime, &participant.client(), participant.saved_keys());
                 let mut running = assemble(app, None, None);
@@ -280,12 +294,9 @@ impl RunningApp {
         })
     }
 
-    fn adopt(&mut self, participant: Participant) {
+    fn adopt(&mut self, participant: Arc<dyn Participant>) {
         let state = &self.app.0;
-        state.settings.address.get_or_init(|| match &participant {
-            Participant::Node(node, _) => format!("member-{}", node.id()),
-            _ => String::from_utf8_lossy(&process_name()).into_owned(),
-        });
+        state.settings.address.get_or_init(|| participant.name());
         let client = participant.client();
         self.relay.iter().for_each(|relay| relay.pass_to(&client, participant.group()));
         let holders = match state.settings.gives_up_when_frozen {
@@ -294,7 +305,7 @@ impl RunningApp {
         };
         let watchdog = Arc::clone(&state.watchdog).run(state.settings.time_to_live, holders);
         self.background.push(client.spawn(watchdog));
-        state.participant.send_replace(Some(Arc::new(participant)));
+        state.participant.send_replace(Some(participant));
         self.background.push(client.spawn(self.app.clone().log_blocking_configs()));
         self.background.push(client.spawn(self.app.clone().keep_reports()));
     }
@@ -338,7 +349,7 @@ impl RunningApp {
         Box::pin(async move {
             if let Some(mode) = self.unstarted.take() {
                 let awaited = self.app.0.awaited.clone();
-                match Participant::start(mode, &awaited).await {
+                match start_participant(mode, &awaited).await {
                     Ok(participant) => self.adopt(participant),
                     Err(error) => return error,
                 }
@@ -355,14 +366,14 @@ impl RunningApp {
             if let Some(relay) = &self.relay {
                 relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
             }
-            self.closed = match self.take_participant().and_then(Arc::into_inner) {
+            self.closed = match self.take_participant() {
                 Some(participant) => participant.shutdown().await,
                 None => Ok(()),
             };
         })
     }
 
-    fn take_participant(&self) -> Option<Arc<Participant>> {
+    fn take_participant(&self) -> Option<Arc<dyn Participant>> {
         let state = &self.app.0;
         drop(self.app.take_session());
         state.elections.lock().ignore_poison().clear();

@@ -1,4 +1,5 @@
 //! Turns SIGTERM and SIGINT into a stop, and a further SIGINT into the end of the shutdown's waits.
+//! On Windows, the events of the console take their place.
 //!
 //! tokio never removes its signal handlers, and the drop of its runtime waits for each blocked
 //! thread. So no signal would end a process whose work still blocks after the service has ended.
@@ -7,11 +8,11 @@
 
 use super::handle::App;
 use crate::error::{Error, Reason, Result};
-use futures::{FutureExt, select_biased};
-use std::thread;
+use futures::stream::{BoxStream, poll_fn};
+use futures::{FutureExt, StreamExt, select_biased};
 use std::time::Duration;
+use std::{io, thread};
 use tokio::runtime::{Builder, Handle};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 /// Signals within this time count as one. A wrapper such as `timeout` passes on a Ctrl-C that the
@@ -21,28 +22,55 @@ const ECHO_TIME: Duration = Duration::from_millis(100);
 /// The pause between two checks of work that has outlasted its service.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// A shell reports a process that a signal has ended with this number plus that of the signal.
-const EXIT_BY_SIGNAL: i32 = 128;
+/// The exit codes with which a shell reports a process that SIGINT or SIGTERM has ended.
+const EXIT_AT_INTERRUPT: i32 = 130;
+const EXIT_AT_TERMINATE: i32 = 143;
 
 pub(super) struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
+    terminate: BoxStream<'static, ()>,
+    interrupt: BoxStream<'static, ()>,
 }
 
 impl StopSignals {
     pub(super) fn listen() -> Result<Self> {
         let reason = || Reason::BadOption { detail: "cannot handle signals".to_owned() };
-        let listen = |kind| signal(kind).map_err(|it| Error::new(reason()).because(it));
+        Self::of_system().map_err(|error| Error::new(reason()).because(error))
+    }
+
+    #[cfg(unix)]
+    fn of_system() -> io::Result<Self> {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         Ok(Self {
-            terminate: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
+            terminate: poll_fn(move |context| terminate.poll_recv(context)).boxed(),
+            interrupt: poll_fn(move |context| interrupt.poll_recv(context)).boxed(),
         })
     }
 
-    async fn next(&mut self) -> SignalKind {
+    #[cfg(windows)]
+    fn of_system() -> io::Result<Self> {
+        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+        let mut at_break = ctrl_break()?;
+        let mut at_close = ctrl_close()?;
+        let mut at_shutdown = ctrl_shutdown()?;
+        let mut interrupt = ctrl_c()?;
+        let terminate = futures::stream::select_all([
+            poll_fn(move |context| at_break.poll_recv(context)).boxed(),
+            poll_fn(move |context| at_close.poll_recv(context)).boxed(),
+            poll_fn(move |context| at_shutdown.poll_recv(context)).boxed(),
+        ]);
+        Ok(Self {
+            terminate: terminate.boxed(),
+            interrupt: poll_fn(move |context| interrupt.poll_recv(context)).boxed(),
+        })
+    }
+
+    /// Waits for a signal, and returns its exit code.
+    async fn next(&mut self) -> i32 {
         select_biased! {
-            _ = self.terminate.recv().fuse() => SignalKind::terminate(),
-            _ = self.interrupt.recv().fuse() => SignalKind::interrupt(),
+            _ = self.terminate.next().fuse() => EXIT_AT_TERMINATE,
+            _ = self.interrupt.next().fuse() => EXIT_AT_INTERRUPT,
         }
     }
 
@@ -51,10 +79,10 @@ impl StopSignals {
         self.next().await;
         app.stop();
         select_biased! {
-            () = async { while self.interrupt.recv().await.is_some() {} }.fuse() => {}
+            () = async { while self.interrupt.next().await.is_some() {} }.fuse() => {}
             () = wait_for_echoes(&app).fuse() => {}
         }
-        self.interrupt.recv().await;
+        self.interrupt.next().await;
         let text = "a second Ctrl-C has cut the shutdown short, which counts as a crash";
         let error = Error::new(Reason::Closed).worded(text.to_owned());
         app.0.failure.get_or_init(|| error).clone()
@@ -121,9 +149,9 @@ async fn exit_at_signal(app: &App) {
         );
     };
     _ = thread::Builder::new().name("quorate-warn".to_owned()).spawn(warn);
-    let signal = signals.next().await;
+    let exit_code = signals.next().await;
     if !running_work(app).is_empty() {
-        std::process::exit(EXIT_BY_SIGNAL + signal.as_raw_value());
+        std::process::exit(exit_code);
     }
 }
 

@@ -47,6 +47,7 @@ mod background;
 pub(crate) mod fake;
 #[cfg(test)]
 pub(crate) mod fixtures;
+pub(crate) mod group_events;
 mod lease;
 mod map;
 mod members;
@@ -56,6 +57,7 @@ mod operator;
 pub(crate) mod outage;
 mod pages;
 mod reads;
+pub(crate) mod relay;
 mod remote;
 mod request_ids;
 mod router;
@@ -89,7 +91,6 @@ pub use session::Session;
 pub use session::keys::KeySuffix;
 pub use transact::Transaction;
 pub use value::Codec;
-#[cfg(feature = "node")]
 pub(crate) use value::check_json_syntax;
 pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
@@ -361,7 +362,6 @@ impl Client {
     }
 
     /// Returns a client whose requests wait for `first_group`, unless they have their own timeout.
-    #[cfg(feature = "node")]
     pub(crate) fn awaiting(&self, first_group: sender::FirstGroup) -> Self {
         Self::of(self.sender().awaiting(first_group), Arc::clone(&self.shared.tasks))
     }

@@ -359,7 +359,6 @@ impl Codec {
 }
 
 /// The error names a comment or a pasted character, which those of serde_json do not.
-#[cfg(feature = "node")]
 pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
     Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX, None).map(drop)
 }

@@ -1,15 +1,10 @@
 //! The health and the events of a node, for the application that runs it.
 
 use super::Node;
+pub(super) use crate::client::group_events::GroupEvents;
 use crate::member::observation::event_log::EventLog;
-use crate::poison::IgnorePoison;
 use crate::types::{GroupEvent, Health, Problem};
-use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt};
-use std::fmt;
-use std::pin::Pin;
-use std::sync::Mutex;
-use std::task::{Context, Poll};
+use futures::{StreamExt, stream};
 use std::time::Duration;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -91,53 +86,12 @@ async fn receive(mut later: Receiver<GroupEvent>) -> Option<(GroupEvent, Receive
     Some((event, later))
 }
 
-/// The changes of a group, as a [`Stream`]. Returned by [`Node::events`].
-///
-/// The member never waits for the application. If more than 256 events are waiting, the oldest ones are replaced by one
-/// [`GroupEvent::Missed`].
-///
-/// ```
-/// async fn log(mut events: quorate::GroupEvents) {
-///     while let Some(event) = events.recv().await {
-///         eprintln!("{event}");
-///     }
-/// }
-/// ```
-#[must_use = "events are dropped unless they are received"]
-// The mutex is never locked. It only makes this type `Sync`.
-pub struct GroupEvents(Mutex<BoxStream<'static, GroupEvent>>);
-
 impl GroupEvents {
     /// Subscribes to `log`. The stream is empty if there is none, or if it is closed.
     pub(crate) fn of(log: Option<&EventLog>) -> Self {
-        Self(Mutex::new(match log.and_then(EventLog::subscribe) {
-            Some((present, later)) => {
-                stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed()
-            }
-            None => stream::empty().boxed(),
-        }))
-    }
-
-    /// Waits for the next event. Returns `None` after the node has ended.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future loses no event.
-    pub async fn recv(&mut self) -> Option<GroupEvent> {
-        self.next().await
-    }
-}
-
-impl Stream for GroupEvents {
-    type Item = GroupEvent;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<GroupEvent>> {
-        self.0.get_mut().ignore_poison().poll_next_unpin(context)
-    }
-}
-
-impl fmt::Debug for GroupEvents {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GroupEvents").finish_non_exhaustive()
+        let Some((present, later)) = log.and_then(EventLog::subscribe) else {
+            return Self::empty();
+        };
+        Self::new(stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed())
     }
 }

@@ -31,11 +31,9 @@ mod stored_group;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
-pub(crate) use autopilot::RelayClient;
 pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
-pub use events::GroupEvents;
 pub(crate) use options::mode::StartMode;
 pub use options::{NodeOptions, SecretText};
 pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};

@@ -9,6 +9,8 @@
 //! The reader of environment variables and the reader of files set the fields through one table, in `fields.rs`, so a
 //! value means the same in a variable and in a file.
 //!
+//! Without the feature `node` only the variables are read, for an `App` that is a remote client.
+//!
 //! Invariants
 //! - An error names the option as the user has written it: as a variable, or as a field.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
@@ -16,26 +18,28 @@
 //! - A path that still contains a comment or an unexpanded variable never creates a new folder (`leftovers.rs`).
 //! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
+#[cfg(feature = "node")]
 mod anchor;
 mod check;
 mod fields;
+#[cfg(feature = "node")]
 mod file;
+#[cfg(feature = "node")]
 mod leftovers;
 pub(super) mod mode;
+#[cfg(feature = "node")]
+mod opener;
 mod security;
+#[cfg(feature = "node")]
 mod start;
 mod values;
 mod variables;
 
-#[cfg(doc)]
+#[cfg(all(doc, feature = "node"))]
 use super::{Autopilot, Node, NodeBuilder};
-use crate::anchor::{Anchor, OpenAnchor};
 use crate::error::{Error, Reason};
 use crate::types::Policy;
-use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 pub use values::SecretText;
@@ -171,32 +175,8 @@ pub struct NodeOptions {
     /// Makes a first founder begin at the clock. `App` sets it if `revisions_from_clock` is unset.
     prefers_clock: bool,
     naming: Naming,
-    opener: AnchorOpener,
-}
-
-#[derive(Clone, Default)]
-struct AnchorOpener {
-    open: Option<OpenAnchor>,
-    object: Option<Arc<dyn Anchor>>,
-}
-
-// `NodeOptions` has these traits in released versions, and would lose them through `dyn Anchor`.
-impl UnwindSafe for AnchorOpener {}
-impl RefUnwindSafe for AnchorOpener {}
-
-impl fmt::Debug for AnchorOpener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AnchorOpener").finish_non_exhaustive()
-    }
-}
-
-impl Eq for AnchorOpener {}
-
-/// Always equal, because functions cannot be compared.
-impl PartialEq for AnchorOpener {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
+    #[cfg(feature = "node")]
+    opener: opener::AnchorOpener,
 }
 
 /// How error messages refer to an option: with `Some(prefix)` by its environment variable, which has that prefix, and

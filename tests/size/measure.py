@@ -8,6 +8,7 @@ The variable PROFILE adds settings for quorate in release builds, such as `codeg
 """
 
 import argparse
+import math
 import os
 import shutil
 import subprocess
@@ -64,6 +65,12 @@ class Project:
         dependencies = self.command(action, profile, "--keep-going")
         subprocess.run(dependencies, env=wrapped, stderr=subprocess.DEVNULL, check=False)
         return self.cargo(action, profile, "--package=quorate", CARGO_INCREMENTAL="0")
+
+    def cold_build(self) -> Cost:
+        """Measures a debug build with all dependencies."""
+        shutil.rmtree(self.target / "debug", ignore_errors=True)
+        subprocess.run(["cargo", "fetch", "--quiet"], cwd=self.folder, check=True)
+        return self.cargo("build")
 
     def program_mb(self, profile: str) -> float:
         return (self.target / profile / "program").stat().st_size / 1e6
@@ -122,19 +129,27 @@ def client(source: Path) -> Figures:
     return {"remote client, stripped": (project.program_mb("release"), "MB")}
 
 
+def remote(source: Path) -> Figures:
+    title = "first program, no node"
+    # Up to version 0.1.4, `App` needs the feature.
+    if not (source / "tests/remote").exists():
+        return {title: (math.nan, "s")}
+    project = new_project(source, FIRST_PROGRAM, f", default-features = false{TLS}")
+    return {title: (project.cold_build().seconds, "s")}
+
+
 def first(source: Path) -> Figures:
     project = new_project(source, FIRST_PROGRAM, TLS)
-    shutil.rmtree(project.target / "debug", ignore_errors=True)
-    subprocess.run(["cargo", "fetch", "--quiet"], cwd=project.folder, check=True)
-    cost = project.cargo("build")
+    cost = project.cold_build()
     return {
         "first program, build": (cost.seconds, "s"),
         "first program, size": (project.program_mb("debug"), "MB"),
     }
 
 
-# `first` has to come first: it deletes the debug builds, and `debug` reuses its dependencies.
+# `remote` and `first` delete the debug builds, and `debug` reuses the dependencies of `first`.
 ROWS: dict[str, Callable[[Path], Figures]] = {
+    "remote": remote,
     "first": first,
     "check": check,
     "debug": debug,

@@ -9,7 +9,6 @@ use futures::FutureExt;
 use std::time::Duration;
 
 impl RequestSender {
-    #[cfg(feature = "node")]
     pub(in crate::client) fn awaiting(&self, first_group: FirstGroup) -> Self {
         self.clone().with(|parts| parts.first_group = Some(first_group))
     }

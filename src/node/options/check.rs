@@ -5,10 +5,7 @@
 use super::{NodeOptions, bad_option, fields};
 use crate::api::address;
 use crate::error::{Error, Result};
-use crate::node::map_size;
-use crate::raft::config::{History, Quota, Timing};
-use crate::raft::rate_limit::RATE_MIN;
-use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
+use crate::types::limits::TTL_MAX;
 
 /// Sets of options of which at most one may be set.
 const EXCLUSIVE: [&[&str]; 3] = [
@@ -16,6 +13,8 @@ const EXCLUSIVE: [&[&str]; 3] = [
     &["form", "join", "solo", "peers"],
     &["keep_history", "keep_revisions", "keep_all_history"],
 ];
+/// The options that ask for a member in this process.
+const OF_MEMBERS: [&str; 6] = ["solo", "anchor", "peers", "form", "join", "data_dir"];
 /// The options that only a replica uses.
 const OF_REPLICAS: [&str; 9] = [
     "expect",
@@ -43,7 +42,19 @@ const OF_TLS: [&str; 8] = [
 impl NodeOptions {
     /// Checks that each value is in its range, that no two options conflict, and that TLS is available if requested.
     pub(super) fn check(&self) -> Result<()> {
+        if !cfg!(feature = "node")
+            && let Some(field) = OF_MEMBERS.into_iter().find(|field| self.is_set(field))
+        {
+            let why = "that asks for a member, but this program is built without the feature \
+                `node` of quorate. Unset it, and set QUORATE_ENDPOINTS=<host>:7401 to use a group \
+                that runs elsewhere, as in `quorate serve`. Or enable the feature, which needs Unix";
+            return Err(self.refuse(field, why));
+        }
+        #[cfg(feature = "node")]
         self.check_ranges()?;
+        if self.time_to_live.is_some_and(|time| time.is_zero() || time > TTL_MAX) {
+            return Err(self.refuse("time_to_live", "give a finite time above zero, such as 5s"));
+        }
         for fields in EXCLUSIVE {
             let mut set = fields.iter().filter(|field| self.is_set(field));
             if let (Some(one), Some(other)) = (set.next(), set.next()) {
@@ -69,7 +80,13 @@ impl NodeOptions {
         }
     }
 
+    #[cfg(feature = "node")]
     fn check_ranges(&self) -> Result<()> {
+        use crate::node::map_size;
+        use crate::raft::config::{History, Quota, Timing};
+        use crate::raft::rate_limit::RATE_MIN;
+        use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
+
         let refusals = [
             ("heartbeat", self.heartbeat.and_then(|heartbeat| Timing { heartbeat }.check().err())),
             ("keep_history", self.keep_history.and_then(|it| History::For(it).check().err())),
@@ -81,9 +98,6 @@ impl NodeOptions {
         ];
         for (field, refusal) in refusals {
             refusal.map_or(Ok(()), |why| Err(self.refuse(field, &why.to_string())))?;
-        }
-        if self.time_to_live.is_some_and(|it| it.is_zero() || it > crate::types::limits::TTL_MAX) {
-            return Err(self.refuse("time_to_live", "give a finite time above zero, such as 5s"));
         }
         let counts = [
             (
@@ -188,7 +202,11 @@ impl NodeOptions {
     }
 
     fn is_set(&self, field: &str) -> bool {
-        fields::get(self, field).is_some() || (field == "anchor" && self.opener.object.is_some())
+        #[cfg(feature = "node")]
+        if field == "anchor" && self.opener.object.is_some() {
+            return true;
+        }
+        fields::get(self, field).is_some()
     }
 
     fn refuse(&self, field: &str, why: &str) -> Error {

@@ -32,7 +32,7 @@ macro_rules! fields {
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
-            let NodeOptions { $($field,)* naming: _, opener: _, policy: _, prefers_clock: _ } = options;
+            let NodeOptions { $($field,)* naming: _, #[cfg(feature = "node")] opener: _, policy: _, prefers_clock: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*
                 _ => None,

@@ -3,13 +3,10 @@
 use super::values::{self, OptionValue};
 use super::variables::{PREFIX, clean_name};
 use super::{NodeOptions, bad_option};
-use crate::anchor::OpenAnchor;
 use crate::api::address;
 use crate::client::{Client, ClientBuilder};
 use crate::error::Result;
-use crate::node::Replica;
 use crate::types::Credentials;
-use futures::future::BoxFuture;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -19,16 +16,23 @@ const WAYS_TO_START: &str = "no variable says how to start. Set one of these: \
     QUORATE_FORM or QUORATE_JOIN, with QUORATE_DATA_DIR, for a fixed member; \
     QUORATE_ENDPOINTS=<host>:7401 for a client of a group that runs elsewhere";
 
+const WAY_WITHOUT_NODE: &str = "QUORATE_ENDPOINTS is not set: set it to <host>:7401 of a group \
+    that runs elsewhere, as in `quorate serve`. This program can only be a client, because it is \
+    built without the feature `node` of quorate";
+
 const FIELDS_TO_START: &str = "no option says how to start. Set `solo`, `anchor`, `peers`, \
     `form` or `join`, or call `App::from_client` for a group that runs elsewhere";
 
 /// How the process of a service starts.
 pub(crate) enum StartMode {
+    #[cfg(feature = "node")]
     Solo(NodeOptions),
+    #[cfg(feature = "node")]
     Replica(NodeOptions),
     /// The future opens a replica of a test group.
-    #[cfg_attr(not(feature = "testing"), expect(dead_code))]
-    TestReplica(BoxFuture<'static, Result<Replica>>),
+    #[cfg(feature = "testing")]
+    TestReplica(futures::future::BoxFuture<'static, Result<crate::node::Replica>>),
+    #[cfg(feature = "node")]
     Member(NodeOptions),
     Remote(ClientBuilder),
 }
@@ -37,14 +41,25 @@ pub(crate) enum StartMode {
 struct ClientVariables<'a>(&'a [(OsString, OsString)]);
 
 impl StartMode {
-    pub(crate) fn anchors(self, open: OpenAnchor) -> Self {
+    #[cfg(feature = "node")]
+    pub(crate) fn anchors(self, open: crate::anchor::OpenAnchor) -> Self {
         match self {
             Self::Replica(options) => Self::Replica(options.anchors(open)),
             other => other,
         }
     }
 
+    /// Whether the start can wait for other processes.
+    pub(crate) fn waits_for_others(&self) -> bool {
+        #[cfg(feature = "node")]
+        if matches!(self, Self::Member(_)) {
+            return true;
+        }
+        matches!(self, Self::Remote(_))
+    }
+
     /// `variables` is empty if the application has set the options itself.
+    #[cfg_attr(not(feature = "node"), expect(unused_mut, unused_variables))]
     pub(crate) fn choose(
         service: &str,
         mut options: NodeOptions,
@@ -61,6 +76,7 @@ impl StartMode {
         let folder = Path::new("quorate-data").join(service);
         let variables = ClientVariables(variables);
         let endpoints = variables.get("ENDPOINTS", values::addresses).transpose();
+        #[cfg(feature = "node")]
         if options.solo {
             if endpoints.is_some() && options.listen.is_none() && options.data_dir.is_none() {
                 let why =
@@ -73,6 +89,7 @@ impl StartMode {
             options.revisions_from_clock = true;
             return Ok(Self::Solo(options));
         }
+        #[cfg(feature = "node")]
         if options.is_replica() {
             let peer = options.peers.first().map(|it| address::parse(it)).transpose();
             let port = peer.map_err(bad_option)?.map_or(7401, |(_, port)| port);
@@ -82,6 +99,7 @@ impl StartMode {
             options.expect.get_or_insert(3);
             return Ok(Self::Replica(options));
         }
+        #[cfg(feature = "node")]
         if !options.form.is_empty() || !options.join.is_empty() {
             drop(options.builder()?);
             options.check_start()?;
@@ -92,7 +110,8 @@ impl StartMode {
         if options.naming.0.is_none() {
             return Err(bad_option(FIELDS_TO_START.to_owned()));
         }
-        let endpoints = endpoints.ok_or_else(|| bad_option(WAYS_TO_START.to_owned()))??;
+        let ways = if cfg!(feature = "node") { WAYS_TO_START } else { WAY_WITHOUT_NODE };
+        let endpoints = endpoints.ok_or_else(|| bad_option(ways.to_owned()))??;
         // A member may have `QUORATE_ENDPOINTS` too, for the command line in its container.
         if options.data_dir.is_some() {
             let folder = options.describe("data_dir");

@@ -1,6 +1,7 @@
 //! Tests of what an operator sees and does: health, alarms, events, leadership transfers, and remote backups.
 
 use super::*;
+use crate::client::group_events::GroupEvents;
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
 
 /// Receives events until `pick` returns `Some` for an event, and returns that value. Panics on a timeout.

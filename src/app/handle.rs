@@ -311,9 +311,8 @@ impl App {
         T: Serialize + DeserializeOwned + Send + Sync + 'static,
     {
         let builder = self.client().config_with(key, default).open_in_outage();
-        builder
-            .of_service(Arc::clone(&self.0.configs))
-            .unless(self.0.is_stopping.subscribe(), stop_error())
+        let stopped = self.stopping().map(|()| stop_error());
+        builder.of_service(Arc::clone(&self.0.configs)).unless(stopped.boxed())
     }
 
     /// Asks the service to stop in order. Does not wait. After [`start`](super::AppBuilder::start)

@@ -10,12 +10,11 @@ use crate::client::Client;
 use crate::error::{Error, Reason, Result};
 use crate::meters::HasMetrics;
 use crate::types::Revision;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, select_biased};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::{self, Display};
 use std::sync::Arc;
-use tokio::sync::watch;
 
 const KEPT_BY_DEFAULT: usize = 20;
 /// Each reader lists the keys of the history after each change, so the history has to be short.
@@ -125,7 +124,8 @@ pub struct ConfigBuilder<T> {
     kept: usize,
     label: Option<&'static str>,
     in_outage: InOutage,
-    cancel: Option<(watch::Receiver<bool>, Error)>,
+    /// `Shared` keeps the builder `Sync`.
+    cancel: Option<Shared<BoxFuture<'static, Error>>>,
     service: Option<Arc<OpenConfigs>>,
     allows_fallback: bool,
     /// Whether supervised work opens the configuration, and may use it at once.
@@ -217,9 +217,9 @@ impl<T> ConfigBuilder<T> {
         self
     }
 
-    /// Makes opening fail with `error` as soon as `is_cancelled` is true.
-    pub(crate) fn unless(mut self, is_cancelled: watch::Receiver<bool>, error: Error) -> Self {
-        self.cancel = Some((is_cancelled, error));
+    /// Makes opening fail as soon as `cancel` completes, with its error.
+    pub(crate) fn unless(mut self, cancel: BoxFuture<'static, Error>) -> Self {
+        self.cancel = Some(cancel.shared());
         self
     }
 }
@@ -234,10 +234,10 @@ where
     fn into_future(mut self) -> Self::IntoFuture {
         let cancel = self.cancel.take();
         let opening = open(self).boxed();
-        let Some((mut is_cancelled, error)) = cancel else { return opening };
+        let Some(mut cancel) = cancel else { return opening };
         Box::pin(async move {
             select_biased! {
-                () = is_cancelled.wait_for(|it| *it).map(drop) => Err(error),
+                error = cancel => Err(error),
                 opened = opening.fuse() => opened,
             }
         })

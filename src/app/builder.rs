@@ -1,6 +1,7 @@
 //! The options of a service.
 
 use super::handle::{App, AppSettings};
+use super::lifecycle::{Entry, START};
 use crate::client::ClientBuilder;
 use crate::error::Result;
 use crate::node::{NodeOptions, StartMode};
@@ -88,7 +89,7 @@ impl AppBuilder {
             time_to_live: Duration::from_secs(5),
             stop_within: Duration::from_secs(5),
             gives_up_when_frozen: false,
-            owns_main: false,
+            entry: START,
         };
         Self {
             mode,
@@ -112,7 +113,9 @@ impl AppBuilder {
         Ok(Self { time_to_live, stop_within, ..builder })
     }
 
-    pub(super) fn with_overrides(mut self) -> Self {
+    /// Completes the settings for the start.
+    pub(super) fn settled(mut self, entry: Entry) -> Self {
+        self.settings.entry = entry;
         self.settings.time_to_live = self.time_to_live.unwrap_or(self.settings.time_to_live);
         self.settings.stop_within = self.stop_within.unwrap_or(self.settings.stop_within);
         self

@@ -1,5 +1,6 @@
 //! [`App`], the handle that the application clones into its tasks and handlers.
 
+use super::lifecycle::{Entry, Lifecycle, Stage};
 use super::participant::{Participant, ReadParticipant};
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
@@ -58,8 +59,7 @@ pub(super) struct AppSettings {
     pub(super) time_to_live: Duration,
     pub(super) stop_within: Duration,
     pub(super) gives_up_when_frozen: bool,
-    /// Set by `run`, which ends the application at a failure, and returns the error.
-    pub(super) owns_main: bool,
+    pub(super) entry: Entry,
 }
 
 pub(super) struct AppState {
@@ -69,15 +69,9 @@ pub(super) struct AppState {
     /// `None` before the start and from the shutdown on. Only `run` clones the `Arc`.
     pub(super) participant: watch::Sender<Option<Arc<dyn Participant>>>,
     pub(super) awaited: Awaited,
-    pub(super) is_stopping: watch::Sender<bool>,
-    /// Set by `shutdown`: the application no longer needs its sessions.
-    pub(super) is_closing: watch::Sender<bool>,
-    /// The result of the shutdown, once all parts of the service are dropped.
-    pub(super) outcome: watch::Sender<Option<Result<()>>>,
+    pub(super) lifecycle: Lifecycle,
     pub(super) work: WorkList,
     pub(super) work_states: Arc<WorkStates>,
-    /// The first error that has ended the service.
-    pub(super) failure: OnceLock<Error>,
     /// The supervised work. `None` once the service stops.
     pub(super) tasks: Mutex<Option<Tasks>>,
     pub(super) watchdog: Arc<Watchdog>,
@@ -136,12 +130,9 @@ impl App {
             client: client.awaiting(first_group.boxed().shared()),
             participant: watch::Sender::new(None),
             awaited,
-            is_stopping: watch::Sender::new(false),
-            is_closing: watch::Sender::new(false),
-            outcome: watch::Sender::new(None),
+            lifecycle: Lifecycle::default(),
             work: WorkList::default(),
             work_states: Arc::default(),
-            failure: OnceLock::new(),
             tasks: Mutex::new(Some(Tasks::default())),
             watchdog: Arc::default(),
             elections: Mutex::default(),
@@ -197,8 +188,10 @@ impl App {
     fn until_sessions_are_refused(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.stopping().await;
-            let is_over = self.0.failure.get().is_some() || *self.0.is_closing.borrow();
-            let drains = !self.0.settings.owns_main && !is_over;
+            let lifecycle = &self.0.lifecycle;
+            let is_over =
+                lifecycle.failure.get().is_some() || lifecycle.has_reached(Stage::Closing);
+            let drains = self.0.settings.entry.drains_after_stop && !is_over;
             if drains || self.is_served() {
                 self.client().sleep(LAST_SESSION_TIME).await;
             }
@@ -319,7 +312,7 @@ impl App {
     /// this ends only the work, and locks go on until [`shutdown`](Self::shutdown). A replica
     /// gives up its vote as soon as other replicas can take it.
     pub fn stop(&self) {
-        if !self.0.is_stopping.send_replace(true) {
+        if self.0.lifecycle.advance(Stage::Stopping) {
             tracing::info!("stopping");
         }
     }
@@ -327,14 +320,13 @@ impl App {
     /// Completes when the service has begun to stop. The future borrows nothing, so a server can
     /// take it for its graceful shutdown.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut is_stopping = self.0.is_stopping.subscribe();
-        async move { drop(is_stopping.wait_for(|it| *it).await) }
+        self.0.lifecycle.reached(Stage::Stopping)
     }
 
     /// Whether the service has begun to stop.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        *self.0.is_stopping.borrow()
+        self.0.lifecycle.has_reached(Stage::Stopping)
     }
 
     /// Waits until the group serves this process. The call has no time limit.
@@ -362,10 +354,12 @@ impl App {
     /// That means that the closure of `run`, or supervised work, has not been able to
     /// run for the [time to live](super::AppBuilder::time_to_live). An outage is no such reason.
     pub fn liveness(&self) -> Result<()> {
-        let failure = self.health().filter(|it| !it.is_alive).map(|it| it.to_string());
-        let stopped = self.0.failure.get().filter(|_| !self.0.settings.owns_main);
-        let failure = failure.or_else(|| stopped.map(ToString::to_string));
-        answer(failure.or_else(|| self.0.watchdog.frozen()))
+        if let Some(health) = self.health()
+            && !health.is_alive
+        {
+            return answer(Some(health.to_string()));
+        }
+        answer(self.outlasted_failure().map(Error::to_string).or_else(|| self.0.watchdog.frozen()))
     }
 
     /// The answer for a readiness probe. Never waits.
@@ -425,8 +419,13 @@ impl App {
 
     /// Stops the service, so that `shutdown` returns `error`.
     pub(super) fn fail(&self, error: Error) {
-        self.0.failure.get_or_init(|| error);
+        self.0.lifecycle.failure.get_or_init(|| error);
         self.stop();
+    }
+
+    /// The error that has stopped the service, if the process goes on without it.
+    pub(super) fn outlasted_failure(&self) -> Option<&Error> {
+        if self.0.settings.entry.outlasts_failure { self.0.lifecycle.failure.get() } else { None }
     }
 
     pub(super) async fn unless_stopping<F: Future>(&self, wait: F) -> Result<F::Output> {

@@ -5,6 +5,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`builder`] | the options |
+//! | [`lifecycle`] | the stages of a service, and how `run` differs from `start` |
 //! | [`run`] | starts the service, and ends it on every path |
 //! | [`signals`] | handles SIGTERM and Ctrl-C |
 //! | [`participant`] | what the service needs from its part of the group, and the remote client |
@@ -25,6 +26,7 @@ mod builder;
 mod campaign;
 mod configs;
 mod handle;
+mod lifecycle;
 #[cfg(feature = "node")]
 mod member;
 mod owners;

@@ -6,11 +6,13 @@
 //! `shutdown` ─▶ the same ─▶ ends the sessions ─▶ leaves the group ─▶ returns the first error
 //! ```
 //!
-//! `start` spawns these steps as a task. `run` polls them beside the application, so that dropping
-//! its future ends them, and calls `shutdown` when the application has ended.
+//! `run` is `start`, the application and `shutdown`. But `start` spawns the steps above as a task,
+//! and `run` polls them beside the application, so that dropping its future ends them. [`Entry`]
+//! lists the other differences.
 
 use super::builder::AppBuilder;
 use super::handle::{App, ServiceStops};
+use super::lifecycle::{Entry, RUN, START, Stage};
 #[cfg(feature = "node")]
 use super::member;
 use super::participant::{Participant, RELEASE_TIME, connect};
@@ -51,8 +53,6 @@ struct RunningApp {
     background: Vec<Task>,
     signals: Option<StopSignals>,
     handles_signals: bool,
-    /// The destructor publishes this result, so that `shutdown` also returns after a drop.
-    closed: Result<()>,
     _folder: Option<Box<dyn Send>>,
 }
 
@@ -74,15 +74,12 @@ impl AppBuilder {
     ///
     /// Dropping the future drops the [`Replica`](crate::Replica) or the [`Node`](crate::Node).
     pub async fn start(self) -> Result<App> {
-        let mut running = RunningApp::open(self, false).await?;
+        let running = RunningApp::open(self, START).await?;
         let app = running.app.clone();
         let watchdog = Arc::clone(&app.0.watchdog);
         let mut task = Tasks::default();
         task.spawn(async move {
-            select_biased! {
-                _ = running.interrupted().fuse() => {}
-                () = watchdog.watch("the runtime".to_owned(), running.live()).fuse() => {}
-            }
+            _ = watchdog.watch("the runtime".to_owned(), running.live_beside(async {})).await;
         });
         task.detach_all();
         Ok(app)
@@ -120,7 +117,7 @@ impl AppBuilder {
         main: impl AsyncFnOnce(App) -> Result<(), E>,
     ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
         Work::new(async move {
-            let mut running = RunningApp::open(self, true).await?;
+            let running = RunningApp::open(self, RUN).await?;
             let app = running.app.clone();
             let main = Box::pin(async { main(app.clone()).await.map_err(Error::of_work) });
             let main = app.0.watchdog.watch("the application".to_owned(), main);
@@ -129,14 +126,11 @@ impl AppBuilder {
                     ended = AssertUnwindSafe(main).catch_unwind().fuse() => ended,
                     () = overdue(&app).fuse() => Ok(Ok(())),
                 };
-                let panic = ended.map(|result| note_result(&app, result)).err();
-                (app.shutdown().await, panic)
+                let ended = ended.map(|result| note_result(&app, result));
+                let outcome = app.shutdown().await;
+                ended.map(|()| outcome)
             };
-            let (result, panic) = select_biased! {
-                error = running.interrupted().fuse() => return Err(error),
-                (ended, ()) = join(application, running.live()).fuse() => ended,
-            };
-            panic.map_or(result, |panic| resume_unwind(panic))
+            running.live_beside(application).await?.unwrap_or_else(|panic| resume_unwind(panic))
         })
     }
 }
@@ -156,10 +150,9 @@ impl App {
     /// After the first poll, the shutdown goes on also if the future is dropped.
     pub async fn shutdown(&self) -> Result<()> {
         self.stop();
-        self.0.is_closing.send_replace(true);
-        _ = self.0.outcome.subscribe().wait_for(Option::is_some).await;
-        let closed = self.0.outcome.borrow().clone().unwrap_or(Ok(()));
-        self.0.failure.get().cloned().map_or(closed, Err)
+        self.0.lifecycle.advance(Stage::Closing);
+        self.0.lifecycle.reached(Stage::Ended).await;
+        self.0.lifecycle.outcome()
     }
 }
 
@@ -194,30 +187,35 @@ fn note_result(app: &App, result: Result<()>) {
 
 /// Ends the supervised work when the service stops, and then waits for the call of `shutdown`.
 /// Returns the task of the last save.
-fn serve<'a>(app: &'a App, stops: Vec<BoxFuture<'static, ()>>) -> BoxFuture<'a, Option<Task>> {
-    Box::pin(async move {
-        select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
-        app.stop();
-        if let Some(error) = app.0.failure.get().filter(|_| !app.0.settings.owns_main) {
-            tracing::error!(error = with_causes(error), "all work stops: restart the process");
+async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
+    select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
+    app.stop();
+    if let Some(error) = app.outlasted_failure() {
+        tracing::error!(error = with_causes(error), "all work stops: restart the process");
+    }
+    let saving = app.look(Participant::begin_drain).flatten();
+    let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
+    let limit = app.0.settings.stop_within;
+    if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
+        let work = app.0.work.added_within(Duration::MAX);
+        if !work.is_empty() {
+            tracing::warn!(
+                ?limit,
+                ?work,
+                "supervised work is dropped, because it has not stopped in time"
+            );
         }
-        let saving = app.look(Participant::begin_drain).flatten();
-        let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
-        let limit = app.0.settings.stop_within;
-        if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-            let work = app.0.work.added_within(Duration::MAX);
-            if !work.is_empty() {
-                tracing::warn!(
-                    ?limit,
-                    ?work,
-                    "supervised work is dropped, because it has not stopped in time"
-                );
-            }
-            _ = timeout(ABORT_TIME, tasks.shutdown()).await;
-        }
-        app.0.is_closing.subscribe().wait_for(|it| *it).map(drop).await;
-        saving
-    })
+        _ = timeout(ABORT_TIME, tasks.shutdown()).await;
+    }
+    app.0.lifecycle.reached(Stage::Closing).await;
+    saving
+}
+
+fn warn_if_unspecified(address: &str) {
+    let socket = address.rsplit("//").next().unwrap_or(address).parse::<SocketAddr>();
+    if socket.is_ok_and(|socket| socket.ip().is_unspecified()) {
+        tracing::warn!(address, "other processes cannot use this `address`: give the host's own");
+    }
 }
 
 /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
@@ -243,28 +241,19 @@ fn start_participant(
 }
 
 impl RunningApp {
-    fn open(mut builder: AppBuilder, owns_main: bool) -> BoxFuture<'static, Result<Self>> {
+    fn open(builder: AppBuilder, entry: Entry) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            builder.settings.owns_main = owns_main;
             let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
-                builder.with_overrides();
-            let cannot = |what: &str| Error::new(Reason::BadOption { detail: what.to_owned() });
-            let runtime =
-                Handle::try_current().map_err(|_| cannot("a service needs a tokio runtime"))?;
+                builder.settled(entry);
+            let Ok(runtime) = Handle::try_current() else {
+                let detail = "a service needs a tokio runtime".to_owned();
+                return Err(Error::new(Reason::BadOption { detail }));
+            };
             check_runtime()?;
             let handles_signals = handles_signals && !crate::world::is_simulated();
             let signals = handles_signals.then(StopSignals::listen).transpose()?;
-            if let Some(address) = settings.address.get()
-                && address
-                    .rsplit("//")
-                    .next()
-                    .and_then(|it| it.parse::<SocketAddr>().ok())
-                    .is_some_and(|it| it.ip().is_unspecified())
-            {
-                tracing::warn!(
-                    address,
-                    "other processes cannot use this `address`: give the host's own"
-                );
+            if let Some(address) = settings.address.get() {
+                warn_if_unspecified(address);
             }
             let assemble = |app, unstarted, relay| Self {
                 app,
@@ -274,7 +263,6 @@ impl RunningApp {
                 background: Vec::new(),
                 signals,
                 handles_signals,
-                closed: Err(Reason::Closed.into()),
                 _folder: folder,
             };
             let running = if mode.waits_for_others() {
@@ -310,11 +298,15 @@ impl RunningApp {
         self.background.push(client.spawn(self.app.clone().keep_reports()));
     }
 
-    /// Completes when the operator cuts the shutdown short.
-    fn interrupted(&mut self) -> BoxFuture<'static, Error> {
-        match self.signals.take() {
-            Some(signals) => Box::pin(signals.until_repeated(self.app.clone())),
-            None => Box::pin(pending()),
+    /// Runs the service and `application` to their ends. Fails if the operator cuts that short.
+    async fn live_beside<T>(mut self, application: impl Future<Output = T>) -> Result<T> {
+        let interrupted = match self.signals.take() {
+            Some(signals) => signals.until_repeated(self.app.clone()).boxed(),
+            None => pending().boxed(),
+        };
+        select_biased! {
+            error = interrupted.fuse() => Err(error),
+            (output, ()) = join(application, self.live()).fuse() => Ok(output),
         }
     }
 
@@ -326,51 +318,39 @@ impl RunningApp {
                 saving = serve(&app, stops).fuse() => saving,
                 never = self.supervise().fuse() => match never {},
             };
-            self.close().await;
-        })
-    }
-
-    /// Runs the participant, and stops the service if it fails. After `start` this goes on until
-    /// the shutdown, because the application still takes locks while it drains.
-    fn supervise(&mut self) -> BoxFuture<'_, Infallible> {
-        Box::pin(async move {
-            let app = self.app.clone();
-            if !app.0.settings.owns_main {
-                app.fail(self.failed().await);
-            } else if let Ok(error) = app.unless_stopping(self.failed()).await {
-                app.fail(error);
-            }
-            pending().await
-        })
-    }
-
-    /// Starts the participant if necessary, and waits for its failure.
-    fn failed(&mut self) -> BoxFuture<'_, Error> {
-        Box::pin(async move {
-            if let Some(mode) = self.unstarted.take() {
-                let awaited = self.app.0.awaited.clone();
-                match start_participant(mode, &awaited).await {
-                    Ok(participant) => self.adopt(participant),
-                    Err(error) => return error,
-                }
-            }
-            let Some(participant) = self.app.0.participant.borrow().clone() else {
-                return pending().await;
-            };
-            participant.failed(self.app.0.settings.owns_main).await
-        })
-    }
-
-    fn close(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
             if let Some(relay) = &self.relay {
                 relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
             }
-            self.closed = match self.take_participant() {
+            let closed = match self.take_participant() {
                 Some(participant) => participant.shutdown().await,
                 None => Ok(()),
             };
+            app.0.lifecycle.closed.get_or_init(|| closed);
         })
+    }
+
+    /// Runs the participant, and stops the service if the participant fails.
+    async fn supervise(&mut self) -> Infallible {
+        let app = self.app.clone();
+        if app.0.settings.entry.drains_after_stop {
+            app.fail(self.failed().await);
+        } else if let Ok(error) = app.unless_stopping(self.failed()).await {
+            app.fail(error);
+        }
+        pending().await
+    }
+
+    /// Starts the participant if necessary, and waits for its failure.
+    async fn failed(&mut self) -> Error {
+        if let Some(mode) = self.unstarted.take() {
+            match start_participant(mode, &self.app.0.awaited).await {
+                Ok(participant) => self.adopt(participant),
+                Err(error) => return error,
+            }
+        }
+        let participant = self.app.0.participant.borrow().clone();
+        let Some(participant) = participant else { return pending().await };
+        participant.failed(self.app.0.settings.entry.has_patience_limit).await
     }
 
     fn take_participant(&self) -> Option<Arc<dyn Participant>> {
@@ -384,7 +364,7 @@ impl RunningApp {
 
 impl Drop for RunningApp {
     fn drop(&mut self) {
-        self.app.0.is_stopping.send_replace(true);
+        self.app.0.lifecycle.advance(Stage::Stopping);
         let tasks = self.app.0.tasks.lock().ignore_poison().take();
         drop(tasks);
         drop(self.take_participant());
@@ -392,6 +372,6 @@ impl Drop for RunningApp {
         if self.handles_signals {
             outlast_blocked_work(&self.app);
         }
-        self.app.0.outcome.send_replace(Some(self.closed.clone()));
+        self.app.0.lifecycle.advance(Stage::Ended);
     }
 }

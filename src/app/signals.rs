@@ -85,7 +85,7 @@ impl StopSignals {
         self.interrupt.next().await;
         let text = "a second Ctrl-C has cut the shutdown short, which counts as a crash";
         let error = Error::new(Reason::Closed).worded(text.to_owned());
-        app.0.failure.get_or_init(|| error).clone()
+        app.0.lifecycle.failure.get_or_init(|| error).clone()
     }
 }
 

@@ -90,7 +90,7 @@ impl Attempts {
         if self.has_returned { None } else { self.began }
     }
 
-    /// Zero during an attempt, and before the first one.
+    /// The time since the last attempt. It is zero during an attempt, and before the first one.
     pub(super) fn idle_for(&self, now: Instant) -> Duration {
         match (self.began, self.ended) {
             (None, Some(ended)) => now - ended,

@@ -41,7 +41,7 @@ impl App {
     ///
     /// Dropping the future withdraws the candidate.
     pub async fn campaign(&self, name: &str) -> Result<Arc<Leadership>> {
-        let row = self.add_work_row(WorkKind::Election, name.into());
+        let row = self.add_work_row(WorkKind::Election, name);
         let lead = Arc::new(self.unless_stopping(self.until_elected(name)).await??);
         self.note_leadership(name, &lead);
         let weak = Arc::downgrade(&lead);
@@ -54,7 +54,10 @@ impl App {
             let mut over = pin!(over.fuse());
             select_biased! {
                 () = over => return,
-                () = stop.fuse() => weak.upgrade().iter().for_each(|it| it.request_stop()),
+                () = stop.fuse() => {}
+            }
+            if let Some(lead) = weak.upgrade() {
+                lead.request_stop();
             }
             if timeout(patience, over.as_mut()).await.is_err() {
                 tracing::warn!(

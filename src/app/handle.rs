@@ -1,7 +1,7 @@
 //! [`App`], the handle that the application clones into its tasks and handlers.
 
 use super::lifecycle::{Entry, Lifecycle, Stage};
-use super::participant::{Participant, ReadParticipant};
+use super::participant::{AnyParticipant, Participant, ReadParticipant};
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
 use super::work_states::WorkStates;
@@ -34,7 +34,7 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a process that stops still tries to open a session, for the requests that it drains.
 const LAST_SESSION_TIME: Duration = Duration::from_secs(3);
-const STOPPING: &str = "the process is stopping";
+pub(super) const STOPPING: &str = "the process is stopping";
 
 /// A service that runs in a group. Clone it into tasks and handlers.
 /// [A service](crate::_docs::service) explains it.
@@ -54,7 +54,7 @@ pub struct App(pub(super) Arc<AppState>);
 
 #[derive(Debug)]
 pub(super) struct AppSettings {
-    /// Gets its default when the participant has started.
+    /// The address gets its default when the participant has started.
     pub(super) address: OnceLock<String>,
     pub(super) time_to_live: Duration,
     pub(super) stop_within: Duration,
@@ -66,8 +66,8 @@ pub(super) struct AppState {
     pub(super) settings: AppSettings,
     pub(super) runtime: Handle,
     pub(super) client: Client,
-    /// `None` before the start and from the shutdown on. Only `run` clones the `Arc`.
-    pub(super) participant: watch::Sender<Option<Arc<dyn Participant>>>,
+    /// The participant, from its start until its shutdown. Only `RunningApp` clones the `Arc`.
+    pub(super) participant: watch::Sender<Option<AnyParticipant>>,
     pub(super) awaited: Awaited,
     pub(super) lifecycle: Lifecycle,
     pub(super) work: WorkList,
@@ -81,7 +81,7 @@ pub(super) struct AppState {
     /// Ends the wait of the client's requests for the first group.
     first_group: OnceLock<Task>,
     session: Mutex<Option<Session>>,
-    /// Held while a session is opened, so that all callers share one attempt and one warning.
+    /// Locked by the caller that opens a session, so that all share one attempt and one warning.
     opening: tokio::sync::Mutex<LoggedCondition>,
 }
 
@@ -188,9 +188,8 @@ impl App {
     fn until_sessions_are_refused(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.stopping().await;
-            let lifecycle = &self.0.lifecycle;
-            let is_over =
-                lifecycle.failure.get().is_some() || lifecycle.has_reached(Stage::Closing);
+            let has_failed = self.0.lifecycle.failure.get().is_some();
+            let is_over = has_failed || self.0.lifecycle.has_reached(Stage::Closing);
             let drains = self.0.settings.entry.drains_after_stop && !is_over;
             if drains || self.is_served() {
                 self.client().sleep(LAST_SESSION_TIME).await;
@@ -199,7 +198,8 @@ impl App {
     }
 
     fn is_served(&self) -> bool {
-        self.look(|it| it.health().is_none_or(|it| it.is_ready)) == Some(true)
+        let Some(health) = self.look(Participant::health) else { return false };
+        health.is_none_or(|health| health.is_ready)
     }
 
     pub(super) fn live_session(&self) -> Option<Session> {
@@ -216,7 +216,9 @@ impl App {
             if let Some(session) = self.live_session() {
                 return Ok(session);
             }
-            self.take_session().inspect(revoke_lost);
+            if let Some(lost) = self.take_session() {
+                revoke_lost(&lost);
+            }
             let client = self.when_started(Participant::client).await;
             let mut time_to_live = self.0.settings.time_to_live;
             let mut pauses = Backoff::outage();
@@ -354,12 +356,10 @@ impl App {
     /// That means that the closure of `run`, or supervised work, has not been able to
     /// run for the [time to live](super::AppBuilder::time_to_live). An outage is no such reason.
     pub fn liveness(&self) -> Result<()> {
-        if let Some(health) = self.health()
-            && !health.is_alive
-        {
-            return answer(Some(health.to_string()));
-        }
-        answer(self.outlasted_failure().map(Error::to_string).or_else(|| self.0.watchdog.frozen()))
+        let failed = self.health().filter(|health| !health.is_alive);
+        let failure = failed.map(|health| health.to_string());
+        let failure = failure.or_else(|| self.outlasted_failure().map(Error::to_string));
+        answer(failure.or_else(|| self.0.watchdog.frozen()))
     }
 
     /// The answer for a readiness probe. Never waits.
@@ -371,12 +371,7 @@ impl App {
     /// while it votes in a group that works. A [configuration](Self::config) can be a reason too,
     /// but only until the process has been ready once.
     pub fn readiness(&self) -> Result<()> {
-        let starting = || Some(format!("not ready: {}", self.0.awaited.get()));
-        let of_participant = self.look(Participant::unreadiness).unwrap_or_else(starting);
-        answer(match self.is_stopping() {
-            true => Some(format!("not ready: {STOPPING}")),
-            false => self.unreadiness_with_configs(of_participant),
-        })
+        answer(self.unreadiness())
     }
 
     /// The health of this process's replica or member, if it has one now. Never waits.
@@ -456,9 +451,8 @@ fn stop_error() -> Error {
 }
 
 fn answer(failure: Option<String>) -> Result<()> {
-    let error =
-        |text: String| Error::new(Reason::Unreachable { detail: text.clone() }).worded(text);
-    failure.map(error).map_or(Ok(()), Err)
+    let Some(text) = failure else { return Ok(()) };
+    Err(Error::new(Reason::Unreachable { detail: text.clone() }).worded(text))
 }
 
 impl fmt::Debug for App {

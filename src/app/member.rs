@@ -1,6 +1,6 @@
 //! The participants that run a member in this process: a replica, and a node.
 
-use super::participant::Participant;
+use super::participant::{AnyParticipant, Participant};
 use crate::client::group_events::GroupEvents;
 use crate::client::{Client, Task};
 use crate::error::{Error, Reason, Result};
@@ -26,11 +26,11 @@ struct OwnNode {
     client: Client,
 }
 
-pub(super) fn of_replica(replica: Replica) -> Arc<dyn Participant> {
+pub(super) fn of_replica(replica: Replica) -> AnyParticipant {
     Arc::new(OwnReplica(replica))
 }
 
-pub(super) fn of_node(node: Node) -> Arc<dyn Participant> {
+pub(super) fn of_node(node: Node) -> AnyParticipant {
     Arc::new(OwnNode { client: node.client(), node })
 }
 
@@ -165,7 +165,7 @@ impl Participant for OwnNode {
 }
 
 /// Starts a fixed member. A founder that has lost its data folder joins as a new member.
-pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<Node> {
+pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<AnyParticipant> {
     let began = Instant::now();
     let patience = options.builder()?.patience;
     loop {
@@ -175,7 +175,7 @@ pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<No
             Err(error)
                 if matches!(error.reason(), Reason::IncarnationRefused { .. })
                     && !options.form.is_empty() => {}
-            started => return started,
+            started => return started.map(of_node),
         }
         tracing::warn!("this founder has lost its data, so it joins as a new member");
         awaited.set("the member has lost its data, and is joining again".to_owned());
@@ -186,7 +186,7 @@ pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<No
         };
         match options.builder()?.patience(JOIN_TIME.min(patience)).join(&options.form).await {
             Err(error) if may_pass(error.reason()) && began.elapsed() < patience => {}
-            joined => return joined,
+            joined => return joined.map(of_node),
         }
     }
 }

@@ -30,7 +30,7 @@ impl App {
     pub fn leadership(&self, election: &str) -> Option<Arc<Leadership>> {
         let known = self.0.elections.lock().ignore_poison().get(election).cloned()?;
         let own = known.own.lock().ignore_poison().upgrade();
-        own.filter(|it| !it.is_stop_requested())
+        own.filter(|lead| !lead.is_stop_requested())
     }
 
     /// The shard of `key` in a set of [`spawn_shards`](Self::spawn_shards), if this process has it
@@ -39,7 +39,7 @@ impl App {
     pub fn shard(&self, set: &str, key: impl AsRef<[u8]>) -> Option<Arc<Shard>> {
         let known = self.0.shards.lock().ignore_poison().get(set).cloned()?;
         let own = known.own.borrow().get(&shard_of(key, *known.count.get()?)).cloned();
-        own.filter(|it| !it.is_stop_requested())
+        own.filter(|shard| !shard.is_stop_requested())
     }
 
     /// Where the leader of this election is. Waits while the leadership is handed over.
@@ -59,7 +59,7 @@ impl App {
         let search = async {
             let open = || Box::pin(self.client().election_view(election));
             let view = known.view.get_or_try_init(open).await?;
-            let named = || view.leader().filter(|_| !view.is_stale()).map(|it| it.name);
+            let named = || if view.is_stale() { None } else { Some(view.leader()?.name) };
             Ok(self.until_owned(|| self.leadership(election), named).await)
         };
         self.in_time(election, search).await
@@ -80,7 +80,7 @@ impl App {
         let search = async {
             let view =
                 known.view.get_or_try_init(|| Box::pin(self.client().shard_owners(set))).await?;
-            let named = || view.owner_of(key).filter(|_| !view.is_stale());
+            let named = || if view.is_stale() { None } else { view.owner_of(key) };
             Ok(self.until_owned(|| self.shard(set, key), named).await)
         };
         self.in_time(set, search).await
@@ -93,7 +93,7 @@ impl App {
     ) -> Owner<T> {
         loop {
             // The group names this process also before its work has begun, and while that stops.
-            let other = || named().filter(|it| it != self.address()).map(Owner::At);
+            let other = || named().filter(|address| address != self.address()).map(Owner::At);
             if let Some(owner) = own().map(Owner::Here).or_else(other) {
                 return owner;
             }

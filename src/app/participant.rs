@@ -19,6 +19,7 @@ const GROUP_CHECK_EVERY: Duration = Duration::from_secs(30);
 /// How long a client that stops waits for the group to end its sessions.
 pub(super) const RELEASE_TIME: Duration = Duration::from_secs(2);
 
+pub(super) type AnyParticipant = Arc<dyn Participant>;
 pub(super) type ReadParticipant<T> = fn(&(dyn Participant + 'static)) -> T;
 
 /// A replica, a node or a remote client. The provided methods are those of a remote client.
@@ -76,7 +77,7 @@ pub(super) trait Participant: Any + Send + Sync {
         None
     }
 
-    /// Called when the service begins to stop. Returns a task that has to last until the shutdown.
+    /// Prepares the shutdown when the service stops. Returns a task that has to last until then.
     fn begin_drain(&self) -> Option<Task> {
         None
     }
@@ -117,11 +118,8 @@ impl Participant for RemoteClient {
     }
 }
 
-/// Tries without a limit, because a restart of this process would not bring the group back.
-pub(super) async fn connect(
-    builder: &ClientBuilder,
-    awaited: &Awaited,
-) -> Result<Arc<dyn Participant>> {
+/// Connects without a time limit, because a restart of this process would not bring the group back.
+pub(super) async fn connect(builder: &ClientBuilder, awaited: &Awaited) -> Result<AnyParticipant> {
     awaited.set("the client is waiting for the group".to_owned());
     let mut pauses = Backoff::outage();
     let mut waiting = LoggedCondition::new(Duration::ZERO);

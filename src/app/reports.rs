@@ -3,13 +3,14 @@
 
 use super::handle::App;
 use super::participant::Participant;
-use super::work_states::WorkConditions;
+use super::work_states::{Obstacle, WorkConditions};
 use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::work_reports::{WorkReport, WorkState, work_reports_prefix};
-use futures::future::{BoxFuture, join, join3};
+use futures::future::{BoxFuture, join3};
 use futures::{FutureExt, StreamExt, stream};
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(super) const WRITES_AT_ONCE: usize = 16;
 /// The pause after the group has refused a report. Each denial is a record in an audit log.
 pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
-/// The same for work. A role that was made for version 0.1.4 never gets this right by itself.
+/// That pause for a report on work. A role that was made for version 0.1.4 never gets this right by itself.
 const WORK_REFUSAL_PAUSE: Duration = Duration::from_secs(600);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// The group confirms configurations a moment after it has opened the session. So work counts as
@@ -35,9 +36,9 @@ pub(super) struct ReportWarning {
 /// What the group has of one report on work.
 struct StoredReport {
     name: String,
-    /// `None` after a failed write, whose outcome may be unknown.
+    /// The report is `None` after a failed write, whose outcome may be unknown.
     report: Option<WorkReport>,
-    /// Set after a failed write.
+    /// When a failed write is repeated.
     retry_at: Option<Instant>,
 }
 
@@ -109,10 +110,10 @@ impl App {
             let waits = has_session && unconfirmed.is_some();
             waiting_samples = if waits { waiting_samples + 1 } else { 0 };
             let obstacle = match (blocking, unconfirmed) {
-                (Some(reason), _) => Some((WorkState::Blocked, reason)),
+                (Some(reason), _) => Some(Obstacle { state: WorkState::Blocked, reason }),
                 (_, Some(key)) if waiting_samples >= SAMPLES_BEFORE_WAITING => {
                     let reason = format!("the group has not confirmed the configuration {key:?}");
-                    Some((WorkState::Waiting, reason))
+                    Some(Obstacle { state: WorkState::Waiting, reason })
                 }
                 _ => None,
             };
@@ -143,14 +144,15 @@ impl App {
             }
             let now = Instant::now();
             let mut writes = Vec::new();
-            for (number, old) in &stored {
-                let report = wanted.get(number);
+            for (&number, old) in &stored {
+                let report = wanted.get(&number);
                 let is_current = report.is_some() && report == old.report.as_ref();
                 if !is_current && old.retry_at.is_none_or(|at| at <= now) {
                     let key = work_reports_prefix(&old.name);
                     let key = format!("{key}{}-{number}", session.lease_id());
-                    let write = self.write_work_report(session, key, report.cloned());
-                    writes.push(join(std::future::ready(*number), write).boxed());
+                    let sign = |report, process, member| WorkReport { process, member, ..report };
+                    let write = self.write_report(session, key, report.cloned(), sign);
+                    writes.push(write.map(move |written| (number, written)).boxed());
                 }
             }
             let mut writes = stream::iter(writes).buffer_unordered(WRITES_AT_ONCE);
@@ -183,16 +185,18 @@ impl App {
         }
     }
 
-    async fn write_work_report(
+    /// Puts `report` on the session, or deletes the key if there is no report. `sign` adds the
+    /// addresses of the application and of its member.
+    pub(super) async fn write_report<R: Serialize>(
         &self,
         session: &Session,
         key: String,
-        report: Option<WorkReport>,
+        report: Option<R>,
+        sign: fn(R, String, Option<String>) -> R,
     ) -> Result<()> {
         let Some(report) = report else { return session.client().delete(key).await.map(drop) };
         let member = self.look(Participant::member_address).flatten();
-        let report = WorkReport { process: self.address().to_owned(), member, ..report };
-        let put = session.client().put(key, Codec::Json.encode(&report)?);
-        put.lease(session.lease_id()).await.map(drop)
+        let value = Codec::Json.encode(&sign(report, self.address().to_owned(), member))?;
+        session.client().put(key, value).lease(session.lease_id()).await.map(drop)
     }
 }

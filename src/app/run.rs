@@ -15,7 +15,7 @@ use super::handle::{App, ServiceStops};
 use super::lifecycle::{Entry, RUN, START, Stage};
 #[cfg(feature = "node")]
 use super::member;
-use super::participant::{Participant, RELEASE_TIME, connect};
+use super::participant::{AnyParticipant, Participant, RELEASE_TIME, connect};
 use super::signals::{StopSignals, outlast_blocked_work};
 use crate::client::Task;
 use crate::client::relay::Relay;
@@ -46,7 +46,7 @@ const EARLY_RETURN: Duration = Duration::from_millis(100);
 struct RunningApp {
     app: App,
     stops: Vec<BoxFuture<'static, ()>>,
-    /// Set until the start of a fixed member or a remote client begins.
+    /// The mode, until the start of a fixed member or a remote client begins.
     unstarted: Option<StartMode>,
     /// The application's client, if it is needed before the participant has started.
     relay: Option<Relay>,
@@ -177,7 +177,7 @@ fn note_result(app: &App, result: Result<()>) {
         );
     }
     if let Err(error) = result
-        && !causes(&error).any(|it| it.is::<ServiceStops>())
+        && !causes(&error).any(|cause| cause.is::<ServiceStops>())
     {
         // The caller gets the error only after the hand-over, which can take many seconds.
         tracing::error!(error = with_causes(&error), "the application has failed");
@@ -219,19 +219,14 @@ fn warn_if_unspecified(address: &str) {
 }
 
 /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
-fn start_participant(
-    mode: StartMode,
-    awaited: &Awaited,
-) -> BoxFuture<'_, Result<Arc<dyn Participant>>> {
+fn start_participant(mode: StartMode, awaited: &Awaited) -> BoxFuture<'_, Result<AnyParticipant>> {
     Box::pin(async move {
         match mode {
             StartMode::Remote(builder) => connect(&builder, awaited).await,
             #[cfg(feature = "node")]
             StartMode::Solo(options) => options.start().await.map(member::of_node),
             #[cfg(feature = "node")]
-            StartMode::Member(options) => {
-                member::start(&options, awaited).await.map(member::of_node)
-            }
+            StartMode::Member(options) => member::start(&options, awaited).await,
             #[cfg(feature = "node")]
             StartMode::Replica(options) => options.open_replica().await.map(member::of_replica),
             #[cfg(feature = "testing")]
@@ -245,10 +240,8 @@ impl RunningApp {
         Box::pin(async move {
             let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
                 builder.settled(entry);
-            let Ok(runtime) = Handle::try_current() else {
-                let detail = "a service needs a tokio runtime".to_owned();
-                return Err(Error::new(Reason::BadOption { detail }));
-            };
+            let detail = "a service needs a tokio runtime".to_owned();
+            let runtime = Handle::try_current().map_err(|_| Reason::BadOption { detail })?;
             check_runtime()?;
             let handles_signals = handles_signals && !crate::world::is_simulated();
             let signals = handles_signals.then(StopSignals::listen).transpose()?;
@@ -282,15 +275,15 @@ impl RunningApp {
         })
     }
 
-    fn adopt(&mut self, participant: Arc<dyn Participant>) {
+    fn adopt(&mut self, participant: AnyParticipant) {
         let state = &self.app.0;
         state.settings.address.get_or_init(|| participant.name());
         let client = participant.client();
-        self.relay.iter().for_each(|relay| relay.pass_to(&client, participant.group()));
-        let holders = match state.settings.gives_up_when_frozen {
-            true => vec![client.clone(), state.client.clone()],
-            false => Vec::new(),
-        };
+        if let Some(relay) = &self.relay {
+            relay.pass_to(&client, participant.group());
+        }
+        let gives_up = state.settings.gives_up_when_frozen;
+        let holders = if gives_up { vec![client.clone(), state.client.clone()] } else { vec![] };
         let watchdog = Arc::clone(&state.watchdog).run(state.settings.time_to_live, holders);
         self.background.push(client.spawn(watchdog));
         state.participant.send_replace(Some(participant));
@@ -353,7 +346,7 @@ impl RunningApp {
         participant.failed(self.app.0.settings.entry.has_patience_limit).await
     }
 
-    fn take_participant(&self) -> Option<Arc<dyn Participant>> {
+    fn take_participant(&self) -> Option<AnyParticipant> {
         let state = &self.app.0;
         drop(self.app.take_session());
         state.elections.lock().ignore_poison().clear();

@@ -89,7 +89,7 @@ impl StopSignals {
     }
 }
 
-/// Prefers the member's timer, because the application's timers stand still if work blocks the
+/// Waits on the member's timer, because the application's timers stand still if work blocks the
 /// only worker thread. The member's timer ends early if the member has shut down.
 async fn wait_for_echoes(app: &App) {
     let own_timer = sleep(ECHO_TIME);

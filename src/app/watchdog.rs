@@ -63,7 +63,7 @@ impl Watchdog {
 
     fn tasks(&self) -> Vec<Arc<WatchedTask>> {
         let mut tasks = self.0.lock().ignore_poison();
-        tasks.retain(|it| it.strong_count() > 0);
+        tasks.retain(|task| task.strong_count() > 0);
         tasks.iter().filter_map(Weak::upgrade).collect()
     }
 }

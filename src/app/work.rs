@@ -36,14 +36,10 @@ const MOVES_JOINED: Duration = Duration::from_millis(500);
 
 /// The application's work for the guard `G`. An error or a panic has become text, so that the
 /// supervisor cannot take an error of the work for one of the recipe.
-struct BoxedWork<G>(Arc<dyn Fn(Arc<G>) -> WorkFuture + Send + Sync>);
+struct WorkFn<G>(Box<dyn Fn(Arc<G>) -> WorkFuture + Send + Sync>);
+type BoxedWork<G> = Arc<WorkFn<G>>;
 type WorkFuture = BoxFuture<'static, Result<(), String>>;
-
-impl<G> Clone for BoxedWork<G> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
+type JobOptions = Arc<dyn Fn(Job) -> Job + Send + Sync>;
 
 /// Restarts the work of one call such as `spawn_leader`.
 #[derive(Clone)]
@@ -57,8 +53,8 @@ struct Supervisor {
 #[derive(Clone)]
 enum Supervised {
     Leader(BoxedWork<Leadership>),
-    Shards(u32, BoxedWork<Shard>),
-    Job(Box<Schedule>, Arc<dyn Fn(Job) -> Job + Send + Sync>, BoxedWork<JobRun>),
+    Shards { count: u32, work: BoxedWork<Shard> },
+    Job { schedule: Box<Schedule>, options: JobOptions, work: BoxedWork<JobRun> },
 }
 
 impl App {
@@ -114,7 +110,7 @@ impl App {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<AnyError>,
     {
-        self.supervise(name.into(), Supervised::Shards(count, boxed_work(state, work)));
+        self.supervise(name.into(), Supervised::Shards { count, work: boxed_work(state, work) });
     }
 
     /// Calls `work` for each slot of the [job](crate::recipes::job), in one of the processes.
@@ -158,7 +154,8 @@ impl App {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<AnyError>,
     {
-        let job = Supervised::Job(Box::new(schedule), Arc::new(options), boxed_work(state, work));
+        let work = boxed_work(state, work);
+        let job = Supervised::Job { schedule: schedule.into(), options: Arc::new(options), work };
         self.supervise(name.into(), job);
     }
 
@@ -206,21 +203,20 @@ impl App {
     fn supervise(&self, name: String, work: Supervised) {
         let (method, kind) = match work {
             Supervised::Leader(_) => ("spawn_leader", WorkKind::Election),
-            Supervised::Shards(..) => ("spawn_shards", WorkKind::Shards),
-            Supervised::Job(..) => ("spawn_job", WorkKind::Job),
+            Supervised::Shards { .. } => ("spawn_shards", WorkKind::Shards),
+            Supervised::Job { .. } => ("spawn_job", WorkKind::Job),
         };
         let is_ended = self.0.work.add(&name, method);
         if kind == WorkKind::Job {
             register_job_meters(&self.client().metric_store(), &name);
         }
-        let name = Arc::<str>::from(name);
-        let row = Arc::new(self.add_work_row(kind, Arc::clone(&name)));
-        let supervisor = Supervisor { app: self.clone(), name, is_ended, row };
+        let row = Arc::new(self.add_work_row(kind, &name));
+        let supervisor = Supervisor { app: self.clone(), name: name.into(), is_ended, row };
         self.spawn_work(Box::pin(supervisor.run(work)));
     }
 
-    pub(super) fn add_work_row(&self, kind: WorkKind, name: Arc<str>) -> WorkRow {
-        self.0.work_states.add(&self.client().metric_store(), kind, name)
+    pub(super) fn add_work_row(&self, kind: WorkKind, name: &str) -> WorkRow {
+        Arc::clone(&self.0.work_states).add(&self.client().metric_store(), kind, name)
     }
 }
 
@@ -242,19 +238,17 @@ impl Supervisor {
     }
 
     async fn overdue(&self) {
-        let limit = self.app.0.settings.stop_within;
         self.ended_or(std::future::pending()).await;
-        sleep(limit).await;
-        self.app
-            .client()
-            .warn("ended work is dropped, because it has not stopped in time", &self.name);
+        sleep(self.app.0.settings.stop_within).await;
+        let warning = "ended work is dropped, because it has not stopped in time";
+        self.app.client().warn(warning, &self.name);
     }
 
     /// Completes at `App::end_work`, or when `other` does.
     fn ended_or(&self, other: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
         let mut is_ended = self.is_ended.clone();
         Box::pin(async move {
-            _ = select(pin!(is_ended.wait_for(|it| *it).map(drop)), pin!(other)).await
+            _ = select(pin!(is_ended.wait_for(|is_ended| *is_ended).map(drop)), pin!(other)).await
         })
     }
 
@@ -270,7 +264,8 @@ impl Supervisor {
                 pauses.reset();
             }
             let pause = pauses.next();
-            if let Err(error) = ended.unwrap_or_else(|it| Err(Error::of_work(panic_text(&*it)))) {
+            let ended = ended.unwrap_or_else(|panic| Err(Error::of_work(panic_text(&*panic))));
+            if let Err(error) = ended {
                 match error.kind() {
                     ErrorKind::Closed => break,
                     ErrorKind::InvalidInput | ErrorKind::WrongGroup => return Err(error),
@@ -290,8 +285,8 @@ impl Supervisor {
         };
         match work {
             Supervised::Leader(work) => self.clone().lead(session, work).await,
-            Supervised::Shards(count, work) => self.clone().own(session, count, work).await,
-            Supervised::Job(schedule, options, work) => {
+            Supervised::Shards { count, work } => self.clone().own(session, count, work).await,
+            Supervised::Job { schedule, options, work } => {
                 let job = session.job(&*self.name, *schedule).metrics_label(&self.name);
                 let job = job.of_service(self.app.0.settings.stop_within);
                 let job = options(job.late_after_failure(PAUSE_MIN));
@@ -334,7 +329,7 @@ impl Supervisor {
         let stop = self.ended_or(self.app.work_stopping());
         let listed_work = async move |shard: Arc<Shard>| {
             known.own.send_modify(|own| drop(own.insert(shard.index(), Arc::clone(&shard))));
-            let _listed = ListedShard(Arc::clone(&known), shard.index());
+            let _listed = ListedShard { known: Arc::clone(&known), index: shard.index() };
             let attempt = self.row.begin_attempt(Some(shard.index()));
             let result = self.call(&work, Arc::clone(&shard)).await;
             if !shard.is_stop_requested() {
@@ -371,19 +366,21 @@ where
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: Into<AnyError>,
 {
-    let boxed = move |guard| -> WorkFuture {
+    Arc::new(WorkFn(Box::new(move |guard| -> WorkFuture {
         let working = work(state.clone(), guard);
         Box::pin(async move { working.await.map_err(|error| with_causes(&*error.into())) })
-    };
-    BoxedWork(Arc::new(boxed))
+    })))
 }
 
 /// Takes a shard off the list when its work ends or is dropped.
-struct ListedShard(Arc<KnownShards>, u32);
+struct ListedShard {
+    known: Arc<KnownShards>,
+    index: u32,
+}
 
 impl Drop for ListedShard {
     fn drop(&mut self) {
-        self.0.own.send_modify(|own| drop(own.remove(&self.1)));
+        self.known.own.send_modify(|own| drop(own.remove(&self.index)));
     }
 }
 

@@ -22,7 +22,7 @@ impl WorkList {
         let (is_ended, signal) = watch::channel(false);
         let mut list = self.0.lock().ignore_poison();
         let named = list.entry(name.to_owned()).or_default();
-        let twins = named.iter().filter(|it| it.kind == kind && !*it.is_ended.borrow()).count();
+        let twins = named.iter().filter(|old| old.kind == kind && !*old.is_ended.borrow()).count();
         named.push(ListedWork { kind, added: Instant::now(), is_ended });
         drop(list);
         if twins == 1 {
@@ -37,8 +37,11 @@ impl WorkList {
     /// Signals all work with this name, and returns its channels.
     pub(super) fn end(&self, name: &str) -> Vec<watch::Sender<bool>> {
         let list = self.0.lock().ignore_poison();
-        let signals = list.get(name).into_iter().flatten().map(|it| it.is_ended.clone());
-        signals.inspect(|it| _ = it.send_replace(true)).collect()
+        let Some(named) = list.get(name) else { return Vec::new() };
+        for work in named {
+            work.is_ended.send_replace(true);
+        }
+        named.iter().map(|work| work.is_ended.clone()).collect()
     }
 
     /// Removes the work with this name whose task has ended. If no work with the name remains,
@@ -46,7 +49,7 @@ impl WorkList {
     pub(super) fn remove_ended(&self, name: &str, forget: impl FnOnce()) {
         let mut list = self.0.lock().ignore_poison();
         let Some(named) = list.get_mut(name) else { return forget() };
-        named.retain(|it| !it.is_ended.is_closed());
+        named.retain(|work| !work.is_ended.is_closed());
         if named.is_empty() {
             list.remove(name);
             forget();
@@ -55,8 +58,9 @@ impl WorkList {
 
     /// Up to ten names of running work that was added within `time`, for a warning.
     pub(super) fn added_within(&self, time: Duration) -> Vec<String> {
-        let counts = |it: &ListedWork| !it.is_ended.is_closed() && it.added.elapsed() < time;
+        let counts = |work: &ListedWork| !work.is_ended.is_closed() && work.added.elapsed() < time;
         let list = self.0.lock().ignore_poison();
-        list.iter().filter(|it| it.1.iter().any(counts)).map(|it| it.0.clone()).take(10).collect()
+        let running = list.iter().filter(|(_, named)| named.iter().any(counts));
+        running.map(|(name, _)| name.clone()).take(10).collect()
     }
 }

@@ -10,6 +10,7 @@ use crate::meters::{GaugeMeter, Metric, MetricStore, RaisedGauge};
 use crate::poison::IgnorePoison;
 use crate::recipes::work_reports::{WorkKind, WorkReport, WorkState, shortened};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -36,15 +37,11 @@ const STALLED: Metric = Metric {
 
 #[derive(Default)]
 pub(super) struct WorkStates {
-    rows: Mutex<Rows>,
-    /// Notified when a row is added or removed, or its report has changed.
+    /// The rows by their numbers.
+    rows: Mutex<BTreeMap<u64, LocalWork>>,
+    last_number: AtomicU64,
+    /// Wakes the writer of the reports when a row is added or removed, or its report has changed.
     pub(super) changes: watch::Sender<()>,
-}
-
-#[derive(Default)]
-struct Rows {
-    by_number: BTreeMap<u64, LocalWork>,
-    last_number: u64,
 }
 
 /// What concerns all work of the process at the moment of a sample.
@@ -56,14 +53,20 @@ pub(super) struct WorkConditions {
     pub(super) gives_up_when_frozen: bool,
     /// Whether the process has lately started after a crash, which its work may have caused.
     pub(super) follows_crash: bool,
-    /// `Blocked` or `Waiting`, with the reason.
-    pub(super) obstacle: Option<(WorkState, String)>,
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// Why the configurations keep all work from starting.
+pub(super) struct Obstacle {
+    /// `Blocked` or `Waiting`.
+    pub(super) state: WorkState,
+    pub(super) reason: String,
 }
 
 struct LocalWork {
-    name: Arc<str>,
+    name: String,
     kind: WorkKind,
-    /// `None` for a campaign, whose work the application runs itself.
+    /// The task that runs the work. A campaign has none, because the application runs its work.
     task: Option<Weak<WatchedTask>>,
     /// For a job, an attempt is one call of the recipe, and not one run.
     attempts: Attempts,
@@ -71,7 +74,7 @@ struct LocalWork {
     has_lasted: bool,
     /// The shards whose latest attempts have failed.
     shards: BTreeMap<u32, Attempts>,
-    /// Set during a run of a job.
+    /// When the present run of a job becomes overdue.
     overdue_at: Option<Instant>,
     sample: Option<WorkSample>,
     _declared: RaisedGauge,
@@ -80,7 +83,7 @@ struct LocalWork {
 }
 
 struct WorkSample {
-    /// Lacks the names of the process.
+    /// The report lacks the names of the process.
     report: WorkReport,
     taken: Instant,
 }
@@ -108,13 +111,8 @@ pub(super) struct RunningAttempt<'a> {
 pub(super) struct RunningJob<'a>(&'a WorkRow);
 
 impl WorkStates {
-    pub(super) fn add(
-        self: &Arc<Self>,
-        store: &MetricStore,
-        kind: WorkKind,
-        name: Arc<str>,
-    ) -> WorkRow {
-        let gauge = |metric| GaugeMeter::new(store, metric, &labels(kind, &name));
+    pub(super) fn add(self: Arc<Self>, store: &MetricStore, kind: WorkKind, name: &str) -> WorkRow {
+        let gauge = |metric| GaugeMeter::new(store, metric, &labels(kind, name));
         let work = LocalWork {
             kind,
             task: None,
@@ -126,24 +124,21 @@ impl WorkStates {
             _declared: gauge(DECLARED).raise(),
             running: FlagGauge { meter: gauge(RUNNING), raised: None },
             stalled: FlagGauge { meter: gauge(STALLED), raised: None },
-            name,
+            name: name.to_owned(),
         };
-        let mut rows = self.rows();
-        rows.last_number += 1;
-        let number = rows.last_number;
-        rows.by_number.insert(number, work);
-        drop(rows);
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        self.rows().insert(number, work);
         self.changes.send_replace(());
-        WorkRow { states: Arc::clone(self), number }
+        WorkRow { states: self, number }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rows().by_number.is_empty()
+        self.rows().is_empty()
     }
 
     pub(super) fn take_samples(&self, conditions: &WorkConditions) {
         let mut has_changed = false;
-        for work in self.rows().by_number.values_mut() {
+        for work in self.rows().values_mut() {
             has_changed |= work.take_sample(conditions);
         }
         if has_changed {
@@ -153,16 +148,11 @@ impl WorkStates {
 
     /// The reports of the latest samples, by the numbers of their rows.
     pub(super) fn reports(&self) -> BTreeMap<u64, WorkReport> {
-        let mut reports = BTreeMap::new();
-        for (number, work) in &self.rows().by_number {
-            if let Some(sample) = &work.sample {
-                reports.insert(*number, sample.report.clone());
-            }
-        }
-        reports
+        let report = |work: &LocalWork| Some(work.sample.as_ref()?.report.clone());
+        self.rows().iter().filter_map(|(number, work)| Some((*number, report(work)?))).collect()
     }
 
-    fn rows(&self) -> MutexGuard<'_, Rows> {
+    fn rows(&self) -> MutexGuard<'_, BTreeMap<u64, LocalWork>> {
         self.rows.lock().ignore_poison()
     }
 }
@@ -196,7 +186,7 @@ impl LocalWork {
         let failing = Vec::from_iter(failing.take(FAILING_SHARDS_MAX));
         let failed = failing.first().map_or(&self.attempts, |(_, attempts)| *attempts);
         WorkReport {
-            name: self.name.to_string(),
+            name: self.name.clone(),
             kind: self.kind,
             process: String::new(),
             member: None,
@@ -221,20 +211,20 @@ impl LocalWork {
         // A job records the runs that a crash has interrupted.
         let may_crash_again =
             conditions.follows_crash && !self.has_lasted && self.kind != WorkKind::Job;
-        match &conditions.obstacle {
-            Some((state, reason)) if !is_running => (*state, Some(shortened(reason.clone()))),
-            _ if self.attempts.is_failing() => (WorkState::Failing, None),
-            _ if may_crash_again => (WorkState::Failing, Some(AFTER_CRASH.to_owned())),
-            _ if is_running => (WorkState::Running, None),
-            _ => (WorkState::Standby, None),
+        if !is_running && let Some(obstacle) = &conditions.obstacle {
+            return (obstacle.state, Some(shortened(obstacle.reason.clone())));
         }
+        if self.attempts.is_failing() {
+            return (WorkState::Failing, None);
+        }
+        if may_crash_again {
+            return (WorkState::Failing, Some(AFTER_CRASH.to_owned()));
+        }
+        (if is_running { WorkState::Running } else { WorkState::Standby }, None)
     }
 
     fn since_ms(&self, state: WorkState, conditions: &WorkConditions) -> u64 {
-        let restart = match state {
-            WorkState::Running => self.attempts.restarted_at(),
-            _ => None,
-        };
+        let restart = if state == WorkState::Running { self.attempts.restarted_at() } else { None };
         if let Some(old) = &self.sample
             && old.report.state == state
             && restart.is_none_or(|restart| restart <= old.taken)
@@ -328,7 +318,7 @@ impl WorkRow {
     }
 
     fn edit(&self, edit: impl FnOnce(&mut LocalWork)) {
-        if let Some(work) = self.states.rows().by_number.get_mut(&self.number) {
+        if let Some(work) = self.states.rows().get_mut(&self.number) {
             edit(work);
         }
     }
@@ -336,7 +326,7 @@ impl WorkRow {
 
 impl Drop for WorkRow {
     fn drop(&mut self) {
-        let work = self.states.rows().by_number.remove(&self.number);
+        let work = self.states.rows().remove(&self.number);
         drop(work);
         self.states.changes.send_replace(());
     }
@@ -350,7 +340,9 @@ impl RunningAttempt<'_> {
         self.row.edit(|work| match (result, self.shard) {
             (Ok(()), shard) => {
                 work.attempts.note_return();
-                shard.inspect(|index| drop(work.shards.remove(index)));
+                if let Some(index) = shard {
+                    work.shards.remove(&index);
+                }
             }
             (Err(error), Some(index)) => {
                 let failed = work.shards.entry(index).or_default();

@@ -1,7 +1,7 @@
 //! The options of a service.
 
 use super::handle::{App, AppSettings};
-use super::lifecycle::{Entry, START};
+use super::lifecycle::{EntryPoint, START};
 use crate::client::ClientBuilder;
 use crate::error::Result;
 use crate::node::{NodeOptions, StartMode};
@@ -114,7 +114,7 @@ impl AppBuilder {
     }
 
     /// Completes the settings for the start.
-    pub(super) fn settled(mut self, entry: Entry) -> Self {
+    pub(super) fn settled(mut self, entry: EntryPoint) -> Self {
         self.settings.entry = entry;
         self.settings.time_to_live = self.time_to_live.unwrap_or(self.settings.time_to_live);
         self.settings.stop_within = self.stop_within.unwrap_or(self.settings.stop_within);

@@ -1,6 +1,6 @@
 //! [`App`], the handle that the application clones into its tasks and handlers.
 
-use super::lifecycle::{Entry, Lifecycle, Stage};
+use super::lifecycle::{EntryPoint, Lifecycle, Stage};
 use super::participant::{AnyParticipant, Participant, ReadParticipant};
 use super::watchdog::Watchdog;
 use super::work_list::WorkList;
@@ -59,7 +59,7 @@ pub(super) struct AppSettings {
     pub(super) time_to_live: Duration,
     pub(super) stop_within: Duration,
     pub(super) gives_up_when_frozen: bool,
-    pub(super) entry: Entry,
+    pub(super) entry: EntryPoint,
 }
 
 pub(super) struct AppState {

@@ -56,7 +56,7 @@ impl Lifecycle {
 
 /// All that depends on whether `run` or `start` has started the service.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct EntryPoint {
     /// Whether the application drains its requests after the stop, with no time limit. The
     /// participant then still starts and is supervised, and a new session waits for the group.
     pub(super) drains_after_stop: bool,
@@ -67,8 +67,8 @@ pub(super) struct Entry {
 }
 
 /// `run` ends the application when the service stops, and returns the error.
-pub(super) const RUN: Entry =
-    Entry { drains_after_stop: false, outlasts_failure: false, has_patience_limit: true };
+pub(super) const RUN: EntryPoint =
+    EntryPoint { drains_after_stop: false, outlasts_failure: false, has_patience_limit: true };
 /// After `start`, the application goes on until it calls `shutdown`.
-pub(super) const START: Entry =
-    Entry { drains_after_stop: true, outlasts_failure: true, has_patience_limit: false };
+pub(super) const START: EntryPoint =
+    EntryPoint { drains_after_stop: true, outlasts_failure: true, has_patience_limit: false };

@@ -7,12 +7,12 @@
 //! ```
 //!
 //! `run` is `start`, the application and `shutdown`. But `start` spawns the steps above as a task,
-//! and `run` polls them beside the application, so that dropping its future ends them. [`Entry`]
-//! lists the other differences.
+//! and `run` polls them beside the application, so that dropping its future ends them.
+//! [`EntryPoint`] lists the other differences.
 
 use super::builder::AppBuilder;
 use super::handle::{App, ServiceStops};
-use super::lifecycle::{Entry, RUN, START, Stage};
+use super::lifecycle::{EntryPoint, RUN, START, Stage};
 #[cfg(feature = "node")]
 use super::member;
 use super::participant::{AnyParticipant, Participant, RELEASE_TIME, connect};
@@ -236,7 +236,7 @@ fn start_participant(mode: StartMode, awaited: &Awaited) -> BoxFuture<'_, Result
 }
 
 impl RunningApp {
-    fn open(builder: AppBuilder, entry: Entry) -> BoxFuture<'static, Result<Self>> {
+    fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
                 builder.settled(entry);

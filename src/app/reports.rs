@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(super) const WRITES_AT_ONCE: usize = 16;
 /// The pause after the group has refused a report. Each denial is a record in an audit log.
 pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
-/// That pause for a report on work. A role that was made for version 0.1.4 never gets this right by itself.
+/// The pause after a refused report on work. A role that was made for version 0.1.4 never gets
+/// this permission by itself.
 const WORK_REFUSAL_PAUSE: Duration = Duration::from_secs(600);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// The group confirms configurations a moment after it has opened the session. So work counts as

@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 /// The changes of a group, as a [`Stream`]. Returned by [`Node::events`](crate::Node::events)
 /// and [`App::events`](crate::App::events).
 ///
-/// The member never waits for the application. If more than 256 events are waiting, the oldest ones are replaced by one
-/// [`GroupEvent::Missed`].
+/// The member never waits for the application. If more than 256 events are waiting, the oldest
+/// ones are replaced by one [`GroupEvent::Missed`].
 ///
 /// ```
 /// async fn log(mut events: quorate::GroupEvents) {

@@ -129,6 +129,8 @@ mod poison;
 #[cfg(all(feature = "node", unix))]
 mod raft;
 pub mod recipes;
+#[cfg(all(feature = "node", unix))]
+mod replica;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 #[path = "tooling/sim.rs"]
@@ -151,9 +153,11 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{
-    AnchorContents, AnchorDraft, Autopilot, Backup, Node, NodeBuilder, NodeOptions, RecordInfo,
-    Replica, SecretText, StoredGroup, Takeover,
+    AnchorContents, AnchorDraft, Backup, Node, NodeBuilder, NodeOptions, RecordInfo, SecretText,
+    StoredGroup, Takeover,
 };
+#[cfg(all(feature = "node", unix))]
+pub use replica::{Autopilot, Replica};
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The options of an [`App`]. Made by [`App::from_env`].
 #[must_use = "the service starts only with `run` or `start`"]
 pub struct AppBuilder {
-    pub(super) mode: StartMode,
+    pub(super) start: AppStart,
     pub(super) settings: AppSettings,
     /// The times from the options or the variables, which override those of the program.
     time_to_live: Option<Duration>,
@@ -26,6 +26,13 @@ pub struct AppBuilder {
     pub(super) stops: Vec<BoxFuture<'static, ()>>,
     /// Gives a test group the handle of the running service.
     pub(crate) opened: Arc<OnceLock<App>>,
+}
+
+/// Where the participant of a service comes from.
+pub(super) enum AppStart {
+    Mode(StartMode),
+    #[cfg(feature = "testing")]
+    TestReplica(BoxFuture<'static, Result<crate::replica::Replica>>),
 }
 
 impl App {
@@ -78,12 +85,19 @@ impl App {
 
     /// A service that is a remote client of a group that runs elsewhere. It reads no variable.
     pub fn from_client(client: ClientBuilder) -> AppBuilder {
-        AppBuilder::new(StartMode::Remote(client))
+        AppBuilder::new(AppStart::Mode(StartMode::Remote(client)))
     }
 }
 
 impl AppBuilder {
-    pub(crate) fn new(mode: StartMode) -> Self {
+    #[cfg(feature = "testing")]
+    pub(crate) fn of_test_replica(
+        open: BoxFuture<'static, Result<crate::replica::Replica>>,
+    ) -> Self {
+        Self::new(AppStart::TestReplica(open))
+    }
+
+    fn new(start: AppStart) -> Self {
         let settings = AppSettings {
             address: OnceLock::new(),
             time_to_live: Duration::from_secs(5),
@@ -92,7 +106,7 @@ impl AppBuilder {
             entry: START,
         };
         Self {
-            mode,
+            start,
             settings,
             handles_signals: false,
             stops: Vec::new(),
@@ -109,7 +123,7 @@ impl AppBuilder {
         variables: &[(OsString, OsString)],
     ) -> Result<Self> {
         let NodeOptions { time_to_live, stop_within, .. } = options;
-        let builder = Self::new(StartMode::choose(service, options, variables)?);
+        let builder = Self::new(AppStart::Mode(StartMode::choose(service, options, variables)?));
         Ok(Self { time_to_live, stop_within, ..builder })
     }
 
@@ -136,7 +150,9 @@ impl AppBuilder {
     /// Lets `QUORATE_ANCHOR` name an [anchor](crate::_docs::anchor). Pass `quorate_anchors::open`.
     #[cfg(feature = "node")]
     pub fn anchors(mut self, open: crate::anchor::OpenAnchor) -> Self {
-        self.mode = self.mode.anchors(open);
+        if let AppStart::Mode(StartMode::Replica(options)) = &mut self.start {
+            *options = std::mem::take(options).anchors(open);
+        }
         self
     }
 

@@ -10,7 +10,7 @@
 //! and `run` polls them beside the application, so that dropping its future ends them.
 //! [`EntryPoint`] lists the other differences.
 
-use super::builder::AppBuilder;
+use super::builder::{AppBuilder, AppStart};
 use super::handle::{App, ServiceStops};
 use super::lifecycle::{EntryPoint, RUN, START, Stage};
 #[cfg(feature = "node")]
@@ -47,7 +47,7 @@ struct RunningApp {
     app: App,
     stops: Vec<BoxFuture<'static, ()>>,
     /// The mode, until the start of a fixed member or a remote client begins.
-    unstarted: Option<StartMode>,
+    unstarted: Option<AppStart>,
     /// The application's client, if it is needed before the participant has started.
     relay: Option<Relay>,
     background: Vec<Task>,
@@ -219,18 +219,20 @@ fn warn_if_unspecified(address: &str) {
 }
 
 /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
-fn start_participant(mode: StartMode, awaited: &Awaited) -> BoxFuture<'_, Result<AnyParticipant>> {
+fn start_participant(start: AppStart, awaited: &Awaited) -> BoxFuture<'_, Result<AnyParticipant>> {
     Box::pin(async move {
-        match mode {
-            StartMode::Remote(builder) => connect(&builder, awaited).await,
+        match start {
+            AppStart::Mode(StartMode::Remote(builder)) => connect(&builder, awaited).await,
             #[cfg(feature = "node")]
-            StartMode::Solo(options) => options.start().await.map(member::of_node),
+            AppStart::Mode(StartMode::Solo(options)) => options.start().await.map(member::of_node),
             #[cfg(feature = "node")]
-            StartMode::Member(options) => member::start(&options, awaited).await,
+            AppStart::Mode(StartMode::Member(options)) => member::start(&options, awaited).await,
             #[cfg(feature = "node")]
-            StartMode::Replica(options) => options.open_replica().await.map(member::of_replica),
+            AppStart::Mode(StartMode::Replica(options)) => {
+                options.open_replica().await.map(member::of_replica)
+            }
             #[cfg(feature = "testing")]
-            StartMode::TestReplica(open) => open.await.map(member::of_replica),
+            AppStart::TestReplica(open) => open.await.map(member::of_replica),
         }
     })
 }
@@ -238,7 +240,7 @@ fn start_participant(mode: StartMode, awaited: &Awaited) -> BoxFuture<'_, Result
 impl RunningApp {
     fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let AppBuilder { mode, settings, handles_signals, stops, opened, folder, .. } =
+            let AppBuilder { start, settings, handles_signals, stops, opened, folder, .. } =
                 builder.settled(entry);
             let detail = "a service needs a tokio runtime".to_owned();
             let runtime = Handle::try_current().map_err(|_| Reason::BadOption { detail })?;
@@ -258,12 +260,12 @@ impl RunningApp {
                 handles_signals,
                 _folder: folder,
             };
-            let running = if mode.waits_for_others() {
+            let running = if matches!(&start, AppStart::Mode(mode) if mode.waits_for_others()) {
                 let relay = Relay::new(runtime.clone());
                 let app = App::new(settings, runtime, &relay.client, None);
-                assemble(app, Some(mode), Some(relay))
+                assemble(app, Some(start), Some(relay))
             } else {
-                let participant = start_participant(mode, &Awaited::default()).await?;
+                let participant = start_participant(start, &Awaited::default()).await?;
                 let app =
                     App::new(settings, runtime, &participant.client(), participant.saved_keys());
                 let mut running = assemble(app, None, None);

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const SLOW_REQUEST: Duration = Duration::from_millis(300);
 
 /// The ways to start a node.
-pub(super) enum Start {
+pub(crate) enum Start {
     Solo,
     Form(Founders),
     Join { seeds: Vec<String>, own: String },
@@ -37,15 +37,15 @@ pub(super) enum Start {
 }
 
 /// How a replica starts its member.
-pub(super) struct ReplicaStart {
-    pub(super) roster: Arc<Roster>,
+pub(crate) struct ReplicaStart {
+    pub(crate) roster: Arc<Roster>,
     /// The listed addresses of all replicas.
-    pub(super) seeds: Vec<String>,
-    pub(super) entrance: Entrance,
+    pub(crate) seeds: Vec<String>,
+    pub(crate) entrance: Entrance,
 }
 
 /// How the member of a replica gets its identity.
-pub(super) enum Entrance {
+pub(crate) enum Entrance {
     /// From the data folder, if that holds a member.
     Resume,
     /// As one of the founders in this record.
@@ -81,23 +81,23 @@ pub(super) enum Entrance {
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing before `solo`, `form`, `join` or `autopilot`"]
 pub struct NodeBuilder {
-    pub(super) folder: PathBuf,
-    pub(super) log_dir: Option<PathBuf>,
-    pub(super) listen: Option<String>,
-    pub(super) advertise: Option<String>,
-    pub(super) security: Security,
+    pub(crate) folder: PathBuf,
+    pub(crate) log_dir: Option<PathBuf>,
+    pub(crate) listen: Option<String>,
+    pub(crate) advertise: Option<String>,
+    pub(crate) security: Security,
     pub(super) auth: AuthOptions,
-    pub(super) name: String,
-    pub(super) timing: Timing,
+    pub(crate) name: String,
+    pub(crate) timing: Timing,
     pub(super) quota: Quota,
     pub(super) history: History,
     pub(super) retention: Retention,
     pub(super) snapshot_rate: u64,
     pub(super) max_client_connections: u64,
-    pub(super) map_bytes: u64,
+    pub(crate) map_bytes: u64,
     pub(crate) patience: Duration,
     pub(super) level: LevelOption,
-    pub(super) detects_exits: bool,
+    pub(crate) detects_exits: bool,
     pub(super) starts_at_clock: bool,
     /// Like `starts_at_clock`, but accepts a first founder that decides otherwise.
     pub(super) prefers_clock: bool,
@@ -619,7 +619,7 @@ impl NodeBuilder {
     }
 
     /// The address at which other members reach this node.
-    pub(super) fn own_address(&self) -> Result<String> {
+    pub(crate) fn own_address(&self) -> Result<String> {
         let own = self.advertise.as_ref().or(self.listen.as_ref());
         let own = address::parse_one(own.ok_or_else(|| self.needs_address())?)?;
         address::check_reachable(&own)?;

@@ -26,7 +26,7 @@ const fn max_with(pointer_bits: u32) -> u64 {
 
 /// Returns the size to reserve if the application asks for `asked` bytes. The result is a multiple of the page size,
 /// and fits into a `usize`.
-pub(super) fn to_reserve(asked: u64) -> usize {
+pub(crate) fn to_reserve(asked: u64) -> usize {
     let bytes = to_reserve_with(usize::BITS, asked);
     usize::try_from(bytes).expect("the most that is reserved fits a pointer")
 }

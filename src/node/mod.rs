@@ -18,12 +18,11 @@
 
 mod auth_options;
 mod authenticator;
-mod autopilot;
 mod backup;
 mod builder;
 mod events;
 mod handler;
-mod map_size;
+pub(crate) mod map_size;
 mod options;
 mod sessions;
 mod start;
@@ -31,12 +30,15 @@ mod stored_group;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
-pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
+pub(crate) use builder::{Entrance, ReplicaStart, Start};
 pub(crate) use options::mode::StartMode;
+pub(crate) use options::start::SetIf;
 pub use options::{NodeOptions, SecretText};
+pub(crate) use start::{Opened, lock_folder};
 pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
+pub(crate) use waiting::StartReporter;
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
@@ -71,7 +73,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// The default timeout for the calls of clients from `Node::client`.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for each step of a shutdown, such as finishing the calls that are under way, or closing the files of
 /// the state or of the log.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
@@ -378,7 +380,7 @@ impl Node {
         self.running.as_ref().expect("a node runs until it is shut down")
     }
 
-    fn shared(&self) -> &Arc<MemberContext> {
+    pub(crate) fn shared(&self) -> &Arc<MemberContext> {
         &self.running().member.context
     }
 }
@@ -487,7 +489,7 @@ impl RunningNode {
 }
 
 /// The node's own tokio runtime. Unlike a [`Runtime`], it may be dropped inside another runtime.
-struct PrivateRuntime {
+pub(crate) struct PrivateRuntime {
     handle: Handle,
     /// `None` after `end` was called, and in a simulation, which provides the runtime.
     own: Option<Runtime>,
@@ -497,7 +499,7 @@ struct PrivateRuntime {
 }
 
 impl PrivateRuntime {
-    fn start() -> Result<Self> {
+    pub(crate) fn start() -> Result<Self> {
         if crate::world::is_simulated() {
             return Ok(Self { handle: Handle::current(), own: None, timer: None });
         }
@@ -529,17 +531,17 @@ impl PrivateRuntime {
         started.map_err(|error| Fault::disk("cannot start the node's threads", error).into())
     }
 
-    fn handle(&self) -> Handle {
+    pub(crate) fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    fn timer(&self) -> Option<Handle> {
+    pub(crate) fn timer(&self) -> Option<Handle> {
         self.timer.as_ref().map(|timer| timer.handle().clone())
     }
 
     /// Runs a future on this runtime. The caller may await it on any executor. If the caller stops waiting, the future
     /// is dropped.
-    fn run<T: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         future: BoxFuture<'static, Result<T>>,
     ) -> impl Future<Output = Result<T>> + Sync {
@@ -553,7 +555,7 @@ impl PrivateRuntime {
     }
 
     /// Ends all tasks and threads, and waits until they have ended.
-    async fn end(&mut self) {
+    pub(crate) async fn end(&mut self) {
         if let Some(runtime) = self.own.take() {
             let runtimes = self.timer.take().into_iter().chain([runtime]);
             let (hand_over, handed_over) = std::sync::mpsc::channel::<Runtime>();

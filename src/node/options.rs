@@ -31,12 +31,12 @@ pub(super) mod mode;
 mod opener;
 mod security;
 #[cfg(feature = "node")]
-mod start;
+pub(super) mod start;
 mod values;
 mod variables;
 
 #[cfg(all(doc, feature = "node"))]
-use super::{Autopilot, Node, NodeBuilder};
+use super::{Node, NodeBuilder};
 use crate::error::{Error, Reason};
 use crate::types::Policy;
 use std::path::PathBuf;
@@ -84,23 +84,32 @@ pub struct NodeOptions {
     pub form: Vec<String>,
     /// Addresses of members of an existing group: [`NodeBuilder::join`].
     pub join: Vec<String>,
-    /// The names of all replicas, each with a port: [`Autopilot::dns`]. Needs `expect`, `group_name` and `listen`.
+    /// The names of all replicas, each with a port:
+    /// [`Autopilot::dns`](crate::Autopilot::dns). Needs `expect`, `group_name` and `listen`.
     pub peers: Vec<String>,
-    /// The number of replicas that it takes to found a group: [`Autopilot::dns`].
+    /// The number of replicas that it takes to found a group:
+    /// [`Autopilot::dns`](crate::Autopilot::dns).
     pub expect: Option<u64>,
-    /// The number of voters among the replicas: [`Autopilot::voters`].
+    /// The number of voters among the replicas:
+    /// [`Autopilot::voters`](crate::Autopilot::voters).
     pub voters: Option<u64>,
-    /// The maximum number of learners among the replicas: [`Autopilot::learners`].
+    /// The maximum number of learners among the replicas:
+    /// [`Autopilot::learners`](crate::Autopilot::learners).
     pub learners: Option<u64>,
-    /// The zone of this replica: [`Autopilot::zone`].
+    /// The zone of this replica:
+    /// [`Autopilot::zone`](crate::Autopilot::zone).
     pub zone: Option<String>,
-    /// The machine on which this replica runs: [`Autopilot::host_id`].
+    /// The machine on which this replica runs:
+    /// [`Autopilot::host_id`](crate::Autopilot::host_id).
     pub host_id: Option<String>,
-    /// Declares that the folder of this replica outlives its process: [`Autopilot::durable_folder`].
+    /// Declares that the folder of this replica outlives its process:
+    /// [`Autopilot::durable_folder`](crate::Autopilot::durable_folder).
     pub durable_folder: bool,
-    /// How long a replica that shuts down may take to leave: [`Autopilot::leave_within`].
+    /// How long a replica that shuts down may take to leave:
+    /// [`Autopilot::leave_within`](crate::Autopilot::leave_within).
     pub leave_within: Option<Duration>,
-    /// How long after the loss of the majority the replicas found a new group: [`Autopilot::refound_after`].
+    /// How long after the loss of the majority the replicas found a new group:
+    /// [`Autopilot::refound_after`](crate::Autopilot::refound_after).
     pub refound_after: Option<Duration>,
     /// Takes the first revision of a new group from the clock: [`NodeBuilder::revisions_from_clock`].
     pub revisions_from_clock: bool,
@@ -150,11 +159,13 @@ pub struct NodeOptions {
     pub keep_all_history: bool,
     /// Keeps the group's format level from rising: [`NodeBuilder::hold_format_level`].
     pub hold_format_level: bool,
-    /// The store of the replicas' anchor: [`Autopilot::anchor`], or with `peers`
-    /// [`Autopilot::with_anchor`]. Needs `group_name`, `listen` and [`anchors`](Self::anchors).
+    /// The store of the replicas' anchor:
+    /// [`Autopilot::anchor`](crate::Autopilot::anchor), or with `peers`
+    /// [`Autopilot::with_anchor`](crate::Autopilot::with_anchor). Needs `group_name`, `listen` and [`anchors`](Self::anchors).
     /// `Debug` hides the address. Its serialized form has it, **with its password**.
     pub anchor: Option<SecretText>,
-    /// How long a group with an anchor serves without its store: [`Autopilot::permit`].
+    /// How long a group with an anchor serves without its store:
+    /// [`Autopilot::permit`](crate::Autopilot::permit).
     pub permit: Option<Duration>,
     /// The secret that encrypts the group, as for `Tls::secret`. It excludes certificates.
     /// `Debug` hides it. **The serialized options have it.**

@@ -53,7 +53,7 @@ impl Node {
 impl PrivateRuntime {
     /// For a destructor: ends the sessions of `clients`, and blocks until the group has confirmed that. The wait is needed
     /// because the process may exit right after the destructor.
-    pub(super) fn end_sessions_blocking(&self, clients: &RuntimeHandle) {
+    pub(crate) fn end_sessions_blocking(&self, clients: &RuntimeHandle) {
         if clients.has_sessions_or_cleanups() {
             let clients = clients.clone();
             self.block_on(
@@ -64,7 +64,7 @@ impl PrivateRuntime {
     }
 
     /// For a destructor: runs `work` on this runtime, and blocks until it ends or `limit` passes.
-    pub(super) fn block_on(&self, work: BoxFuture<'static, ()>, limit: Duration) {
+    pub(crate) fn block_on(&self, work: BoxFuture<'static, ()>, limit: Duration) {
         // In a simulation the node has no threads, so nothing could run while this call blocks.
         let Some(runtime) = &self.own else { return };
         let (done, is_done) = std::sync::mpsc::channel::<()>();

@@ -41,7 +41,7 @@ use tokio::time::Instant;
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The result of a start.
-pub(super) enum Opened<T> {
+pub(crate) enum Opened<T> {
     Member(T),
     /// A replica has found no member in its folder. The folder may have a restored backup.
     Vacant(Option<Base>),
@@ -58,7 +58,7 @@ impl NodeBuilder {
     }
 
     /// Checks the options that all kinds of starts use, and cleans up the address on which the node listens.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
         self.check_auth()?;
         self.security.check()?;
@@ -79,7 +79,7 @@ impl NodeBuilder {
         self.checked_snapshot_rate().map(drop)
     }
 
-    pub(super) fn open(mut self, start: Start) -> BoxFuture<'static, Result<Opened<Node>>> {
+    pub(crate) fn open(mut self, start: Start) -> BoxFuture<'static, Result<Opened<Node>>> {
         Box::pin(async move {
             self.check()?;
             let mut runtime = PrivateRuntime::start()?;
@@ -506,7 +506,7 @@ fn store_entrance<'a>(
 }
 
 /// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
-pub(super) fn lock_folder(folder: &Path) -> BoxFuture<'_, Result<FolderLock>> {
+pub(crate) fn lock_folder(folder: &Path) -> BoxFuture<'_, Result<FolderLock>> {
     Box::pin(async move {
         let until = Instant::now() + LOCK_PATIENCE;
         loop {

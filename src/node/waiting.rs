@@ -18,14 +18,14 @@ use std::time::Duration;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// A thread that logs what the start is waiting for. Dropping this value ends the thread.
-pub(super) struct StartReporter {
+pub(crate) struct StartReporter {
     /// Nothing is ever sent on this channel. Dropping the sender closes the channel, which ends the thread.
     _running: mpsc::Sender<()>,
 }
 
 impl StartReporter {
     /// `usual` is the time that such a start always takes. The first message comes that much later.
-    pub(super) fn start(awaited: Awaited, usual: Duration) -> Self {
+    pub(crate) fn start(awaited: Awaited, usual: Duration) -> Self {
         let (_running, ended) = mpsc::channel();
         if crate::world::is_simulated() {
             return Self { _running };

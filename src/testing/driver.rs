@@ -16,8 +16,9 @@ use super::process::{ServiceStarter, TaskStarter, TestFailure, TestProcess, unti
 use crate::app::AppBuilder;
 use crate::client::Client;
 use crate::error::Result;
-use crate::node::{Autopilot, Node, NodeBuilder, StartMode};
+use crate::node::{Node, NodeBuilder};
 use crate::poison::IgnorePoison;
+use crate::replica::Autopilot;
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -213,8 +214,8 @@ impl Driver {
         let listed = Autopilot::from_fn(list, self.members);
         let autopilot = self.anchor.clone().map_or(listed, Autopilot::anchor);
         let open = self.builder(index, "test").open_replica(autopilot);
-        let builder = AppBuilder::new(StartMode::TestReplica(Box::pin(open)))
-            .address(format!("process-{index}"));
+        let builder =
+            AppBuilder::of_test_replica(Box::pin(open)).address(format!("process-{index}"));
         let now = self.now();
         let slot = &mut self.slots[index];
         let world = self.network.of_process(index, slot.clock.clone());

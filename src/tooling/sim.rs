@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::Result;
 pub use crate::fault::{Bug, Point};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
-use crate::node::{Replica, StartMode};
+use crate::replica::Replica;
 use crate::types::TxnOp;
 use crate::world::network::INSTALLED;
 pub use crate::world::network::{Io, Port, World};
@@ -76,7 +76,7 @@ pub async fn write_with_id(client: &Client, id: u64, sequence: u64) -> Result<()
 
 /// The builder of a service that runs on `replica`.
 pub fn service_of(replica: Replica) -> AppBuilder {
-    AppBuilder::new(StartMode::TestReplica(Box::pin(std::future::ready(Ok(replica)))))
+    AppBuilder::of_test_replica(Box::pin(std::future::ready(Ok(replica))))
 }
 
 /// Reads from the replica of a service. `None` from its shutdown on.

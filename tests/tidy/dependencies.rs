@@ -10,16 +10,19 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
         "bytes",
         &[
             "anchor", "types", "codec", "api", "wire", "mvcc", "client", "raft", "member", "node",
-            "recipes",
+            "replica", "recipes",
         ],
     ),
-    ("crc32c", &["node", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"]),
+    (
+        "crc32c",
+        &["node", "replica", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"],
+    ),
     ("croner", &["recipes"]),
     (
         "futures",
         &[
             "anchor", "app", "erased", "world", "testing", "logging", "wire", "client", "raft",
-            "member", "node", "recipes",
+            "member", "node", "replica", "recipes",
         ],
     ),
     ("getrandom", &["backoff", "wire", "client", "raft", "member", "recipes"]),
@@ -49,7 +52,10 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("tarpc", &["wire"]),
     (
         "tempfile",
-        &["testing", "lmdb", "mvcc", "wire", "client", "raft", "member", "node", "recipes"],
+        &[
+            "testing", "lmdb", "mvcc", "wire", "client", "raft", "member", "node", "replica",
+            "recipes",
+        ],
     ), // all but `testing`: in tests
     ("tokio_rustls", &["wire"]),
     (
@@ -67,10 +73,11 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "raft",
             "member",
             "node",
+            "replica",
             "recipes",
         ],
     ),
-    ("tower", &["wire", "client", "raft", "member", "node", "recipes"]),
+    ("tower", &["wire", "client", "raft", "member", "node", "replica", "recipes"]),
     (
         "tracing",
         &[
@@ -83,6 +90,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "raft",
             "member",
             "node",
+            "replica",
             "recipes",
         ],
     ),

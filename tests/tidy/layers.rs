@@ -79,17 +79,39 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "sim",
         ],
     ),
+    (
+        "replica",
+        &[
+            "anchor",
+            "types",
+            "error",
+            "logging",
+            "codec",
+            "api",
+            "lmdb",
+            "wire",
+            "client",
+            "telemetry",
+            "raft",
+            "member",
+            "node",
+            "fault",
+        ],
+    ),
     ("recipes", &["types", "error", "client", "fault", "backoff"]),
     // Of `lmdb` and `wire`, it uses only `panic_text` and `check_runtime`.
     (
         "app",
         &[
             "anchor", "types", "error", "logging", "backoff", "lmdb", "wire", "client", "node",
-            "recipes",
+            "replica", "recipes",
         ],
     ),
     ("auth", &["types", "error", "client", "node"]), // only exports
-    ("testing", &["anchor", "types", "error", "lmdb", "client", "node", "recipes", "app"]),
+    (
+        "testing",
+        &["anchor", "types", "error", "lmdb", "client", "node", "replica", "recipes", "app"],
+    ),
 ];
 
 #[test]
@@ -102,9 +124,9 @@ fn modules_import_only_from_lower_layers() {
         };
         for (line, code) in source.code() {
             for named in names_after(code, "crate::") {
-                // Unit tests may use the public helpers for tests, as applications do.
+                // Unit tests may start a test group or a replica, as applications do.
                 if named != source.module
-                    && !(source.is_test && named == "testing")
+                    && !(source.is_test && ["testing", "replica"].contains(&named))
                     && !["poison", "erased", "vec_map", "world", "meters"]
                         .iter()
                         .chain(*allowed)

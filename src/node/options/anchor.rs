@@ -51,7 +51,7 @@ impl NodeOptions {
         open(&unnamed.recorded_name().await?.ok_or_else(|| self.missing("group_name", why))?)
     }
 
-    pub(super) fn open_anchor(&self) -> Result<Option<Arc<dyn Anchor>>> {
+    pub(crate) fn open_anchor(&self) -> Result<Option<Arc<dyn Anchor>>> {
         if let Some(anchor) = &self.opener.object {
             return Ok(Some(Arc::clone(anchor)));
         }
@@ -65,5 +65,13 @@ impl NodeOptions {
         })?;
         let opened = open(&address.0, self.group_name.as_deref().unwrap_or_default());
         opened.map(Some).map_err(|error| bad_option(format!("{option}: {error}")))
+    }
+
+    /// The address of the anchor, unless the application has passed an object in its place.
+    pub(crate) fn anchor_address(&self) -> Option<&str> {
+        if self.opener.object.is_some() {
+            return None;
+        }
+        self.anchor.as_ref().map(|address| &*address.0)
     }
 }

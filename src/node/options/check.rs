@@ -138,7 +138,7 @@ impl NodeOptions {
     }
 
     /// Checks that the options which a replica needs are set.
-    pub(super) fn check_replica(&self) -> Result<()> {
+    pub(crate) fn check_replica(&self) -> Result<()> {
         let needed = [
             ("peers", "a replica needs the name of all replicas, such as jobs.internal:7401"),
             ("expect", "a replica needs the number of replicas that found a group, normally 3"),

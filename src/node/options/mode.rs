@@ -29,9 +29,6 @@ pub(crate) enum StartMode {
     Solo(NodeOptions),
     #[cfg(feature = "node")]
     Replica(NodeOptions),
-    /// The future opens a replica of a test group.
-    #[cfg(feature = "testing")]
-    TestReplica(futures::future::BoxFuture<'static, Result<crate::node::Replica>>),
     #[cfg(feature = "node")]
     Member(NodeOptions),
     Remote(ClientBuilder),
@@ -41,14 +38,6 @@ pub(crate) enum StartMode {
 struct ClientVariables<'a>(&'a [(OsString, OsString)]);
 
 impl StartMode {
-    #[cfg(feature = "node")]
-    pub(crate) fn anchors(self, open: crate::anchor::OpenAnchor) -> Self {
-        match self {
-            Self::Replica(options) => Self::Replica(options.anchors(open)),
-            other => other,
-        }
-    }
-
     /// Whether the start can wait for other processes.
     pub(crate) fn waits_for_others(&self) -> bool {
         #[cfg(feature = "node")]

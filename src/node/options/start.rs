@@ -1,12 +1,11 @@
-//! Turns [`NodeOptions`] into a builder, a running node, or a replica.
+//! Turns [`NodeOptions`] into a builder, or a running node.
 
 use super::NodeOptions;
 use crate::error::{Error, Reason, Result};
-use crate::node::{Autopilot, Node, NodeBuilder, Replica};
-use std::time::Duration;
+use crate::node::{Node, NodeBuilder};
 
 impl NodeOptions {
-    /// Returns a builder with all options applied except `solo`, `form`, `join`, and those of [`Autopilot`]. Use it if
+    /// Returns a builder with all options applied except `solo`, `form`, `join`, and those of [`Autopilot`](crate::Autopilot). Use it if
     /// the program itself decides how to start the node.
     ///
     /// # Errors
@@ -101,77 +100,9 @@ impl NodeOptions {
         started.map_err(|error| self.with_names(error))
     }
 
-    /// Starts a replica with [`NodeBuilder::autopilot`].
-    ///
-    /// # Errors
-    ///
-    /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if `peers`, `expect`, `group_name` or `listen`
-    ///   is not set.
-    /// - The errors of `autopilot`.
-    ///
-    /// # Cancel safety
-    ///
-    /// As for [`NodeBuilder::autopilot`].
-    ///
-    /// ```no_run
-    /// # async fn f() -> quorate::Result<()> {
-    /// let replica = quorate::NodeOptions::from_env()?.start_replica().await?;
-    /// replica.client().put("greeting", "hello").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn start_replica(&self) -> Result<Replica> {
-        self.builder()?.autopilot(self.autopilot()?).await.map_err(|error| self.with_names(error))
-    }
-
-    /// Starts a replica with [`NodeBuilder::open_replica`], which does not wait for the group.
-    ///
-    /// # Errors
-    ///
-    /// [`Reason::BadOption`] as for [`start_replica`](Self::start_replica), and the errors of
-    /// `NodeBuilder::open_replica`.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future is the same as dropping the replica.
-    ///
-    /// ```no_run
-    /// # async fn f() -> quorate::Result<()> {
-    /// let replica = quorate::NodeOptions::from_env()?.open_replica().await?;
-    /// // Serve the probes from here on.
-    /// replica.started().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn open_replica(&self) -> Result<Replica> {
-        let opened = self.builder()?.open_replica(self.autopilot()?).await;
-        opened.map_err(|error| self.with_names(error))
-    }
-
-    fn autopilot(&self) -> Result<Autopilot> {
-        self.check_replica()?;
-        // `builder` has checked the ranges of the counts.
-        let count = |count: Option<u64>| count.map(|it| it as usize);
-        let listed = Autopilot::dns(self.peers.join(","), count(self.expect).unwrap_or_default());
-        let autopilot = match self.open_anchor()? {
-            Some(anchor) if self.peers.is_empty() => Autopilot::anchor(anchor),
-            anchor => listed.with(anchor, Autopilot::with_anchor),
-        };
-        let address = self.anchor.as_ref().filter(|_| self.opener.object.is_none());
-        let autopilot = autopilot
-            .with(address.map(|it| &*it.0), Autopilot::store_address)
-            .with(self.permit, Autopilot::permit)
-            .with(count(self.voters), Autopilot::voters)
-            .with(count(self.learners), Autopilot::learners)
-            .with(self.zone.as_ref(), Autopilot::zone)
-            .with(self.host_id.as_ref(), Autopilot::host_id)
-            .with_if(self.durable_folder, Autopilot::durable_folder)
-            .with(self.leave_within, Autopilot::leave_within)
-            .with(self.refound_after.filter(|it| *it != Duration::MAX), Autopilot::refound_after);
-        Ok(autopilot)
-    }
-
     /// If the error is `PlaintextRefused`, attaches a hint that says which variables or fields to set. The original
     /// error names only methods of the builder.
-    fn with_names(&self, error: Error) -> Error {
+    pub(crate) fn with_names(&self, error: Error) -> Error {
         if !matches!(error.reason(), Reason::PlaintextRefused { .. }) {
             return error;
         }
@@ -184,10 +115,9 @@ impl NodeOptions {
 }
 
 impl SetIf for NodeBuilder {}
-impl SetIf for Autopilot {}
 
 /// Calls a method of a builder only if its option is set.
-trait SetIf: Sized {
+pub(crate) trait SetIf: Sized {
     fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
         match value {
             Some(value) => set(self, value),

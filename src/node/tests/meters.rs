@@ -136,7 +136,7 @@ async fn replicas(values: &Values, folder: &std::path::Path) {
     let list = free_addresses(2);
     let start = |index: usize| {
         let builder = Node::builder(folder.join(format!("replica-{index}"))).listen(&list[index]);
-        let autopilot = crate::node::Autopilot::dns(list[..=index].join(","), 1);
+        let autopilot = crate::replica::Autopilot::dns(list[..=index].join(","), 1);
         builder.group_name("tested").heartbeat(HEARTBEAT * 2).autopilot(autopilot)
     };
     let (first, second) = (start(0).await.unwrap(), start(1).await.unwrap());
@@ -155,7 +155,8 @@ async fn replicas(values: &Values, folder: &std::path::Path) {
 /// A replica gets a permit and saves a write. Then its store goes away.
 async fn anchored_replica(values: &Values, folder: &std::path::Path) {
     let anchor = MemoryAnchor::default();
-    let autopilot = crate::node::Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
+    let autopilot =
+        crate::replica::Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
     let builder = Node::builder(folder.join("anchored")).listen(free_addresses(1).remove(0));
     let replica = builder.group_name("tested").heartbeat(HEARTBEAT).autopilot(autopilot);
     let replica = replica.await.unwrap();

@@ -1,7 +1,7 @@
 //! What the pilot knows about the addresses of the replicas.
 
 use crate::member::addresses::locator::Locator;
-use crate::node::autopilot::list_history::ListHistory;
+use crate::replica::list_history::ListHistory;
 use crate::vec_map::VecMap;
 use tokio::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Concludes from each round whether a [rollout](crate::node::autopilot::rollout) has to wait.
+//! Concludes from each round whether a [rollout](crate::replica::rollout) has to wait.
 //!
 //! For a while a DNS cache lacks each new replica, and still has the address that the rollout has
 //! just deleted. Each step would wait for that cache. So a new replica also relies on an earlier
@@ -6,10 +6,10 @@
 
 use super::Pilot;
 use crate::api::locate::Presence;
-use crate::node::autopilot::course::SETTLED_HEARTBEATS;
-use crate::node::autopilot::rollout::RolloutState::{Holds, Joined, Released};
-use crate::node::autopilot::round::Round;
-use crate::node::autopilot::saved_keys::complete_backup;
+use crate::replica::course::SETTLED_HEARTBEATS;
+use crate::replica::rollout::RolloutState::{Holds, Joined, Released};
+use crate::replica::round::Round;
+use crate::replica::saved_keys::complete_backup;
 use crate::wire::{PortState, port_state};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};

@@ -19,15 +19,15 @@ use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Locate, Presence};
 use crate::error::Result;
 use crate::fault::{Bug, Point, bug, point};
-use crate::node::autopilot::course::steps::Ground;
-use crate::node::autopilot::round::Round;
-use crate::node::autopilot::route::CallRoute;
-use crate::node::builder::Entrance;
+use crate::node::Entrance;
 use crate::raft::folders::retire::Disposal;
 use crate::raft::identity::{
     Base, BootstrapRecord, Founder, random_incarnation, random_u64, random_u128,
 };
 use crate::raft::run_blocking;
+use crate::replica::course::steps::Ground;
+use crate::replica::round::Round;
+use crate::replica::route::CallRoute;
 use crate::types::GroupEvent;
 use crate::vec_map::VecMap;
 use bytes::Bytes;

@@ -20,7 +20,7 @@ use crate::api::founding::{Tail, first_revision};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::fault::{Bug, bug};
 use crate::member::roster::REMEMBERED_HEARTBEATS;
-use crate::node::autopilot::round::Round;
+use crate::replica::round::Round;
 use crate::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;

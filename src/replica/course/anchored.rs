@@ -10,7 +10,7 @@ use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition, RecordPhas
 use crate::anchor::rules::{AnchorRules, ClaimGround, Descent, Setback, is_needed};
 use crate::api::locate::Presence;
 use crate::error::{Error, Reason};
-use crate::node::autopilot::round::Round;
+use crate::replica::round::Round;
 use tokio::time::Instant;
 
 /// One voter of two replaces its group when it has lacked a leader for this many heartbeats.

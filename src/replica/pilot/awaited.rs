@@ -3,10 +3,10 @@
 use super::Pilot;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::RecordPhase;
-use crate::node::autopilot::course::SETTLED_HEARTBEATS;
-use crate::node::autopilot::course::steps::Awaiting;
-use crate::node::autopilot::options::is_ipv4;
-use crate::node::autopilot::round::Round;
+use crate::replica::course::SETTLED_HEARTBEATS;
+use crate::replica::course::steps::Awaiting;
+use crate::replica::options::is_ipv4;
+use crate::replica::round::Round;
 use crate::types::{Alarm, Problem};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use super::rig::{GROUP, OTHER, SECOND, Transcript, leader, member, record, silen
 use crate::anchor::objects::{AnchorRecord, RecordPhase};
 use crate::anchor::rules::Setback;
 use crate::api::locate::Instruction::{Join, Stop, Wait};
-use crate::node::autopilot::course::leaving::Parting;
+use crate::replica::course::leaving::Parting;
 
 #[test]
 fn a_joiner_follows_the_leader_only_after_it_has_read_a_new_write() {

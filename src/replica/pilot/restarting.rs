@@ -3,10 +3,10 @@
 use super::Pilot;
 use super::own_folder::OwnNotes;
 use crate::error::Result;
-use crate::node::autopilot::folder_note::{FolderNote, NoteFile, SESSIONS_MAX};
-use crate::node::autopilot::rollout::RolloutState;
 use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
+use crate::replica::folder_note::{FolderNote, NoteFile, SESSIONS_MAX};
+use crate::replica::rollout::RolloutState;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, timeout};

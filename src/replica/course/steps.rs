@@ -5,8 +5,8 @@ use crate::anchor::rules::{ClaimGround, RecordSwap, Sighting};
 use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaDetails};
 use crate::error::Error;
-use crate::node::autopilot::round::Round;
 use crate::raft::identity::BootstrapRecord;
+use crate::replica::round::Round;
 use std::time::Duration;
 use tokio::time::Instant;
 

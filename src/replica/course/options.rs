@@ -2,7 +2,7 @@
 
 use crate::api::locate::ReplicaOptions;
 use crate::fault::{Bug, bug};
-use crate::node::autopilot::round::Round;
+use crate::replica::round::Round;
 use std::time::Duration;
 
 /// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by

@@ -7,7 +7,7 @@ use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
 use crate::erased::join_all;
 use crate::error::{Error, Reason, Result};
-use crate::node::builder::NodeBuilder;
+use crate::node::NodeBuilder;
 use crate::wire;
 use futures::FutureExt;
 use futures::future::BoxFuture;

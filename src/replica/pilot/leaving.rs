@@ -5,7 +5,7 @@ use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::autopilot::manager::{has_vote, is_last};
 use crate::member::context::MemberContext;
-use crate::node::autopilot::course::leaving::{self, Closable, Parting};
+use crate::replica::course::leaving::{self, Closable, Parting};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep, timeout};

@@ -7,12 +7,10 @@ use crate::api::locate::{
     ReplicaOptions, ReplicaPresence,
 };
 use crate::error::Reason;
-use crate::node::autopilot::course::leaving::{self, Closable, Parting};
-use crate::node::autopilot::course::steps::{
-    Awaiting, Conclusion, Following, Ground, Observed, PilotStep,
-};
-use crate::node::autopilot::course::{Course, CourseOptions};
-use crate::node::autopilot::round::Round;
+use crate::replica::course::leaving::{self, Closable, Parting};
+use crate::replica::course::steps::{Awaiting, Conclusion, Following, Ground, Observed, PilotStep};
+use crate::replica::course::{Course, CourseOptions};
+use crate::replica::round::Round;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use crate::anchor::rules::is_needed;
 use crate::member::context::MemberContext;
-use crate::node::autopilot::course::SILENT_HEARTBEATS;
+use crate::replica::course::SILENT_HEARTBEATS;
 use futures::future::BoxFuture;
 use std::future::pending;
 use std::sync::Weak;

@@ -3,7 +3,7 @@
 use crate::api::locate::GroupOrigin;
 use crate::erased::Tasks;
 use crate::error::Error;
-use crate::node::autopilot::folder_note::{FolderNote, NoteFile};
+use crate::replica::folder_note::{FolderNote, NoteFile};
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 

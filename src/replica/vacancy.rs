@@ -5,8 +5,8 @@ use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::member::roster::Roster;
-use crate::node::builder::NodeBuilder;
-use crate::node::start::lock_folder;
+use crate::node::NodeBuilder;
+use crate::node::lock_folder;
 use crate::wire::{
     self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
     Server, Service, SilentEnd, Welcome,

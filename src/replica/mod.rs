@@ -9,6 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`options`] | the options, and the lookup of the peers |
+//! | [`from_options`] | starts a replica from `NodeOptions` |
 //! | [`keeper`], [`saver`] | read and renew the anchor's record, and write its backup |
 //! | [`folder_note`] | what a process leaves for the next one on its folder |
 //! | [`list_history`] | notices a name server that limits its answers |
@@ -25,6 +26,7 @@
 
 mod course;
 mod folder_note;
+mod from_options;
 mod keeper;
 mod list_history;
 mod options;
@@ -37,21 +39,17 @@ mod saver;
 mod vacancy;
 
 pub use options::Autopilot;
-pub(crate) use route::RelayClient;
 
-use super::authenticator::Authenticator;
-use super::builder::NodeBuilder;
-use super::events::GroupEvents;
-use super::waiting::StartReporter;
-use super::{PrivateRuntime, TIMEOUT};
 use crate::api::address;
 use crate::client::Client;
+use crate::client::group_events::GroupEvents;
 use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Reason, Result};
 use crate::logging::Awaited;
 use crate::member::autopilot::manager::is_last;
 use crate::member::observation::event_log::EventLog;
 use crate::member::roster::Roster;
+use crate::node::{Authenticator, NodeBuilder, PrivateRuntime, StartReporter, TIMEOUT};
 use crate::types::{BackupInfo, GroupEvent, Health, NodeId, Problem, Status};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -312,7 +310,7 @@ impl Replica {
         self.0.shared.roster.heartbeats(1)
     }
 
-    /// The [authenticator](super::Node::authenticator) of this replica's member, or `None` while
+    /// The [authenticator](crate::Node::authenticator) of this replica's member, or `None` while
     /// the replica is a client. It ends with that [member](Self::member_id).
     #[must_use]
     pub fn authenticator(&self) -> Option<Authenticator> {
@@ -516,7 +514,7 @@ impl Replica {
     ///   if it has an anchor, and could not leave all data there.
     /// - If the replica has failed before, the cause of that failure. Likewise the fault of its
     ///   disk, if it has neither a copy nor a leader.
-    /// - The errors of [`Node::shutdown`](super::Node::shutdown).
+    /// - The errors of [`Node::shutdown`](crate::Node::shutdown).
     ///
     /// # Cancel safety
     ///

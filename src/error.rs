@@ -138,6 +138,23 @@ impl Error {
         &self.0.reason
     }
 
+    /// Whether the disk or the files of a member are the cause.
+    pub(crate) fn is_disk_fault(&self) -> bool {
+        matches!(
+            self.reason(),
+            Reason::DiskFailed { .. } | Reason::Corrupt { .. } | Reason::StateDiffers { .. }
+        )
+    }
+
+    /// [`Reason::DiskFailed`] promises this beginning of its text, and has no field for it.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self.reason(), Reason::DiskFailed { detail } if detail.starts_with("disk full"))
+    }
+
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(self.reason(), Reason::MemberRemoved { .. })
+    }
+
     /// Whether the failure may be temporary, so that repeating the same call later may succeed.
     ///
     /// If the write [may have been applied](Self::may_have_applied), a second call could apply it twice.

@@ -22,7 +22,7 @@ pub(crate) const REMIND_EVERY: Duration = Duration::from_secs(60);
 const BURST: usize = 3;
 
 /// Rate-limits the log records about one lasting condition, such as a member that is down.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LoggedCondition {
     /// The minimum time that the condition must last before it is logged.
     patience: Duration,
@@ -69,6 +69,14 @@ impl LoggedCondition {
             None => Some(Due::Begins),
             Some(_) => Some(Due::Lasts(lasted)),
         }
+    }
+
+    /// Calls [`holds`](Self::holds) or [`ends`](Self::ends). Returns whether a record is due.
+    pub(crate) fn is_due(&mut self, holds: bool) -> bool {
+        if !holds {
+            self.ends();
+        }
+        holds && self.holds().is_some()
     }
 
     /// Whether a call of `holds` has seen the condition last for at least `patience`, and it has not ended since.

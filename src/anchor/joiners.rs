@@ -16,24 +16,31 @@ use tokio::time::Instant;
 /// How many of the latest nonces a replica remembers.
 pub(super) const NONCES_KEPT: usize = 16;
 
-/// By process: when a joiner has first asked, and the nonces written since then, the newest first.
+/// The joiners by process.
 #[derive(Debug, Default)]
-pub(super) struct Joiners(VecMap<u64, (Instant, Vec<u64>)>);
+pub(super) struct Joiners(VecMap<u64, Joiner>);
+
+#[derive(Debug)]
+struct Joiner {
+    first_asked: Instant,
+    /// The nonces written since then, the newest first.
+    nonces: Vec<u64>,
+}
 
 impl Joiners {
     pub(super) fn note_write(&mut self, nonce: u64) {
-        for (_, nonces) in self.0.values_mut() {
-            nonces.insert(0, nonce);
-            nonces.truncate(NONCES_KEPT);
+        for joiner in self.0.values_mut() {
+            joiner.nonces.insert(0, nonce);
+            joiner.nonces.truncate(NONCES_KEPT);
         }
     }
 
     /// The nonces written since `process` has first asked. `None` if this is its first request. A
     /// request counts for the time `valid`, so that a later copy of the store does not pass either.
     pub(super) fn ask(&mut self, now: Instant, process: u64, valid: Duration) -> Option<Vec<u64>> {
-        self.0.retain(|_, (asked, _)| now - *asked < valid);
-        let written = self.0.get(&process).map(|(_, nonces)| nonces.clone());
-        self.0.get_or_insert_with(process, || (now, Vec::new()));
+        self.0.retain(|_, joiner| now - joiner.first_asked < valid);
+        let written = self.0.get(&process).map(|joiner| joiner.nonces.clone());
+        self.0.get_or_insert_with(process, || Joiner { first_asked: now, nonces: Vec::new() });
         written
     }
 }

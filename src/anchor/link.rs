@@ -54,12 +54,18 @@ pub(crate) struct AnchorLink {
 #[derive(Debug, Default)]
 pub(crate) struct AnchorTroubles {
     /// The latest error with the record, and since when each attempt has failed.
-    pub(crate) record: Option<(AnchorError, Instant)>,
+    pub(crate) record: Option<AnchorFailure>,
     pub(crate) backup: BackupReport,
     /// The address of a leader of this name that has no anchor, and so needs no permit.
     pub(crate) unanchored_leader: Option<String>,
     /// The record's nonce when this replica last handed the leadership over.
     handed_over_at: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct AnchorFailure {
+    pub(crate) error: AnchorError,
+    pub(crate) at: Instant,
 }
 
 /// What the leader knows about the backup. It is empty on other replicas.
@@ -95,7 +101,8 @@ impl BackupReport {
 
 impl AnchorTroubles {
     pub(crate) fn error(&self) -> Option<String> {
-        self.record.as_ref().map(|it| it.0.to_string()).or_else(|| self.backup.error().cloned())
+        let of_record = self.record.as_ref().map(|failure| failure.error.to_string());
+        of_record.or_else(|| self.backup.error().cloned())
     }
 }
 
@@ -165,22 +172,26 @@ impl AnchorLink {
         let is_silent = self.answer_time.lock().ignore_poison().is_none()
             && self.opened.elapsed() > self.period;
         let silence = || AnchorError::Away("the anchor's store has not answered yet".to_owned());
-        self.troubles().record.clone().map(|it| it.0).or_else(|| is_silent.then(silence))
+        let error = self.troubles().record.clone().map(|failure| failure.error);
+        error.or_else(|| is_silent.then(silence))
     }
 
     /// Whether this replica should not lead, because it cannot renew the permit. It waits for more
     /// than a period, in which the other replicas notice an outage of the whole store.
     pub(crate) fn should_hand_over(&self) -> bool {
-        let read = self.rules().current().map(|it| it.record.nonce);
-        let troubles = self.troubles();
-        let has_failed =
-            troubles.record.as_ref().is_some_and(|it| it.1.elapsed() >= self.period * 7 / 5);
+        let read = self.rules().current().map(|seen| seen.record.nonce);
         // If the store is read-only for all replicas, each of them tries only once.
-        has_failed && (read.is_none() || read != troubles.handed_over_at)
+        let is_first_try = read.is_none() || read != self.troubles().handed_over_at;
+        is_first_try && self.has_failed_for(self.period * 7 / 5)
+    }
+
+    /// Whether all attempts to read or renew the record have failed for this `time`.
+    fn has_failed_for(&self, time: Duration) -> bool {
+        self.troubles().record.as_ref().is_some_and(|failure| failure.at.elapsed() >= time)
     }
 
     pub(crate) fn note_hand_over(&self) {
-        let nonce = self.rules().record().map(|it| it.nonce);
+        let nonce = self.rules().record().map(|record| record.nonce);
         self.troubles().handed_over_at = nonce;
     }
 
@@ -200,23 +211,21 @@ impl AnchorLink {
 
     /// Whether all attempts to read or renew the record have failed for a period.
     pub(crate) fn keeps_failing(&self) -> bool {
-        self.troubles().record.as_ref().is_some_and(|it| it.1.elapsed() >= self.period())
+        self.has_failed_for(self.period)
     }
 
     pub(crate) fn status(&self, group: u128) -> AnchorStatus {
-        let lost = self.rules().record().and_then(|it| it.lost);
+        let lost = self.rules().record().and_then(|record| record.lost);
         let permit_left = self.permit_left(group);
         let troubles = self.troubles();
-        let backup_age = troubles.backup.age().filter(|_| troubles.backup.is_in_store);
-        let usage = troubles.backup.usage.clone();
-        let error = troubles.error();
+        let backup = &troubles.backup;
         AnchorStatus {
             permit: self.permit,
             permit_left,
-            backup_age,
+            backup_age: if backup.is_in_store { backup.age() } else { None },
             lost,
-            error,
-            usage,
+            error: troubles.error(),
+            usage: backup.usage.clone(),
             location: None,
         }
     }
@@ -230,7 +239,7 @@ impl AnchorLink {
 
     /// Confirms no save until the saver has found the backup in the store again.
     pub(crate) fn doubt_backup(&self) {
-        self.saving.send_modify(|it| *it = SaveProgress { stored: None, saved: None, ..*it });
+        self.saving.send_modify(|now| *now = SaveProgress { stored: None, saved: None, ..*now });
     }
 
     /// Adds the names of the objects to an error that needs an operator.
@@ -249,7 +258,7 @@ impl AnchorLink {
     /// is probably lost, so the limit is one period, unless that may itself be stopping the group.
     fn next_limit(&self) -> Duration {
         let was_quick =
-            self.answer_time.lock().ignore_poison().is_some_and(|it| it < self.period / 5);
+            self.answer_time.lock().ignore_poison().is_some_and(|time| time < self.period / 5);
         let has_permit = self.rules().has_any_permit(Instant::now());
         let troubles = self.troubles();
         let only_saves_fail = troubles.record.is_none() && troubles.backup.error().is_some();
@@ -332,9 +341,7 @@ impl AnchorLink {
         swap: &'a RecordSwap,
     ) -> BoxFuture<'a, Result<bool, AnchorError>> {
         Box::pin(async move {
-            let call =
-                self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
-            let is_written = match self.call(call).await {
+            let is_written = match self.call_swap(swap).await {
                 // Only the answer may be lost. A claim that is given up would cost a whole permit.
                 Err(error @ AnchorError::Away(_)) => match self.fetch_record().await {
                     Ok(Some((found, _))) if found == swap.record => true,
@@ -351,23 +358,32 @@ impl AnchorLink {
     }
 
     /// Writes the notes of `swap`, unless the record has changed, and reads the record again.
-    pub(crate) fn write_notes<'a>(
-        &'a self,
-        swap: &'a RecordSwap,
-    ) -> BoxFuture<'a, Result<(), AnchorError>> {
-        Box::pin(async move {
-            let call =
-                self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
-            self.call(call).await?;
-            self.read_record().await
-        })
+    pub(crate) async fn write_notes(&self, swap: &RecordSwap) -> Result<(), AnchorError> {
+        self.call_swap(swap).await?;
+        self.read_record().await
+    }
+
+    async fn call_swap(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
+        let bytes = swap.record.encode();
+        self.call(self.store.swap(AnchorSlot::Record, swap.version.clone(), bytes)).await
+    }
+
+    /// Rule 6. Returns `true` if the record no longer lets the group of `position` serve.
+    pub(crate) async fn try_closing(&self, position: CopyPosition) -> Result<bool, AnchorError> {
+        self.read_record().await?;
+        let swap = self.rules().closing(Instant::now(), position, random());
+        if let Some(swap) = swap {
+            self.swap_record(&swap).await?;
+        }
+        Ok(!self.rules().record().is_some_and(|record| record.is_open_for(position.group.id)))
     }
 
     pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
         Box::pin(async move {
             let found = self.fetch(AnchorSlot::Backup).await?;
-            let backup = found.map(|it| AnchorBackup::decode(&it.bytes, &self.name)).transpose()?;
-            self.rules().note_backup(backup.as_ref().map(|it| it.position.group));
+            let backup = found.map(|found| AnchorBackup::decode(&found.bytes, &self.name));
+            let backup = backup.transpose()?;
+            self.rules().note_backup(backup.as_ref().map(|backup| backup.position.group));
             Ok(backup)
         })
     }
@@ -409,7 +425,7 @@ impl AnchorLink {
     ) -> BoxFuture<'a, Result<Option<String>, AnchorError>> {
         Box::pin(async move {
             let (version, old) = self.fetch_backup().await?;
-            match old.map(|it| it.position) {
+            match old.map(|old| old.position) {
                 Some(old) if old.group > new.position.group => {
                     let text = "the anchor has the backup of a later group, which may still run: \
                                 if this lasts, check that no other environment uses this anchor";

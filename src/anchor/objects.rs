@@ -139,7 +139,11 @@ impl RecordNotes {
 
 impl AnchorRecord {
     pub(crate) fn names(&self, group: u128) -> bool {
-        self.group.is_some_and(|it| it.id == group)
+        self.group.is_some_and(|named| named.id == group)
+    }
+
+    pub(crate) fn is_open_for(&self, group: u128) -> bool {
+        self.names(group) && self.phase != RecordPhase::Closed
     }
 
     /// The last saved entry, if it is in the log of `group`.
@@ -153,12 +157,12 @@ impl AnchorRecord {
 
     /// The interval at which a working leader renews this record.
     pub(crate) fn period(&self) -> Duration {
-        self.notes.period_ms.map_or(self.permit() / PERIODS, |it| Duration::from_millis(it.into()))
+        self.notes.period_ms.map_or(self.permit() / PERIODS, |ms| Duration::from_millis(ms.into()))
     }
 
     /// Whether the group has never had a permit, and its claimant has waited out all earlier ones.
     pub(crate) fn has_only_dead_sessions(&self) -> bool {
-        let has_waited = self.lost.map(|it| it.before.get()) == Some(self.revision);
+        let has_waited = self.lost.map(|lost| lost.before.get()) == Some(self.revision);
         self.phase == RecordPhase::Claimed && has_waited
     }
 
@@ -169,12 +173,11 @@ impl AnchorRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
         let json = self.json();
         let checksum = crc32c::crc32c(json.as_bytes());
-        let notes = match self.notes == RecordNotes::default() {
-            true => String::new(),
-            false => {
-                format!(r#","notes":[{},{}]"#, self.notes.checksum(checksum), self.notes.json())
-            }
-        };
+        let mut notes = String::new();
+        if self.notes != RecordNotes::default() {
+            notes =
+                format!(r#","notes":[{},{}]"#, self.notes.checksum(checksum), self.notes.json());
+        }
         format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}{notes}}}"#)
             .into_bytes()
     }
@@ -190,7 +193,7 @@ impl AnchorRecord {
             check_format("record", format)?;
         }
         let is_intact =
-            |it: &SealedRecord| crc32c::crc32c(it.record.json().as_bytes()) == it.checksum;
+            |found: &SealedRecord| crc32c::crc32c(found.record.json().as_bytes()) == found.checksum;
         let sealed = serde_json::from_slice(bytes).ok().filter(is_intact);
         let SealedRecord { checksum, mut record } = sealed.ok_or(AnchorError::DamagedRecord)?;
         if let Ok(SealedNotes { notes: (expected, notes) }) = serde_json::from_slice(bytes)
@@ -213,9 +216,9 @@ impl AnchorBackup {
 
     /// Fails unless the backup is intact, and belongs to the group `name`.
     pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
-        let is_intact = |it: &(&[u8], &[u8; 4])| crc32c::crc32c(it.0).to_be_bytes() == *it.1;
-        let checked = bytes.split_last_chunk().filter(is_intact);
-        let Some([format, body @ ..]) = checked.and_then(|it| it.0.strip_prefix(MAGIC)) else {
+        let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedBackup)?;
+        let is_intact = crc32c::crc32c(checked).to_be_bytes() == *checksum;
+        let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(MAGIC)) else {
             return Err(AnchorError::DamagedBackup);
         };
         check_format("backup", (*format).into())?;

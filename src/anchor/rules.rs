@@ -21,6 +21,8 @@
 //! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
 //! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
 //!
+//! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`.
+//!
 //! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
 //! serves at once, also during an outage of the store.
 
@@ -47,9 +49,8 @@ pub(crate) struct AnchorRules {
     permit: Duration,
     /// The interval of renewals.
     period: Duration,
-    sighting: Option<Sighting>,
-    /// The id of a group, and the end of its permit.
-    held: Option<(u128, Instant)>,
+    seen: Option<SeenRecord>,
+    held: Option<HeldPermit>,
     /// Rule 13: the latest time at which the permit of the replica's leader can end.
     leaders_permit_ends: Option<Instant>,
     /// False for a replica with a list of peers, which counts only time in which all peers answer.
@@ -57,12 +58,18 @@ pub(crate) struct AnchorRules {
     nonces: Vec<u64>,
     joiners: Joiners,
     /// Set if the folder of the replica's present member was put back to an older state.
-    pub(crate) setback: Option<Setback>,
+    pub(crate) missing_data: Option<MissingData>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct HeldPermit {
+    group: u128,
+    ends: Instant,
 }
 
 /// What the record shows, and the leader's own data lacks. Such a leader gets no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setback {
+pub(crate) enum MissingData {
     /// The copy does not count.
     SavedWrites,
     /// The copy counts, but only a successor is above all tokens.
@@ -71,7 +78,7 @@ pub(crate) enum Setback {
 
 /// Whether a copy counts under rule 10.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Descent {
+pub(crate) enum CopyOrigin {
     /// The replica has not read enough of the anchor.
     Unknown,
     Counts,
@@ -80,10 +87,12 @@ pub(crate) enum Descent {
 
 /// The latest record that the replica has read or written.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct SeenRecord {
     pub(crate) record: AnchorRecord,
-    /// The version, and the time of the answer. `None` unless the latest call was a successful read.
-    read: Option<(String, Instant)>,
+    /// The version in the store. `None` unless the latest call was a successful read.
+    pub(crate) version: Option<String>,
+    /// When the latest successful call has ended.
+    answered: Instant,
     /// A time after the write of this nonce.
     pub(crate) since: Instant,
     /// The sum of the times between two successful reads of this nonce. An outage of the store does
@@ -106,7 +115,7 @@ pub(crate) struct RecordSwap {
 
 /// Why a replica may claim the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClaimGround {
+pub(crate) enum ClaimReason {
     /// Rule 4.
     Expired,
     /// Rule 5.
@@ -126,10 +135,10 @@ pub(crate) enum ClaimSource {
 /// What a claimant brings to its claim.
 #[derive(Clone, Debug)]
 pub(crate) struct Claimant {
-    pub(crate) ground: ClaimGround,
+    pub(crate) reason: ClaimReason,
     pub(crate) address: String,
-    /// The group and the revision of its source. `None` if the source is empty.
-    pub(crate) copy: Option<(RecordedGroup, u64)>,
+    /// `None` if its source is empty or a restored folder.
+    pub(crate) copy: Option<ClaimedCopy>,
     /// Set if its source is a restored folder.
     pub(crate) restored: Option<EarlierRevisions>,
     /// The wall clock, in microseconds since 1970.
@@ -137,7 +146,14 @@ pub(crate) struct Claimant {
     pub(crate) random: u128,
 }
 
-impl Sighting {
+/// The earlier data with which a successor begins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClaimedCopy {
+    pub(crate) group: RecordedGroup,
+    pub(crate) revision: u64,
+}
+
+impl SeenRecord {
     /// When all permits have ended that this record covers.
     pub(crate) fn permit_ends(&self) -> Instant {
         self.since + self.record.permit() + self.record.permit() / CLOCK_PART
@@ -160,14 +176,16 @@ impl Sighting {
 
     /// The write that changes only the notes. It gives no permit, so the watch of rule 4 goes on.
     pub(crate) fn with_notes(&self, notes: RecordNotes) -> RecordSwap {
-        RecordSwap {
-            version: self.version(),
-            record: AnchorRecord { notes, ..self.record.clone() },
-        }
+        let record = AnchorRecord { notes, ..self.record.clone() };
+        RecordSwap { version: self.version.clone(), record }
     }
 
-    pub(crate) fn version(&self) -> Option<String> {
-        self.read.clone().map(|it| it.0)
+    /// Other replicas may have watched at the same time as this one, so the times are not added.
+    fn take_noted_watch(&mut self) {
+        if bug(Bug::WatchesAreAdded) {
+            self.watched += self.noted_watch();
+        }
+        self.watched = self.watched.max(self.noted_watch());
     }
 }
 
@@ -179,11 +197,11 @@ impl AnchorRules {
             period,
             leaders_permit_ends: None,
             shares_watch: true,
-            sighting: None,
+            seen: None,
             held: None,
             nonces: Vec::new(),
             joiners: Joiners::default(),
-            setback: None,
+            missing_data: None,
         }
     }
 
@@ -196,12 +214,17 @@ impl AnchorRules {
     }
 
     pub(crate) fn record(&self) -> Option<&AnchorRecord> {
-        self.sighting.as_ref().map(|it| &it.record)
+        self.seen.as_ref().map(|seen| &seen.record)
+    }
+
+    /// Whether the latest record names `group`.
+    pub(crate) fn names(&self, group: u128) -> bool {
+        self.record().is_some_and(|record| record.names(group))
     }
 
     /// `None` unless the latest call was a successful read.
-    pub(crate) fn current(&self) -> Option<&Sighting> {
-        self.sighting.as_ref().filter(|it| it.read.is_some())
+    pub(crate) fn current(&self) -> Option<&SeenRecord> {
+        self.seen.as_ref().filter(|seen| seen.version.is_some())
     }
 
     pub(crate) fn nonces(&self) -> &[u64] {
@@ -218,51 +241,43 @@ impl AnchorRules {
         if version.is_none() {
             self.joiners.note_write(record.nonce);
         }
-        let read = version.map(|it| (it, now));
-        if let Some(same) = self.sighting.as_mut().filter(|it| it.record.nonce == record.nonce) {
-            // The limit keeps a pause of all processes, such as that of their host, from counting.
-            let gap = same.read.as_ref().map_or(Duration::ZERO, |(_, at)| now - *at);
-            same.watched += gap.min(self.permit / PERIODS * 2);
-            same.read = read;
+        if let Some(same) = self.seen.as_mut().filter(|seen| seen.record.nonce == record.nonce) {
+            if same.version.is_some() {
+                // The limit keeps a pause of all processes, as of their host, from counting.
+                same.watched += (now - same.answered).min(self.permit / PERIODS * 2);
+            }
             let has_new_notes = same.record.notes != record.notes;
-            same.record = record;
-            if has_new_notes {
-                self.take_noted_watch();
+            *same = SeenRecord { record, version, answered: now, ..*same };
+            if has_new_notes && self.shares_watch {
+                same.take_noted_watch();
             }
             return;
         }
         self.nonces.insert(0, record.nonce);
         self.nonces.truncate(NONCES_KEPT);
-        let watched = Duration::ZERO;
-        self.sighting = Some(Sighting {
+        let new = self.seen.insert(SeenRecord {
             record,
-            read,
+            version,
+            answered: now,
             since: now,
-            watched,
+            watched: Duration::ZERO,
             outranked: None,
             surpassed: None,
             backup: None,
         });
-        self.take_noted_watch();
-    }
-
-    /// Other replicas may have watched at the same time as this one, so the times are not added.
-    fn take_noted_watch(&mut self) {
-        if let Some(it) = self.sighting.as_mut().filter(|_| self.shares_watch) {
-            it.watched = match bug(Bug::WatchesAreAdded) {
-                false => it.watched.max(it.noted_watch()),
-                true => it.watched + it.noted_watch(),
-            };
+        if self.shares_watch {
+            new.take_noted_watch();
         }
     }
 
     /// The write that passes this replica's watch on to later processes, once in each period.
     pub(crate) fn watch_to_note(&self) -> Option<RecordSwap> {
-        let old = self.current().filter(|it| self.shares_watch && it.is_unrenewed())?;
+        let old = self.current()?;
         let next = (old.noted_watch() + self.period).min(old.shared_watch_max());
         let watched_ms = old.watched.as_millis().try_into().ok()?;
-        let is_due = old.noted_watch() < next && next <= old.watched;
-        is_due.then(|| old.with_notes(RecordNotes { watched_ms, ..old.record.notes }))
+        let is_due = old.is_unrenewed() && old.noted_watch() < next && next <= old.watched;
+        (self.shares_watch && is_due)
+            .then(|| old.with_notes(RecordNotes { watched_ms, ..old.record.notes }))
     }
 
     /// The notes for a new nonce of this replica, in a record with `permit`.
@@ -272,17 +287,19 @@ impl AnchorRules {
     }
 
     pub(super) fn has_any_permit(&self, now: Instant) -> bool {
-        self.held.is_some_and(|(_, until)| now < until)
+        self.held.is_some_and(|held| now < held.ends)
     }
 
     /// Whether only the backup can show to which group the anchor's data belongs.
     pub(super) fn needs_backup(&self, now: Instant) -> bool {
-        !self.has_any_permit(now)
-            && self.current().is_some_and(|it| it.record.saved.is_none() && it.backup.is_none())
+        let is_unknown = |seen: &SeenRecord| seen.record.saved.is_none() && seen.backup.is_none();
+        !self.has_any_permit(now) && self.current().is_some_and(is_unknown)
     }
 
     pub(crate) fn note_backup(&mut self, group: Option<RecordedGroup>) {
-        self.sighting.iter_mut().for_each(|it| it.backup = Some(group));
+        if let Some(seen) = &mut self.seen {
+            seen.backup = Some(group);
+        }
     }
 
     /// Rule 10 for a copy of `group`.
@@ -290,54 +307,73 @@ impl AnchorRules {
     /// A clone of the store founds successors too, so a related group that is later than the
     /// record's needs proof: this replica has held its permit, or has a list of peers
     /// (`is_adopting`), which may have refounded the group without the anchor.
-    pub(crate) fn descent(&self, group: RecordedGroup, is_adopting: bool) -> Descent {
-        let Some(Sighting { record, backup, .. }) = &self.sighting else { return Descent::Unknown };
-        let saved = match record.saved.map(|it| Some(it.group)).or(*backup) {
-            _ if record.names(group.id) || bug(Bug::ForeignCopyCounts) => return Descent::Counts,
-            None => return Descent::Unknown,
-            Some(None) => return Descent::Counts,
+    pub(crate) fn origin(&self, group: RecordedGroup, is_adopting: bool) -> CopyOrigin {
+        let Some(SeenRecord { record, backup, .. }) = &self.seen else {
+            return CopyOrigin::Unknown;
+        };
+        if bug(Bug::ForeignCopyCounts) {
+            return CopyOrigin::Counts;
+        }
+        let saved = match record.saved.map(|saved| Some(saved.group)).or(*backup) {
+            _ if record.names(group.id) => return CopyOrigin::Counts,
+            None => return CopyOrigin::Unknown,
+            Some(None) => return CopyOrigin::Counts,
             Some(Some(saved)) => saved,
         };
         let is_related = family_of(group.id) == family_of(saved.id)
             || GroupOrigin::from(group).is_related_to(saved.into());
-        let is_later =
-            record.group.is_some_and(|named| named < group) && !bug(Bug::LaterGroupCounts);
-        let has_proof = is_adopting || self.held.is_some_and(|(id, _)| id == group.id);
-        if is_related && (!is_later || has_proof) { Descent::Counts } else { Descent::Foreign }
+        let is_later = record.group.is_some_and(|named| named < group);
+        let mut has_proof = is_adopting || self.held.is_some_and(|held| held.group == group.id);
+        has_proof |= bug(Bug::LaterGroupCounts);
+        if is_related && (!is_later || has_proof) {
+            CopyOrigin::Counts
+        } else {
+            CopyOrigin::Foreign
+        }
     }
 
     /// Rule 11: the nonces with which `process` can join. `None` if it has not asked before.
     pub(crate) fn nonces_for_joiner(&mut self, now: Instant, process: u64) -> Option<Vec<u64>> {
-        match bug(Bug::OldNonceAdmits) {
-            false => self.joiners.ask(now, process, self.permit),
-            true => Some(self.nonces.clone()),
+        if bug(Bug::OldNonceAdmits) {
+            return Some(self.nonces.clone());
         }
+        self.joiners.ask(now, process, self.permit)
     }
 
     pub(super) fn note_failed_read(&mut self) {
-        self.sighting.iter_mut().for_each(|it| it.read = None);
+        if let Some(seen) = &mut self.seen {
+            seen.version = None;
+        }
     }
 
     pub(crate) fn note_newer_copy(&mut self, now: Instant) {
-        self.sighting.iter_mut().for_each(|it| it.outranked = Some(now));
+        if let Some(seen) = &mut self.seen {
+            seen.outranked = Some(now);
+        }
     }
 
     /// Begins the wait of rule 4 again.
     pub(crate) fn restart_watch(&mut self) {
-        self.sighting.iter_mut().for_each(|it| it.watched = Duration::ZERO);
+        if let Some(seen) = &mut self.seen {
+            seen.watched = Duration::ZERO;
+        }
     }
 
-    pub(crate) fn note_permit(&mut self, group: u128, until: Instant) {
-        let earlier = self.held.filter(|(id, _)| *id == group);
-        self.held = earlier.max(Some((group, until)));
+    pub(crate) fn note_permit(&mut self, group: u128, ends: Instant) {
+        if self.held.is_none_or(|held| held.group != group || held.ends < ends) {
+            self.held = Some(HeldPermit { group, ends });
+        }
     }
 
     /// Rule 13: `left` is the rest of the permit in an answer of this replica's leader.
     pub(crate) fn note_leaders_permit(&mut self, now: Instant, left: Duration) {
-        if !left.is_zero() && !bug(Bug::ClaimsBesideLeader) {
+        if bug(Bug::ClaimsBesideLeader) {
+            return;
+        }
+        if !left.is_zero() {
             self.leaders_permit_ends = now.checked_add(left.saturating_add(left / CLOCK_PART));
         }
-        if let Some(old) = &mut self.sighting
+        if let Some(old) = &mut self.seen
             && self.leaders_permit_ends > Some(old.permit_ends() + self.period)
         {
             old.surpassed.get_or_insert(now);
@@ -346,18 +382,16 @@ impl AnchorRules {
 
     /// Whether the replica's leader has renewed its permit in another store than this replica's.
     pub(crate) fn stores_differ(&self, now: Instant) -> bool {
-        let Some(Sighting { read: Some((_, read_at)), surpassed: Some(heard_at), .. }) =
-            &self.sighting
-        else {
+        let Some(&SeenRecord { answered, surpassed: Some(heard), .. }) = self.current() else {
             return false;
         };
         // A read that has begun before the leader's write can still return the old record.
-        *read_at > *heard_at + self.period * 2 && Some(now) < self.leaders_permit_ends
+        answered > heard + self.period * 2 && Some(now) < self.leaders_permit_ends
     }
 
     pub(crate) fn permit_left(&self, now: Instant, group: u128) -> Duration {
-        let held = self.held.filter(|(id, _)| *id == group);
-        held.map_or(Duration::ZERO, |(_, until)| until.saturating_duration_since(now))
+        let held = self.held.filter(|held| held.group == group);
+        held.map_or(Duration::ZERO, |held| held.ends.saturating_duration_since(now))
     }
 
     /// Rule 8: replaces a missing record. It keeps what this replica remembers, except the saved
@@ -382,22 +416,26 @@ impl AnchorRules {
     pub(crate) fn swap_over(
         &self,
         now: Instant,
-        old: &Sighting,
+        old: &SeenRecord,
         nonce: u64,
         phase: RecordPhase,
     ) -> RecordSwap {
         let passed = now - old.since;
         let rest = old.record.permit().saturating_sub(passed - passed / CLOCK_PART);
-        let permit =
-            if bug(Bug::LongerPermitIsForgotten) { self.permit } else { self.permit.max(rest) };
-        let nonce = if bug(Bug::SwapKeepsNonce) { old.record.nonce } else { nonce };
+        let mut permit = self.permit.max(rest);
+        if bug(Bug::LongerPermitIsForgotten) {
+            permit = self.permit;
+        }
         let permit_ms = permit.as_millis() as u32;
-        let notes = match bug(Bug::NotesOutliveNonce) {
-            false => self.own_notes(permit),
-            true => old.record.notes,
-        };
-        let record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
-        RecordSwap { version: old.version(), record }
+        let notes = self.own_notes(permit);
+        let mut record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
+        if bug(Bug::SwapKeepsNonce) {
+            record.nonce = old.record.nonce;
+        }
+        if bug(Bug::NotesOutliveNonce) {
+            record.notes = old.record.notes;
+        }
+        RecordSwap { version: old.version.clone(), record }
     }
 
     /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. With
@@ -411,16 +449,18 @@ impl AnchorRules {
     ) -> Option<RecordSwap> {
         let old = self.current()?;
         let has_permit = !self.permit_left(now, group.id).is_zero();
-        let may_replace = match self.descent(group, is_adopting) {
-            Descent::Counts => has_permit || is_adopting,
-            Descent::Unknown => has_permit,
-            Descent::Foreign => false,
+        let may_replace = match self.origin(group, is_adopting) {
+            CopyOrigin::Counts => has_permit || is_adopting,
+            CopyOrigin::Unknown => has_permit,
+            CopyOrigin::Foreign => false,
         };
         let may_write = match old.record.group {
-            _ if self.setback.is_some() => false,
-            None => may_replace || bug(Bug::BlankNeedsNoPermit),
+            _ if self.missing_data.is_some() => false,
+            None if bug(Bug::BlankNeedsNoPermit) => true,
+            Some(named) if bug(Bug::RenewsOtherGroup) && named != group => true,
+            None => may_replace,
             Some(named) if named == group => old.record.phase != RecordPhase::Closed,
-            Some(named) => (named < group && may_replace) || bug(Bug::RenewsOtherGroup),
+            Some(named) => named < group && may_replace,
         };
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Serving);
         swap.record.group = Some(group);
@@ -434,26 +474,26 @@ impl AnchorRules {
         position: CopyPosition,
         nonce: u64,
     ) -> Option<RecordSwap> {
-        let old = self.current().filter(|it| it.record.names(position.group.id))?;
+        let old = self.current().filter(|old| old.record.names(position.group.id))?;
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Closed);
         swap.record.members.clear();
-        if !bug(Bug::ClosesWithoutBackup) {
-            swap.record.saved = Some(position);
+        if bug(Bug::ClosesWithoutBackup) {
+            return Some(swap);
         }
+        swap.record.saved = Some(position);
         Some(swap)
     }
 
     /// Whether the record has not changed for so long that the replica has to look for newer copies.
     pub(crate) fn is_overdue(&self) -> bool {
-        self.sighting.as_ref().is_some_and(|it| {
-            it.watched >= it.record.period() * (PERIODS / 2) || it.record.notes.is_wait_ended
-        })
+        let Some(SeenRecord { record, watched, .. }) = &self.seen else { return false };
+        *watched >= record.period() * (PERIODS / 2) || record.notes.is_wait_ended
     }
 
     /// How long rule 4 still makes the replica wait. A replica with a newer copy goes first, but
     /// that replica may be unable to reach the store.
     pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
-        let Sighting { record, watched, outranked, .. } = self.current()?;
+        let SeenRecord { record, watched, outranked, .. } = self.current()?;
         let is_ended = record.notes.is_wait_ended;
         let period = record.period();
         // Under rule 14, the replicas still need a moment to find the newest copy.
@@ -466,20 +506,10 @@ impl AnchorRules {
             }
             _ => permit + permit / CLOCK_PART,
         };
-        let of_leader = self.leaders_permit_ends.filter(|_| !is_ended).map(|ends| ends - now);
-        Some(wait.saturating_sub(*watched).max(of_leader.unwrap_or_default()))
-    }
-
-    /// Rules 4 to 6. `needed_in` is the replica's group if that has lost its majority, and if
-    /// [`is_needed`] holds for the replica's member.
-    pub(crate) fn ground(&self, now: Instant, needed_in: Option<u128>) -> Option<ClaimGround> {
-        let record = &self.current()?.record;
-        if record.phase == RecordPhase::Closed {
-            Some(ClaimGround::Closed)
-        } else if needed_in.is_some_and(|it| record.names(it) || bug(Bug::VoterClaimsOtherGroup)) {
-            Some(ClaimGround::NeededVoter)
-        } else {
-            self.wait_left(now)?.is_zero().then_some(ClaimGround::Expired)
+        let left = wait.saturating_sub(*watched);
+        match self.leaders_permit_ends {
+            Some(ends) if !is_ended => Some(left.max(ends - now)),
+            _ => Some(left),
         }
     }
 
@@ -488,43 +518,45 @@ impl AnchorRules {
     pub(crate) fn block(
         &self,
         now: Instant,
-        old: &Sighting,
+        old: &SeenRecord,
         clock: u64,
         random: u128,
     ) -> RecordSwap {
         let named = old.record.group.or(old.backup.flatten());
-        let last = old.record.revision.max(named.map_or(0, |it| it.first_revision));
+        let last = old.record.revision.max(named.map_or(0, |named| named.first_revision));
         let first_revision = EarlierRevisions::default().and_up_to(last).first_revision(clock);
-        let id = named.map_or(random, |it| successor_id(it.id, (random >> 64) as u64));
+        let id = successor_id(named, random);
         let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
         swap.record.group = Some(RecordedGroup { first_revision, id });
         swap
     }
 
     /// Rule 7: the write that names a successor. It gives no permit.
-    pub(crate) fn claim(&self, now: Instant, old: &Sighting, claimant: Claimant) -> RecordSwap {
-        let Claimant { ground, address, copy, restored, clock, random } = claimant;
-        let kept = copy.map_or(0, |(_, revision)| revision);
-        let has_waited = ground == ClaimGround::Expired;
+    pub(crate) fn claim(&self, now: Instant, old: &SeenRecord, claimant: Claimant) -> RecordSwap {
+        let Claimant { reason, address, copy, restored, clock, random } = claimant;
+        let kept = copy.map_or(0, |copy| copy.revision);
+        let has_waited = reason == ClaimReason::Expired;
         // A group makes less than one revision per microsecond of its last permit. The clock keeps
         // the revisions rising if the record was deleted.
         let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
         let last = old.record.revision.saturating_add(unknown).max(kept);
-        let first_revision = match bug(Bug::ClaimRepeatsRevisions) {
-            false => restored.unwrap_or_default().and_up_to(last).first_revision(clock),
-            true => old.record.revision.max(kept) + 2,
-        };
-        let predecessor = old.record.group.or(copy.map(|(group, _)| group));
-        let id = predecessor.map_or(random, |it| successor_id(it.id, (random >> 64) as u64));
+        let mut first_revision = restored.unwrap_or_default().and_up_to(last).first_revision(clock);
+        if bug(Bug::ClaimRepeatsRevisions) {
+            first_revision = old.record.revision.max(kept) + 2;
+        }
+        let predecessor = old.record.group.or(copy.map(|copy| copy.group));
+        let id = successor_id(predecessor, random);
         let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
         let record = &mut swap.record;
         record.group = Some(RecordedGroup { first_revision, id });
         record.revision = first_revision;
-        record.members.retain(|it| *it != address);
+        record.members.retain(|member| *member != address);
         record.members.truncate(EARLIER_MEMBERS_MAX);
         record.members.insert(0, address);
         let has_served = predecessor.is_some() || old.record.revision > 0;
-        if has_served && (has_waited || bug(Bug::ClaimEndsLiveSessions)) {
+        let mut may_lack_writes = has_waited;
+        may_lack_writes |= bug(Bug::ClaimEndsLiveSessions);
+        if has_served && may_lack_writes {
             record.lost = Some(LostWrites { after: kept.into(), before: first_revision.into() });
         }
         swap
@@ -563,17 +595,19 @@ pub(crate) fn choose_source(
 /// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
 /// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
 /// the log has that position. [`choose_source`] refuses any other copy.
-pub(crate) fn tail(ground: ClaimGround, saved: Option<CopyPosition>, group: u128) -> Tail {
-    match ground {
-        ClaimGround::Expired => Tail::DropAfter(saved.and_then(|it| it.entry_of(group))),
-        ClaimGround::NeededVoter | ClaimGround::Closed => Tail::Keep,
+pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
+    match reason {
+        ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),
+        ClaimReason::NeededVoter | ClaimReason::Closed => Tail::Keep,
     }
 }
 
 /// Rule 5: whether every majority of each set of `voters` includes the member `own`.
 pub(crate) fn is_needed(own: u64, voters: &[Vec<u64>]) -> bool {
-    let needs = |set: &Vec<u64>| set.contains(&own) && (set.len() <= 2 || bug(Bug::AnyVoterClaims));
-    !voters.is_empty() && voters.iter().all(needs)
+    if bug(Bug::AnyVoterClaims) {
+        return !voters.is_empty() && voters.iter().all(|set| set.contains(&own));
+    }
+    !voters.is_empty() && voters.iter().all(|set| set.len() <= 2 && set.contains(&own))
 }
 
 /// What the id of a group shares with the ids of its successors. The lease ids of sessions depend
@@ -582,8 +616,9 @@ pub(crate) fn family_of(group: u128) -> u64 {
     (group >> 64) as u64 ^ group as u64
 }
 
-fn successor_id(predecessor: u128, random: u64) -> u128 {
-    u128::from(random) << 64 | u128::from(random ^ family_of(predecessor))
+fn successor_id(predecessor: Option<RecordedGroup>, random: u128) -> u128 {
+    let high = random >> 64;
+    predecessor.map_or(random, |old| high << 64 | (high ^ u128::from(family_of(old.id))))
 }
 
 #[cfg(test)]

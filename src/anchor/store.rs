@@ -47,7 +47,7 @@ pub trait Anchor: Send + Sync + 'static {
     /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
     /// at least three times in a permit. By default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
-        Box::pin(async move { Ok(self.read(slot).await?.map(|it| it.version)) })
+        Box::pin(async move { Ok(self.read(slot).await?.map(|object| object.version)) })
     }
 
     /// How much data the store keeps. The backup can have up to 4 KiB more.

@@ -65,7 +65,7 @@ pub(crate) struct Presence {
 }
 
 /// The id of a group, and the revision at which it began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupOrigin {
     pub(crate) id: u128,
     pub(crate) revision: u64,

@@ -19,9 +19,10 @@ use tower::ServiceExt;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where the calls go.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum RelayRoute {
     /// The process has no group now. Calls wait.
+    #[default]
     None,
     Member(Service),
     Remote(Service),

@@ -204,6 +204,24 @@ impl LocalMember {
         })
     }
 
+    /// For how long the other voter has been silent. `None` unless this member is one of two
+    /// voters, and has an anchor.
+    pub(crate) fn silence_of_other_voter(&self) -> Option<Duration> {
+        self.anchor()?;
+        let members = self.membership();
+        let voters = members.get_joint_config().iter().map(|set| set.iter().copied().collect());
+        let is_needed =
+            crate::anchor::rules::is_needed(self.identity.node, &Vec::from_iter(voters));
+        if !is_needed || members.voter_ids().count() < 2 {
+            return None;
+        }
+        Some(match self.leader.current() {
+            now if now.is_me => self.leader.unanswered_for(&self.raft),
+            now if now.leader.is_some() => self.leader.silent_for(),
+            _ => self.leader.silent_for().min(self.leader.changed_at().elapsed()),
+        })
+    }
+
     /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.
     pub(crate) fn disk_stall(&self) -> Option<Duration> {
         let long = self.timing.heartbeat * LONG_HEARTBEATS;

@@ -618,6 +618,11 @@ impl NodeBuilder {
         self.start(Start::Join { seeds, own }).await
     }
 
+    /// Empty if the node has no port.
+    pub(crate) fn listen_address(&self) -> &str {
+        self.listen.as_deref().unwrap_or_default()
+    }
+
     /// The address at which other members reach this node.
     pub(crate) fn own_address(&self) -> Result<String> {
         let own = self.advertise.as_ref().or(self.listen.as_ref());

@@ -158,10 +158,10 @@ async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<u
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;
     // The ids of a replica's sessions do not show their member.
-    let noted = context.roster.as_ref().and_then(|it| it.own().earlier_sessions.clone());
-    let noted = noted.filter(|it| it.0 == context.identity.incarnation).map(|it| it.1);
+    let noted = context.roster.as_ref().and_then(|roster| roster.own().earlier_process.clone());
+    let noted = noted.filter(|earlier| earlier.incarnation == context.identity.incarnation);
     let is_earlier = |lease: &_| {
-        noted.as_ref().is_some_and(|it| it.contains(lease))
+        noted.as_ref().is_some_and(|earlier| earlier.sessions.contains(lease))
             || client.sender().runtime().is_of_earlier_process(*lease)
             || bug(Bug::StartEndsOtherSessions)
     };

@@ -1,35 +1,98 @@
 //! What a replica with an anchor leaves for the next process on its folder, in case it crashes.
 //!
 //! The file `PROCESS` has a CRC-32C, and then the fields. A shutdown removes it. It is not synced,
-//! because a missing note only makes the next start slower. All functions block.
+//! because a missing note only makes the next start slower.
 //!
 //! Invariant: the sessions in a note that can be read have no holder. A process locks the file
 //! until it ends, and the checksum covers the file's inode, which a copy lacks.
 
+use crate::client::runtime::RuntimeHandle;
 use crate::codec::layout::{Layout, layout};
+use crate::erased::Tasks;
+use crate::error::Result;
+use crate::poison::IgnorePoison;
+use crate::raft::run_blocking;
 use crate::types::LeaseId;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Further sessions end after their time to live.
-pub(super) const SESSIONS_MAX: usize = 256;
+const SESSIONS_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FolderNote {
     /// The incarnation of the member. The other fields do not hold for another one.
     pub(super) incarnation: u64,
     /// The checksum of the address at which the process has reached the store.
-    pub(super) store: u32,
+    store: u32,
     pub(super) sessions: Vec<LeaseId>,
 }
 
 layout!(struct FolderNote { incarnation, store, sessions });
 
+/// Reads the note of the previous process, and keeps this one's current.
+pub(super) struct NoteWriter {
+    file: Arc<Mutex<NoteFile>>,
+    store: u32,
+    /// Whether an earlier process of the member has been ready with the same address of the store.
+    /// An outage is then no sign of a wrong address.
+    pub(super) knows_store: bool,
+    written: Option<FolderNote>,
+    /// At most one write. The driver does not wait for it, because the disk may hang.
+    writing: Tasks,
+}
+
+impl NoteWriter {
+    pub(super) fn new(folder: &Path, store: u32) -> Self {
+        let file = Arc::new(Mutex::new(NoteFile::in_folder(folder)));
+        Self { file, store, knows_store: false, written: None, writing: Tasks::default() }
+    }
+
+    pub(super) async fn read(&self) -> Result<Option<FolderNote>> {
+        let file = Arc::clone(&self.file);
+        Ok(run_blocking(move || file.lock().ignore_poison().read()).await?)
+    }
+
+    /// The folder has had `note`, and its member has started with this `incarnation`.
+    pub(super) fn resume(&mut self, note: Option<FolderNote>, incarnation: Option<u64>) {
+        let fits =
+            |note: &FolderNote| note.store == self.store && Some(note.incarnation) == incarnation;
+        self.knows_store = note.as_ref().is_some_and(fits);
+        self.written = note;
+    }
+
+    pub(super) fn update(&mut self, incarnation: u64, clients: &RuntimeHandle) {
+        let sessions = clients.live_leases(SESSIONS_MAX);
+        self.write(Some(FolderNote { incarnation, store: self.store, sessions }));
+    }
+
+    /// Tells the next process that this one has shut down. Waits for `limit` for each write.
+    pub(super) async fn clear(&mut self, limit: Duration) {
+        _ = timeout(limit, self.writing.join_next()).await;
+        self.write(None);
+        _ = timeout(limit, self.writing.join_next()).await;
+    }
+
+    fn write(&mut self, note: Option<FolderNote>) {
+        self.writing.try_join_next();
+        if self.writing.is_empty() && self.written != note {
+            self.written.clone_from(&note);
+            let file = Arc::clone(&self.file);
+            let write = move || file.lock().ignore_poison().write(note.as_ref());
+            self.writing.spawn(async { _ = run_blocking(write).await });
+        }
+    }
+}
+
+/// All its functions block.
 #[derive(Debug)]
-pub(super) struct NoteFile {
+struct NoteFile {
     path: PathBuf,
     locked: Option<File>,
     /// The id of the process that runs the replica.
@@ -37,34 +100,31 @@ pub(super) struct NoteFile {
 }
 
 impl NoteFile {
-    pub(super) fn in_folder(folder: &Path) -> Self {
+    fn in_folder(folder: &Path) -> Self {
         Self { path: folder.join("PROCESS"), locked: None, owner: process::id() }
     }
 
     fn lock(&mut self, creates: bool) -> Option<&File> {
         if self.locked.is_none() {
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .create(creates)
-                .truncate(false)
-                .open(&self.path);
-            self.locked = file.ok().filter(|it| it.try_lock().is_ok());
+            let file = File::options().read(true).write(true).create(creates).open(&self.path);
+            self.locked = file.ok().filter(|file| file.try_lock().is_ok());
         }
         self.locked.as_ref()
     }
 
-    pub(super) fn read(&mut self) -> Option<FolderNote> {
+    fn read(&mut self) -> Option<FolderNote> {
         let mut file = self.lock(false)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).ok()?;
         let (found, fields) = bytes.split_first_chunk()?;
-        let is_intact = checksum(file, fields)? == *found;
-        FolderNote::from_bytes(fields.to_vec().into()).ok().filter(|_| is_intact)
+        if checksum(file, fields)? != *found {
+            return None;
+        }
+        FolderNote::from_bytes(fields.to_vec().into()).ok()
     }
 
     /// Removes the file if there is no `note`. Returns `None` after a failure.
-    pub(super) fn write(&mut self, note: Option<&FolderNote>) -> Option<()> {
+    fn write(&mut self, note: Option<&FolderNote>) -> Option<()> {
         let file = self.lock(note.is_some())?;
         let Some(fields) = note.map(Layout::to_bytes) else {
             return std::fs::remove_file(&self.path).ok();
@@ -78,7 +138,9 @@ impl NoteFile {
 impl Drop for NoteFile {
     fn drop(&mut self) {
         // A forked child must not release the lock of its parent.
-        if let Some(file) = self.locked.as_ref().filter(|_| self.owner == process::id()) {
+        if let Some(file) = &self.locked
+            && self.owner == process::id()
+        {
             let _ = file.unlock();
         }
     }

@@ -1,64 +1,58 @@
 //! A *replica*: one of the identical processes of a service, which run a group among themselves. A replica is a voter,
 //! a learner or a client, as the leader decides ([`crate::member::autopilot`]). The application has one client throughout.
 //!
-//! ```text
-//! no group ── founds ──────────────────────────────▶ member ── is removed ─▶ deletes its files ─┐
-//!    └─ finds the leader ─▶ client ── is told to join ─┘  └─ its group is refounded ─▶ sets them aside ─┴─▶ client
-//! ```
+//! One state machine decides what the replica does, and one driver does it. Begin with [`machine`].
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`options`] | the options, and the lookup of the peers |
-//! | [`from_options`] | starts a replica from `NodeOptions` |
-//! | [`keeper`], [`saver`] | read and renew the anchor's record, and write its backup |
-//! | [`folder_note`] | what a process leaves for the next one on its folder |
-//! | [`list_history`] | notices a name server that limits its answers |
-//! | [`course`] | decides when to found, join and leave, without I/O |
-//! | [`pilot`] | the task that carries those decisions out |
-//! | [`rollout`] | whether a rolling update has to wait for this replica |
+//! | [`machine`] | decides when to found, join, serve and leave, without I/O and without a clock |
+//! | [`driver`] | the task that observes, asks the other replicas, and carries the steps out |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
-//! | [`route`] | sends the client's calls to the own member or to remote ones |
+//! | [`renewal`], [`saver`] | the tasks that read and renew the anchor's record, and write its backup |
+//! | [`options`], [`from_options`] | the options, and the lookup of the peers |
+//! | [`shared`] | what the driver shares with the application |
+//! | [`log`], [`awaited`] | what the replica tells its operator |
+//! | [`locate_port`] | the port of a replica that is not a member |
+//! | [`folder_note`] | what a process leaves for the next one on its folder |
 //! | [`saved_keys`] | reads the keys in the anchor's backup |
-//! | [`vacancy`] | the port of a replica that is not a member |
 //!
 //! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
 //! member and a majority of it has answered since.
 
-mod course;
+mod awaited;
+mod driver;
 mod folder_note;
 mod from_options;
-mod keeper;
-mod list_history;
+mod locate_port;
+mod log;
+mod machine;
 mod options;
-mod pilot;
-mod rollout;
+mod renewal;
 mod round;
-mod route;
 mod saved_keys;
 mod saver;
-mod vacancy;
+mod shared;
 
 pub use options::Autopilot;
 
 use crate::api::address;
 use crate::client::Client;
 use crate::client::group_events::GroupEvents;
+use crate::client::relay::{self, RelayRoute};
 use crate::client::runtime::{ForkSafe, RuntimeHandle};
-use crate::error::{Error, Reason, Result};
-use crate::logging::Awaited;
+use crate::error::{Error, Fault, Reason, Result};
 use crate::member::autopilot::manager::is_last;
-use crate::member::observation::event_log::EventLog;
 use crate::member::roster::Roster;
 use crate::node::{Authenticator, NodeBuilder, PrivateRuntime, StartReporter, TIMEOUT};
 use crate::types::{BackupInfo, GroupEvent, Health, NodeId, Problem, Status};
+use driver::ReplicaDriver;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
-use pilot::{Pilot, PilotShared};
-use rollout::{RolloutCheck, RolloutState};
-use route::CallRoute;
+use machine::observed::{RolloutState, SETTLED_HEARTBEATS};
+use shared::ReplicaShared;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::sync::watch;
@@ -87,7 +81,8 @@ const DROP_WITHIN: Duration = Duration::from_secs(2);
 pub struct Replica(ForkSafe<ReplicaParts>);
 
 struct ReplicaParts {
-    shared: Arc<PilotShared>,
+    shared: Arc<ReplicaShared>,
+    roster: Arc<Roster>,
     client: Client,
     clients: RuntimeHandle,
     patience: Duration,
@@ -177,70 +172,51 @@ impl Replica {
         let options = autopilot.checked(&builder)?;
         options::warn_of_placeholder(&builder.name);
         let anchor = autopilot.link_anchor(&builder)?;
-        let roster =
-            Arc::new(Roster::new(builder.name.clone(), options, autopilot.host_id.clone(), anchor));
-        let listen = builder.listen.as_deref().unwrap_or_default();
+        let listen = builder.listen_address();
         if builder.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
             builder.own_address()?;
         }
-        roster.own().address = match builder.own_address() {
+        let address = match builder.own_address() {
             Err(_) if !autopilot.has_list() => Some(crate::wire::default_address(listen)?),
             own => own.ok(),
         };
+        let host = autopilot.host_id.clone();
+        let roster = Arc::new(Roster::new(builder.name.clone(), address, options, host, anchor));
         // The application may change its working directory before the replica starts a member.
         builder.folder = std::path::absolute(&builder.folder).unwrap_or(builder.folder);
-        builder.log_dir = builder.log_dir.map(|it| std::path::absolute(&it).unwrap_or(it));
-        let (runtime, patience) = (PrivateRuntime::start()?, builder.patience);
-        let shared = Arc::new(PilotShared {
-            roster,
-            route: watch::Sender::new(CallRoute::None),
-            member: watch::Sender::new(None),
-            authenticator: watch::Sender::new(None),
-            has_opened: watch::Sender::new(false),
-            has_started: watch::Sender::new(false),
-            stops: watch::Sender::new(false),
-            kept_vote: OnceLock::new(),
-            disk_fault: watch::Sender::new(None),
-            rollout: RolloutCheck::default(),
-            events: EventLog::new(),
-            awaited: Awaited::default(),
-            patience_renewed: watch::Sender::new(()),
-        });
+        builder.log_dir = builder.log_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
+        let runtime = PrivateRuntime::start()?;
+        let shared = Arc::new(ReplicaShared::default());
         shared.awaited.set(format!("the replicas in {}", autopilot.source()));
         let clients = RuntimeHandle::of_replica(runtime.handle()).with_timer(runtime.timer());
-        let roster = Arc::clone(&shared.roster);
-        let diagnosis = move || {
-            roster
-                .lacks_permit()
-                .then(|| Error::from(Reason::NoLeader).worded(Problem::NoPermit.to_string()))
-        };
-        let service = route::service(shared.route.subscribe());
-        let client =
-            Client::of_replica(service, clients.clone(), TIMEOUT, Some(Arc::new(diagnosis)));
+        let diagnosed = Arc::clone(&roster);
+        let no_permit = || Error::from(Reason::NoLeader).worded(Problem::NoPermit.to_string());
+        let diagnosis = Arc::new(move || diagnosed.lacks_permit().then(no_permit));
+        let service = relay::service(shared.route.subscribe());
+        let client = Client::of_replica(service, clients.clone(), TIMEOUT, Some(diagnosis));
         clients.set_group(0);
         let is_folder_durable = autopilot.is_folder_durable;
-        let drop_within = match is_folder_durable {
-            true => Duration::ZERO,
-            false => shared.roster.options.leave_within.min(DROP_WITHIN),
-        };
-        let pilot = Pilot::new(builder, autopilot, Arc::clone(&shared), clients.clone());
-        let mut task = JoinSet::new();
-        task.spawn_on(run(pilot, Arc::clone(&shared)), &runtime.handle());
-        Ok(Self(ForkSafe::new(ReplicaParts {
-            shared,
+        let leave_within = roster.options.leave_within.min(DROP_WITHIN);
+        let mut parts = ReplicaParts {
+            shared: Arc::clone(&shared),
+            roster: Arc::clone(&roster),
             client,
-            clients,
-            patience,
-            drop_within,
+            clients: clients.clone(),
+            patience: builder.patience,
+            drop_within: if is_folder_durable { Duration::ZERO } else { leave_within },
             is_folder_durable,
-            task,
+            task: JoinSet::new(),
             runtime,
-        })))
+        };
+        let driver = ReplicaDriver::new(builder, autopilot, &shared, &roster, clients);
+        parts.task.spawn_on(run(driver, shared, roster), &parts.runtime.handle());
+        Ok(Self(ForkSafe::new(parts)))
     }
 
     async fn opened(&self) -> Result<()> {
         let mut has_opened = self.0.shared.has_opened.subscribe();
-        self.unless_failed(async move { has_opened.wait_for(|it| *it).map(|_| Ok(())).await }).await
+        let opened = async move { has_opened.wait_for(|is_set| *is_set).map(|_| Ok(())).await };
+        self.unless_failed(opened).await
     }
 
     /// After [`NodeBuilder::open_replica`], waits until [`NodeBuilder::autopilot`] would return.
@@ -261,7 +237,7 @@ impl Replica {
             let mut renewed = shared.patience_renewed.subscribe();
             loop {
                 select_biased! {
-                    () = has_started.wait_for(|it| *it).map(drop) => return Ok(()),
+                    () = has_started.wait_for(|is_set| *is_set).map(drop) => return Ok(()),
                     _ = renewed.changed().fuse() => {}
                     () = sleep(patience).fuse() => break,
                 }
@@ -301,13 +277,13 @@ impl Replica {
     /// `0.0.0.0` has not found its address.
     #[must_use]
     pub fn address(&self) -> Option<String> {
-        self.0.shared.roster.own().address.clone()
+        self.0.roster.own().address.clone()
     }
 
     /// The interval of the leader's [heartbeats](NodeBuilder::heartbeat).
     #[must_use]
     pub fn heartbeat(&self) -> Duration {
-        self.0.shared.roster.heartbeats(1)
+        self.0.roster.heartbeats(1)
     }
 
     /// The [authenticator](crate::Node::authenticator) of this replica's member, or `None` while
@@ -340,42 +316,45 @@ impl Replica {
     /// a liveness probe, and [`rollout_waits_for`](Self::rollout_waits_for) for a readiness probe.
     #[must_use]
     pub fn health(&self) -> Health {
-        let shared = &self.0.shared;
-        let route = match self.0.clients.is_forked() {
-            true => CallRoute::Ended(self.0.clients.closed()),
-            false => shared.route.borrow().clone(),
-        };
-        let problems = match &route {
-            CallRoute::Ended(cause) => vec![Problem::Failed { cause: cause.to_string() }],
-            CallRoute::Remote(_)
-                if shared.roster.report().leaderless_for < shared.roster.heartbeats(10) =>
-            {
-                Vec::from_iter(shared.roster.lacks_permit().then_some(Problem::NoPermit))
+        let ReplicaParts { shared, roster, .. } = &*self.0;
+        let route = self.route();
+        let member = || shared.member.borrow().clone().filter(|member| member.failure().is_none());
+        let mut problems = Vec::new();
+        if let RelayRoute::Ended(cause) = &route {
+            problems.push(Problem::Failed { cause: cause.to_string() });
+        } else if matches!(route, RelayRoute::Remote(_))
+            && roster.report().leaderless_for < roster.heartbeats(10)
+        {
+            problems.extend(roster.lacks_permit().then_some(Problem::NoPermit));
+        } else if let Some(member) = member() {
+            let mut health = member.health();
+            // A new member serves the client only after it has got a vote that is vacant.
+            if health.is_ready && !*shared.has_started.borrow() {
+                health.is_ready = false;
+                health.problems.push(Problem::Behind { entries: 0 });
             }
-            _ => {
-                let member = shared.member.borrow().clone().filter(|it| it.failure().is_none());
-                if let Some(context) = member {
-                    let mut health = context.health();
-                    // A new member serves the client only after it has got a vote that is vacant.
-                    if health.is_ready && !*shared.has_started.borrow() {
-                        health.is_ready = false;
-                        health.problems.push(Problem::Behind { entries: 0 });
-                    }
-                    return health;
-                }
-                let lost = shared
-                    .roster
-                    .own()
-                    .majority_lost
-                    .map(|copies| Problem::MajorityLost { copies });
-                let cut_off = shared.roster.own().is_cut_off.then_some(Problem::CutOff);
-                let failed =
-                    shared.disk_fault.borrow().clone().map(|cause| Problem::Failed { cause });
-                [Problem::NoLeader].into_iter().chain(lost).chain(cut_off).chain(failed).collect()
-            }
-        };
-        let (is_alive, is_ready) = (!matches!(route, CallRoute::Ended(_)), problems.is_empty());
+            return health;
+        } else {
+            let own = roster.own().clone();
+            problems.push(Problem::NoLeader);
+            problems.extend(
+                own.lost_majority.map(|lost| Problem::MajorityLost { copies: lost.copies }),
+            );
+            problems.extend(own.is_cut_off.then_some(Problem::CutOff));
+            let fault = shared.disk_fault.borrow().as_ref().map(Error::to_string);
+            problems.extend(fault.map(|cause| Problem::Failed { cause }));
+        }
+        let is_alive = !matches!(route, RelayRoute::Ended(_));
+        let is_ready = problems.is_empty();
         Health { is_alive, is_ready, has_leader: is_ready, behind: None, problems }
+    }
+
+    /// A forked child must not take the lock of the route, which a thread of its parent may hold.
+    fn route(&self) -> RelayRoute {
+        if self.0.clients.is_forked() {
+            return RelayRoute::Ended(self.0.clients.closed());
+        }
+        self.0.shared.route.borrow().clone()
     }
 
     /// What a rolling update has to wait for before it stops another replica, or `None` if it may
@@ -398,57 +377,52 @@ impl Replica {
     /// ```
     #[must_use]
     pub fn rollout_waits_for(&self) -> Option<String> {
-        let restart = |cause: &Error| Some(format!("a restart of this process: {cause}"));
-        if self.0.clients.is_forked() {
-            return restart(&self.0.clients.closed());
+        if let RelayRoute::Ended(cause) = self.route() {
+            return Some(format!("a restart of this process: {cause}"));
         }
-        let shared = &self.0.shared;
-        if let CallRoute::Ended(cause) = &*shared.route.borrow() {
-            return restart(cause);
-        }
-        shared.rollout.probe().then(|| shared.awaited.get())
+        self.0.shared.holds_rollout().then(|| self.0.shared.awaited.get())
     }
 
     /// Offers the vote to the replicas that stay, because this process may be killed before its
     /// shutdown. The client goes on. A replica with a durable folder returns, and keeps its vote.
     pub(crate) fn begin_drain(&self) {
         if !self.0.is_folder_durable {
-            self.0.shared.roster.begin_drain();
+            self.0.roster.begin_drain();
         }
     }
 
     /// Whether a working group has served this replica at some time.
     pub(crate) fn has_joined(&self) -> bool {
-        self.0.shared.rollout.state() == RolloutState::Joined
+        self.0.shared.rollout() == RolloutState::Joined
     }
 
     pub(crate) fn has_been_ready(&self) -> bool {
-        self.0.shared.rollout.has_been_ready()
+        self.0.shared.has_been_ready()
     }
 
     /// Whether the previous process on the folder has not shut down. It takes an anchor to know.
     pub(crate) fn follows_crash(&self) -> bool {
-        self.0.shared.roster.own().found_crash.is_some()
+        self.0.roster.own().earlier_process.is_some()
     }
 
     /// Whether the anchor's backup has the saved data of any group that this replica can join.
     pub(crate) fn relies_on_anchor(&self) -> bool {
-        self.0.shared.roster.anchor.as_ref().is_some_and(|it| !it.is_adopting)
+        self.0.roster.anchor.as_ref().is_some_and(|anchor| !anchor.is_adopting)
     }
 
     pub(crate) fn newer_backups(&self) -> Option<watch::Receiver<()>> {
-        Some(self.0.shared.roster.anchor.as_ref()?.newer_backups.subscribe())
+        Some(self.0.roster.anchor.as_ref()?.newer_backups.subscribe())
     }
 
     /// A function that reads the keys in the backup, if the replica has an anchor.
     pub(crate) fn saved_keys(&self) -> Option<impl Fn() -> saved_keys::SavedKeysRead + use<>> {
-        Some(saved_keys::reader(self.0.shared.roster.anchor.clone()?, self.client()))
+        Some(saved_keys::reader(self.0.roster.anchor.clone()?, self.client()))
     }
 
     /// Subscribes to the events of this replica's member, whenever it has one, and to refoundings. The stream ends when
     /// the replica has ended.
     pub fn events(&self) -> GroupEvents {
-        GroupEvents::of(Some(&self.0.shared.events).filter(|_| !self.0.clients.is_forked()))
+        GroupEvents::of((!self.0.clients.is_forked()).then_some(&self.0.shared.events))
     }
 
     /// Waits until [`health`](Self::health) reports that the replica is ready. The call has no time limit.
@@ -461,7 +435,7 @@ impl Replica {
     ///
     /// May be dropped and called again.
     pub async fn ready(&self) -> Result<()> {
-        let pause = self.0.shared.roster.heartbeats(1) / 4;
+        let pause = self.0.roster.heartbeats(1) / 4;
         while !self.health().is_ready {
             self.unless_failed(async move { sleep(pause).map(Ok).await }).await?;
         }
@@ -491,7 +465,7 @@ impl Replica {
         let mut route = self.0.shared.route.subscribe();
         let ended = async move {
             loop {
-                if let CallRoute::Ended(error) = &*route.borrow_and_update() {
+                if let RelayRoute::Ended(error) = &*route.borrow_and_update() {
                     return Err(error.clone());
                 }
                 route.changed().await.map_err(|_| Reason::Closed)?;
@@ -520,7 +494,8 @@ impl Replica {
     ///
     /// Dropping the future is the same as dropping the replica.
     pub async fn shutdown(mut self) -> Result<()> {
-        let (clients, patience) = (self.0.clients.clone(), self.0.shared.roster.heartbeats(10));
+        let clients = self.0.clients.clone();
+        let patience = self.0.roster.heartbeats(10);
         let _ =
             self.unless_failed(async move { clients.end_sessions(patience).map(Ok).await }).await;
         if self.0.clients.is_forked() {
@@ -537,29 +512,31 @@ impl Replica {
 
 /// Runs the replica's task, and reports its failure. The anchor and the function that lists the
 /// peers are the application's code, and may panic.
-async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
+async fn run(driver: ReplicaDriver, shared: Arc<ReplicaShared>, roster: Arc<Roster>) -> Result<()> {
     let report_start = async {
-        let founding = shared.roster.heartbeats(course::SETTLED_HEARTBEATS);
-        let permit = shared.roster.anchor.as_ref().map(|it| it.permit).unwrap_or_default();
+        let founding = roster.heartbeats(SETTLED_HEARTBEATS);
+        let permit = roster.anchor.as_ref().map(|anchor| anchor.permit).unwrap_or_default();
         let reporter = StartReporter::start(shared.awaited.clone(), founding + permit);
-        let _ = shared.has_started.subscribe().wait_for(|it| *it).await;
+        let _ = shared.has_started.subscribe().wait_for(|is_set| *is_set).await;
         drop(reporter);
         std::future::pending().await
     };
     let replica = async {
         select_biased! {
-            outcome = pilot.run().fuse() => outcome,
-            never = keeper::keep_anchor(&shared.roster, shared.member.subscribe()).fuse() => match never {},
+            outcome = driver.run().boxed().fuse() => outcome,
+            never = renewal::run(&roster, shared.member.subscribe()).boxed().fuse() => match never {},
         }
     };
     let outcome = select_biased! {
         never = report_start.fuse() => never,
         outcome = AssertUnwindSafe(replica).catch_unwind().fuse() => outcome,
     };
-    let outcome =
-        outcome.unwrap_or_else(|panic| Err(pilot::panicked(&crate::poison::panic_text(&*panic))));
+    let outcome = outcome.unwrap_or_else(|panic| {
+        let text = crate::poison::panic_text(&*panic);
+        Err(Fault::assertion(format!("the task of the replica has panicked: {text}")).into())
+    });
     if let Err(error) = &outcome {
-        shared.route.send_replace(CallRoute::Ended(error.clone()));
+        shared.route.send_replace(RelayRoute::Ended(error.clone()));
         shared.events.push(GroupEvent::Failed { cause: error.to_string() });
     }
     shared.events.close();
@@ -567,15 +544,15 @@ async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
 }
 
 /// Makes the member leave without a successor. Returns when it has left, or when it cannot.
-async fn leave_at_once(shared: Arc<PilotShared>) {
-    shared.roster.own().must_leave_now = true;
+async fn leave_at_once(shared: Arc<ReplicaShared>, roster: Arc<Roster>) {
+    roster.own().must_leave_now = true;
     shared.stops.send_replace(true);
-    let is_needed = || match shared.roster.anchor {
+    let is_needed = || match roster.anchor {
         // The last replica still has to close the record.
-        Some(_) => !matches!(*shared.route.borrow(), CallRoute::Ended(_)),
-        None => shared.member.borrow().as_deref().is_some_and(|it| !is_last(it)),
+        Some(_) => !matches!(*shared.route.borrow(), RelayRoute::Ended(_)),
+        None => shared.member.borrow().as_deref().is_some_and(|member| !is_last(member)),
     };
-    while is_needed() && shared.roster.own().majority_lost.is_none() {
+    while is_needed() && roster.own().lost_majority.is_none() {
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -590,8 +567,8 @@ impl Drop for ReplicaParts {
     fn drop(&mut self) {
         self.runtime.end_sessions_blocking(&self.clients);
         if !self.drop_within.is_zero() && self.shared.member.borrow().is_some() {
-            self.runtime
-                .block_on(leave_at_once(Arc::clone(&self.shared)).boxed(), self.drop_within);
+            let leave = leave_at_once(Arc::clone(&self.shared), Arc::clone(&self.roster));
+            self.runtime.block_on(leave.boxed(), self.drop_within);
         }
         self.clients.end();
         self.shared.events.close();

@@ -73,7 +73,7 @@ impl fmt::Debug for Peers {
 
 /// The result of a lookup.
 #[derive(Debug, Default)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     pub(super) addresses: BTreeSet<String>,
     /// Why the list is empty or may be incomplete.
     pub(super) failure: Option<String>,
@@ -302,9 +302,9 @@ impl Autopilot {
             let parts = async {
                 match &self.peers {
                     Peers::Recorded(anchor) => {
-                        let members =
-                            |it: &Arc<AnchorLink>| Some(it.rules().record()?.members.clone());
-                        anchor.iter().filter_map(members).map(Ok).collect()
+                        let record =
+                            anchor.as_ref().and_then(|link| link.rules().record().cloned());
+                        Vec::from_iter(record.map(|record| Ok(record.members)))
                     }
                     Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
                     Peers::Names(names) => {
@@ -333,8 +333,9 @@ impl Autopilot {
 
 /// Warns of a group name that a template has left unfilled. Other services may have the same one.
 pub(super) fn warn_of_placeholder(name: &str) {
-    let has_mark = ["<no value>", "<nil>", "{{", "$", "%!"].iter().any(|it| name.contains(it));
-    if has_mark || ["null", "none", "undefined"].iter().any(|it| name.eq_ignore_ascii_case(it)) {
+    let has_mark = ["<no value>", "<nil>", "{{", "$", "%!"].iter().any(|mark| name.contains(mark));
+    if has_mark || ["null", "none", "undefined"].iter().any(|word| name.eq_ignore_ascii_case(word))
+    {
         tracing::warn!(
             group = name,
             "the group's name looks like an unfilled template, so another service may have it too: \

@@ -18,12 +18,25 @@ const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
 /// The most silent addresses that one message names.
 const GAPS_MAX: usize = 5;
 
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    /// The address at which the node has answered.
+    pub(super) address: String,
+    pub(super) located: Located,
+}
+
+/// A replica of a lost group. The greatest one has the most recent log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Survivor {
+    last_entry: Option<LastEntry>,
+    pub(super) process: u64,
+}
+
 /// The answers of one round.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
-    /// The nodes with this replica's group name, by process, each with the address at which it has answered. This
-    /// replica is among them if it is listed.
-    pub(super) answers: VecMap<u64, (String, Located)>,
+    /// The nodes with this replica's group name, by process. This replica is one if it is listed.
+    pub(super) answers: VecMap<u64, Answer>,
     /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
     pub(super) gaps: Vec<String>,
     /// Whether the asked addresses are not those of the list, for example after a failed lookup.
@@ -47,7 +60,7 @@ impl Round {
                         && callee.member.is_some()
                         && callee.leader().is_none() => {}
                 Ok(located) if located.callee.name == name => {
-                    round.answers.insert(located.callee.process, (address, located));
+                    round.answers.insert(located.callee.process, Answer { address, located });
                 }
                 Ok(Located { callee, .. }) => {
                     round.foreign += 1;
@@ -74,7 +87,7 @@ impl Round {
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Presence> + Clone {
-        self.answers.values().map(|(_, located)| &located.callee)
+        self.answers.values().map(|answer| &answer.located.callee)
     }
 
     pub(super) fn reports(&self) -> impl Iterator<Item = &ReplicaPresence> + Clone {
@@ -83,7 +96,7 @@ impl Round {
 
     /// A leader that has no anchor, and so needs no permit.
     pub(super) fn unanchored_leader(&self) -> Option<&Presence> {
-        self.nodes().find(|it| it.leads() && it.anchor().is_none())
+        self.nodes().find(|node| node.leads() && node.anchor().is_none())
     }
 
     /// The processes that have answered, if every listed address has answered and the replica `own` is listed.
@@ -93,23 +106,23 @@ impl Round {
     }
 
     /// Whether all that have answered are replicas that know their addresses and have no group.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn has_no_group(&self) -> bool {
         self.nodes()
             .all(|node| node.group.is_none() && node.replica.is_some() && !node.address.is_empty())
     }
 
     /// Fails if a replica would found another kind of group than this one.
     pub(super) fn check_options(&self, own: &ReplicaOptions) -> Result<(), Error> {
-        let show = |it: &ReplicaOptions| {
-            format!("expect {}, voters {} and heartbeat {:?}", it.expect, it.voters, it.heartbeat)
+        let show = |&ReplicaOptions { expect, voters, heartbeat, .. }: &ReplicaOptions| {
+            format!("expect {expect}, voters {voters} and heartbeat {heartbeat:?}")
         };
+        let own = show(own);
         for Presence { address, replica, .. } in self.nodes() {
-            if let Some(its) =
-                replica.as_ref().map(|it| show(&it.options)).filter(|it| *it != show(own))
-            {
+            let Some(its) = replica.as_ref().map(|report| show(&report.options)) else { continue };
+            if its != own {
                 let detail = format!(
-                    "the replica at {address} has {its}, and this one has {}: give all replicas the same options",
-                    show(own)
+                    "the replica at {address} has {its}, and this one has {own}: give all replicas \
+                     the same options"
                 );
                 return Err(Reason::FoundersDiffer { detail }.into());
             }
@@ -119,9 +132,8 @@ impl Round {
 
     /// The process that founds the group: the one with the newest restored backup, or else the lowest.
     pub(super) fn first_founder(&self) -> Option<u64> {
-        let rank =
-            |node: &&Presence| (node.replica.as_ref().map(|it| it.restored), Reverse(node.process));
-        self.nodes().max_by_key(rank).map(|node| node.process)
+        let restored = |node: &Presence| node.replica.as_ref().map(|report| report.restored);
+        Some(self.nodes().max_by_key(|node| (restored(node), Reverse(node.process)))?.process)
     }
 
     /// Chooses `count` founders in as many zones and hosts as possible, beginning with the process
@@ -129,7 +141,7 @@ impl Round {
     pub(super) fn founders(&self, first: u64, count: usize) -> Vec<&Presence> {
         let place = |node: &&Presence| Place::of(node.replica.as_ref());
         let (mut chosen, mut others): (Vec<_>, Vec<_>) =
-            self.nodes().partition(|it| it.process == first);
+            self.nodes().partition(|node| node.process == first);
         while chosen.len() < count {
             let taken: Vec<Place> = chosen.iter().map(place).collect();
             let crowd = |at: &usize| place(&others[*at]).neighbours(&taken);
@@ -141,22 +153,22 @@ impl Round {
 
     /// The median of the replicas' wall clocks, which one wrong clock among three does not affect.
     pub(super) fn clock(&self) -> u64 {
-        let mut clocks: Vec<u64> = self.reports().map(|it| it.clock).collect();
+        let mut clocks: Vec<u64> = self.reports().map(|report| report.clock).collect();
         clocks.sort_unstable();
         clocks.get(clocks.len() / 2).copied().unwrap_or_default()
     }
 
-    /// The last entry and the process of the replica of `group` with the most recent log. That replica is a client if no
-    /// member has answered.
-    pub(super) fn survivor(&self, group: GroupOrigin) -> Option<(Option<LastEntry>, u64)> {
+    /// The best survivor of `group`. That is a client replica if no member has answered.
+    pub(super) fn survivor(&self, group: GroupOrigin) -> Option<Survivor> {
         let ours = self.nodes().filter(|node| node.is_in(group.id) && node.replica.is_some());
-        ours.map(|node| (node.member.as_ref().and_then(|it| it.last_entry), node.process)).max()
+        let last_entry = |node: &Presence| node.member.as_ref()?.last_entry;
+        ours.map(|node| Survivor { last_entry: last_entry(node), process: node.process }).max()
     }
 
     /// Whether a replica without a group has a restored backup.
     pub(super) fn has_restored_backup(&self) -> bool {
         let vacant = self.nodes().filter(|node| node.group.is_none());
-        vacant.filter_map(|node| node.replica.as_ref()).any(|it| it.restored > 0)
+        vacant.filter_map(|node| node.replica.as_ref()).any(|report| report.restored > 0)
     }
 
     /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
@@ -173,52 +185,54 @@ impl Round {
     }
 
     fn members(&self, group: GroupOrigin) -> impl Iterator<Item = &MemberPresence> {
-        self.nodes().filter(move |node| node.is_in(group.id)).filter_map(|it| it.member.as_ref())
+        self.nodes().filter(move |node| node.is_in(group.id)).flat_map(|node| &node.member)
     }
 
     /// Whether `are_enough(running, all)` holds for each set of voters in the newest log of
     /// `group`.
     fn has_voters(&self, group: GroupOrigin, are_enough: fn(usize, usize) -> bool) -> bool {
-        let runs = |id: &&u64| self.members(group).any(|it| it.id == **id && !it.has_failed);
+        let runs = |id: &&u64| self.members(group).any(|own| own.id == **id && !own.has_failed);
         let holds =
             |voters: &Vec<u64>| are_enough(voters.iter().filter(runs).count(), voters.len());
         let copies = self.members(group).filter(|member| member.last_entry.is_some());
-        copies.max_by_key(|member| member.last_entry).is_some_and(|it| it.voters.iter().all(holds))
+        let newest = copies.max_by_key(|member| member.last_entry);
+        newest.is_some_and(|member| member.voters.iter().all(holds))
     }
 
     /// For how long sessions can run after the loss of `group`. `copies` counts its remaining logs.
     pub(super) fn session_wait(&self, group: GroupOrigin, copies: u32) -> Duration {
         let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
-        let ours = self.nodes().filter(|node| node.is_in(group.id));
-        let known = ours.filter_map(|node| Some(node.replica.as_ref()?.details.longest_session));
+        let known = self.reports_of(group).map(|report| report.details.longest_session);
         known.fold(unknown, Duration::max)
+    }
+
+    fn reports_of(&self, group: GroupOrigin) -> impl Iterator<Item = &ReplicaPresence> {
+        self.nodes().filter(move |node| node.is_in(group.id)).flat_map(|node| &node.replica)
     }
 
     /// A group that has a member, and that a refounding has made from `group`.
     pub(super) fn successor_of(&self, group: GroupOrigin) -> Option<GroupOrigin> {
         let members = self.nodes().filter(|node| node.member.is_some());
-        members.filter_map(|node| node.group).find(|it| it.replaces(group))
+        members.filter_map(|node| node.group).find(|its| its.replaces(group))
     }
 
     /// Whether each replica that has answered has the option `refound_after`.
     pub(super) fn refounds_by_itself(&self) -> bool {
-        self.reports().all(|it| it.options.refound_after.is_some())
+        self.reports().all(|report| report.options.refound_after.is_some())
     }
 
     /// Whether an operator has told a replica of `group` to found it again.
     pub(super) fn is_told_to_refound(&self, group: GroupOrigin) -> bool {
-        let ours = self.nodes().filter(|node| node.is_in(group.id));
-        ours.filter_map(|node| node.replica.as_ref()).any(|it| it.is_told_to_refound)
+        self.reports_of(group).any(|report| report.is_told_to_refound)
     }
 
     /// Whether each node that has answered has the option `refound_after`, and, if it belongs to a group, has lacked a
     /// leader for that time.
     pub(super) fn is_due_for_refounding(&self) -> bool {
         self.nodes().all(|node| {
-            let Some(it) = &node.replica else { return false };
-            it.options
-                .refound_after
-                .is_some_and(|after| node.group.is_none() || it.leaderless_for >= after)
+            let Some(report) = &node.replica else { return false };
+            let is_due = |after| node.group.is_none() || report.leaderless_for >= after;
+            report.options.refound_after.is_some_and(is_due)
         })
     }
 }

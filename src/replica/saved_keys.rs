@@ -45,7 +45,7 @@ pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>
     anchor.rules().record()?;
     let (record, _) = anchor.fetch_record().await.ok()??;
     let (version, backup) = anchor.fetch_backup().await.ok()?;
-    choose_source(&record, None, Ok(backup.as_ref().map(|it| it.position))).ok()?;
+    choose_source(&record, None, Ok(backup.as_ref().map(|backup| backup.position))).ok()?;
     let is_new = version.is_none() && record.group.is_none() && !anchor.is_adopting;
-    (backup.is_some() || is_new).then(|| backup.map(|it| it.data))
+    (backup.is_some() || is_new).then(|| backup.map(|backup| backup.data))
 }

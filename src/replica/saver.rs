@@ -15,10 +15,9 @@ use crate::anchor::link::{AnchorLink, SaveProgress};
 use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
-use crate::member::backup::for_anchor::{Excerpt, KnownData};
+use crate::member::backup::for_anchor::KnownData;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
-use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
 use std::future::pending;
@@ -67,7 +66,8 @@ struct WrittenBackup {
     digest: u128,
     runs_digest: u128,
     /// The latest applied index, and the latest time, at which the data had that digest.
-    same_until: (u64, Instant),
+    same_until_index: u64,
+    same_until: Instant,
 }
 
 /// A version of the stored object that the task has written, or has read and found good.
@@ -78,48 +78,40 @@ struct VerifiedVersion {
     read_at: Instant,
 }
 
+#[derive(Default)]
 struct SaverConditions {
     failing: LoggedCondition,
     missing: LoggedCondition,
     nearly_full: LoggedCondition,
 }
 
-pub(super) fn save_while_leading<'a>(
-    anchor: &'a AnchorLink,
-    member: &'a MemberContext,
-) -> BoxFuture<'a, Infallible> {
-    Box::pin(async move {
-        let mut leadership = member.leader.changes();
-        let mut logged = SaverConditions {
-            failing: LoggedCondition::new(Duration::ZERO),
-            missing: LoggedCondition::new(Duration::ZERO),
-            nearly_full: LoggedCondition::new(Duration::ZERO),
+pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> Infallible {
+    let mut leadership = member.leader.changes();
+    let mut logged = SaverConditions::default();
+    anchor.troubles().backup = Default::default();
+    while let Ok(term) = leadership.wait_for(|now| now.is_me).await.map(|now| now.term) {
+        let now = Instant::now();
+        anchor.troubles().backup.current_at = Some(now);
+        let saver = Saver {
+            anchor,
+            leader: member,
+            logged: &mut logged,
+            kept: None,
+            written: None,
+            verified: None,
+            examined: None,
+            next_examination: now,
+            run_ends_due: None,
+            next_check: now,
+            budget_used_until: now,
         };
-        anchor.troubles().backup = Default::default();
-        while let Ok(term) = leadership.wait_for(|it| it.is_me).await.map(|it| it.term) {
-            let now = Instant::now();
-            anchor.troubles().backup.current_at = Some(now);
-            let saver = Saver {
-                anchor,
-                leader: member,
-                logged: &mut logged,
-                kept: None,
-                written: None,
-                verified: None,
-                examined: None,
-                next_examination: now,
-                run_ends_due: None,
-                next_check: now,
-                budget_used_until: now,
-            };
-            select_biased! {
-                () = leadership.wait_for(|it| !it.is_me || it.term != term).map(drop) => {}
-                never = saver.run().fuse() => return never,
-            }
-            anchor.troubles().backup = Default::default();
+        select_biased! {
+            () = leadership.wait_for(|now| !now.is_me || now.term != term).map(drop) => {}
+            never = saver.run().fuse() => return never,
         }
-        pending().await
-    })
+        anchor.troubles().backup = Default::default();
+    }
+    pending().await
 }
 
 impl Saver<'_> {
@@ -142,7 +134,7 @@ impl Saver<'_> {
                 pause = pause.max(self.check().await);
             }
             sleep(pause).await;
-            let is_urgent = |it: &SaveProgress| self.is_awaited(it) || self.is_doubted(it);
+            let is_urgent = |now: &SaveProgress| self.is_awaited(now) || self.is_doubted(now);
             select_biased! {
                 () = progress.wait_for(is_urgent).map(drop) => {}
                 () = self.next_change().fuse() => {}
@@ -155,7 +147,7 @@ impl Saver<'_> {
     async fn next_change(&self) {
         sleep_until(self.next_examination).await;
         let mut progress = self.leader.state.progress_changes();
-        progress.wait_for(|it| it.applied > self.examined).map(drop).await;
+        progress.wait_for(|now| now.applied > self.examined).map(drop).await;
         sleep(GATHER_TIME).await;
     }
 
@@ -165,8 +157,8 @@ impl Saver<'_> {
 
     /// Whether a client waits for a position that the task has not tried to save.
     fn is_awaited(&self, progress: &SaveProgress) -> bool {
-        let own =
-            |it: Option<CopyPosition>| it.filter(|it| it.group.id == self.leader.identity.group);
+        let group = self.leader.identity.group;
+        let own = |position: Option<CopyPosition>| position.filter(|at| at.group.id == group);
         own(progress.wanted) > own(progress.stored).max(own(progress.too_large))
     }
 
@@ -200,17 +192,17 @@ impl Saver<'_> {
             read => read.map_err(|error| error.to_string())?,
         };
         let position = CopyPosition::new(self.leader.origin(), last);
-        let same_until = (last.index, began);
         self.note_usage(&excerpt.usage);
         let Some(data) = excerpt.bytes else {
             self.examined = Some(last.index);
             self.next_examination = began + PAUSE_MAX;
             if !excerpt.usage.fits() {
-                self.anchor.saving.send_modify(|it| it.too_large = Some(position));
+                self.anchor.saving.send_modify(|progress| progress.too_large = Some(position));
                 return Err(excerpt.usage.excess());
             }
             if let Some(written) = &mut self.written {
-                written.same_until = same_until;
+                written.same_until_index = last.index;
+                written.same_until = began;
                 let due = self.run_ends_due.unwrap_or(began + RUN_END_DELAY);
                 self.run_ends_due = (written.runs_digest != excerpt.runs_digest).then_some(due);
             }
@@ -229,14 +221,18 @@ impl Saver<'_> {
         }
         point(Point::BackupStored);
         self.kept = Some(backup);
-        let Excerpt { digest, runs_digest, .. } = excerpt;
-        self.written = Some(WrittenBackup { position, digest, runs_digest, same_until });
+        self.written = Some(WrittenBackup {
+            position,
+            digest: excerpt.digest,
+            runs_digest: excerpt.runs_digest,
+            same_until_index: last.index,
+            same_until: began,
+        });
         self.examined = Some(last.index);
         self.note_stored(began);
         if is_awaited {
-            return Ok(PAUSE_MAX
-                .mul_f64(bytes as f64 / self.anchor.bytes_max as f64)
-                .max(PAUSE_MIN));
+            let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
+            return Ok(PAUSE_MAX.mul_f64(part_of_limit).max(PAUSE_MIN));
         }
         self.use_budget(began, bytes);
         Ok(Duration::ZERO)
@@ -272,16 +268,16 @@ impl Saver<'_> {
     fn note_stored(&mut self, began: Instant) {
         self.next_check = began + self.anchor.period() * 2;
         self.anchor.troubles().backup.check_error = None;
-        let Some(WrittenBackup { position, same_until: (index, at), .. }) = self.written else {
-            return;
-        };
-        let is_same = self.leader.progress().applied == Some(index);
+        let Some(written @ WrittenBackup { position, .. }) = self.written else { return };
+        let is_same = self.leader.progress().applied == Some(written.same_until_index);
+        let current_at = if is_same { began } else { written.same_until };
         let mut troubles = self.anchor.troubles();
         let report = &mut troubles.backup;
-        report.current_at = report.current_at.max(Some(if is_same { began } else { at }));
+        report.current_at = report.current_at.max(Some(current_at));
         report.is_in_store = true;
         drop(troubles);
-        if self.anchor.saving.send_if_modified(|it| it.stored.replace(position) != Some(position)) {
+        if self.anchor.saving.send_if_modified(|now| now.stored.replace(position) != Some(position))
+        {
             self.anchor.prompted.notify_one();
         }
     }
@@ -307,17 +303,19 @@ impl Saver<'_> {
         if bug(Bug::BackupIsNotChecked) {
             return Ok(());
         }
-        if let Some(known) = self.verified.as_ref().filter(|it| it.read_at.elapsed() < READ_EVERY)
+        if let Some(known) = &self.verified
+            && known.read_at.elapsed() < READ_EVERY
             && self.anchor.backup_version().await?.as_ref() == Some(&known.version)
         {
             return Ok(());
         }
         self.verified = None;
         let (version, found) = self.anchor.fetch_backup().await?;
-        let oldest = self.kept.as_ref().map(|it| it.position);
+        let oldest = self.kept.as_ref().map(|kept| kept.position);
         let own_group = self.leader.origin().into();
-        let is_good =
-            |it: &AnchorBackup| Some(it.position) >= oldest && it.position.group <= own_group;
+        let is_good = |found: &AnchorBackup| {
+            Some(found.position) >= oldest && found.position.group <= own_group
+        };
         if let Some((version, found)) = version.zip(found.filter(is_good)) {
             let position = found.position;
             self.verified = Some(VerifiedVersion { version, position, read_at: Instant::now() });
@@ -338,20 +336,14 @@ impl Saver<'_> {
 
     fn note_usage(&mut self, usage: &AnchorUsage) {
         let is_nearly_full = self.anchor.troubles().backup.note_usage(usage.clone());
-        if !is_nearly_full {
-            self.logged.nearly_full.ends();
-        } else if self.logged.nearly_full.holds().is_some() {
+        if self.logged.nearly_full.is_due(is_nearly_full) {
             tracing::warn!("{usage}: delete keys, because no change is saved above that limit");
         }
     }
 
     fn log(&mut self, error: Option<&String>) {
-        match error {
-            Some(error) if self.logged.failing.holds().is_some() => {
-                tracing::error!(error, "the anchor's backup cannot be written")
-            }
-            Some(_) => {}
-            None => _ = self.logged.failing.ends(),
+        if self.logged.failing.is_due(error.is_some()) {
+            tracing::error!(error, "the anchor's backup cannot be written");
         }
     }
 }

@@ -126,7 +126,7 @@ fn modules_import_only_from_lower_layers() {
             for named in names_after(code, "crate::") {
                 // Unit tests may start a test group or a replica, as applications do.
                 if named != source.module
-                    && !(source.is_test && ["testing", "replica"].contains(&named))
+                    && !(source.is_test && ["testing", "replica"].contains(&named.as_str()))
                     && !["poison", "erased", "vec_map", "world", "meters"]
                         .iter()
                         .chain(*allowed)

@@ -21,14 +21,14 @@ impl Watcher {
     }
 
     /// Reads the same record once a second.
-    fn read(&mut self, times: u32) -> Option<ClaimGround> {
+    fn read(&mut self, times: u32) -> Option<ClaimReason> {
         let group = Some(GROUP.into());
         let record = AnchorRecord { group, permit_ms: 30_000, revision: 500, ..Default::default() };
         for _ in 0..times {
             self.now += SECOND;
             self.rules.note_record(self.now, record.clone(), Some("v".into()));
         }
-        self.rules.ground(self.now, None)
+        self.rules.wait_left(self.now)?.is_zero().then_some(ClaimReason::Expired)
     }
 }
 
@@ -39,7 +39,7 @@ fn an_outage_of_the_store_does_not_count_as_watching() {
     watcher.rules.note_failed_read();
     watcher.now += SECOND * 600;
     assert_eq!(watcher.read(22), None);
-    assert_eq!(watcher.read(1), Some(ClaimGround::Expired));
+    assert_eq!(watcher.read(1), Some(ClaimReason::Expired));
 }
 
 #[test]
@@ -49,17 +49,17 @@ fn a_newer_copy_goes_first_for_at_most_another_permit() {
         assert_eq!(watcher.read(1), None);
         watcher.rules.note_newer_copy(watcher.now);
     }
-    assert_eq!(watcher.read(1), Some(ClaimGround::Expired));
+    assert_eq!(watcher.read(1), Some(ClaimReason::Expired));
 }
 
 #[test]
 fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions() {
     let mut watcher = Watcher::new();
     watcher.read(1);
-    let claim = |ground| {
-        let copy = Some((GROUP.into(), 600));
+    let claim = |reason| {
+        let copy = Some(ClaimedCopy { group: GROUP.into(), revision: 600 });
         let claimant = Claimant {
-            ground,
+            reason,
             address: "a:1".into(),
             copy,
             restored: None,
@@ -68,9 +68,9 @@ fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions(
         };
         watcher.rules.claim(watcher.now, watcher.rules.current().unwrap(), claimant).record
     };
-    let waited = claim(ClaimGround::Expired);
+    let waited = claim(ClaimReason::Expired);
     assert_eq!(waited.lost, Some(LostWrites { after: 600.into(), before: 30_000_501.into() }));
-    let at_once = claim(ClaimGround::NeededVoter);
+    let at_once = claim(ClaimReason::NeededVoter);
     assert_eq!((at_once.revision, at_once.lost), (601, None));
     let id = at_once.group.unwrap().id;
     assert_ne!(id, GROUP.id);
@@ -94,10 +94,10 @@ fn a_missing_or_damaged_backup_is_replaced_only_by_a_copy_with_all_saved_writes(
 fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
     let entry = |index| LastEntry { term: 1, leader: 1, index };
     let at = |index| Some(CopyPosition::new(GROUP, entry(index)));
-    assert!(tail(ClaimGround::Expired, at(5), GROUP.id).takes(entry(5)));
+    assert!(tail(ClaimReason::Expired, at(5), GROUP.id).takes(entry(5)));
     for saved in [None, at(4)] {
-        assert!(!tail(ClaimGround::Expired, saved, GROUP.id).takes(entry(5)));
-        assert!(tail(ClaimGround::NeededVoter, saved, GROUP.id).takes(entry(5)));
+        assert!(!tail(ClaimReason::Expired, saved, GROUP.id).takes(entry(5)));
+        assert!(tail(ClaimReason::NeededVoter, saved, GROUP.id).takes(entry(5)));
     }
 }
 
@@ -132,10 +132,11 @@ fn a_successor_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
     let mut watcher = Watcher::new();
     watcher.read(1);
     watcher.rules.note_backup(Some(GROUP.into()));
-    let later = RecordedGroup { first_revision: 200, id: successor_id(GROUP.id, 3) };
-    assert_eq!(watcher.rules.descent(later, false), Descent::Foreign);
+    let later =
+        RecordedGroup { first_revision: 200, id: successor_id(Some(GROUP.into()), 3 << 64) };
+    assert_eq!(watcher.rules.origin(later, false), CopyOrigin::Foreign);
     watcher.rules.note_permit(later.id, watcher.now);
-    assert_eq!(watcher.rules.descent(later, false), Descent::Counts);
+    assert_eq!(watcher.rules.origin(later, false), CopyOrigin::Counts);
 }
 
 #[test]

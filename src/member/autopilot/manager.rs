@@ -83,11 +83,9 @@ fn note_step(roster: &Roster, situation: &Situation, step: &Step) {
         Step::HandOver(_) => anchor.note_hand_over(),
         Step::Remove(id) => {
             let lost = situation.seats.iter().find(|it| it.id == *id && !it.is_leaving());
-            let mut own = roster.own();
-            if lost
-                .is_some_and(|it| own.gained_replica.is_none_or(|at| at.elapsed() > it.silent_for))
-            {
-                own.lost_replica = Some(Instant::now());
+            let gained = roster.own().gained_replica;
+            if lost.is_some_and(|lost| gained.is_none_or(|at| at.elapsed() > lost.silent_for)) {
+                roster.note_lost_replica();
             }
         }
         Step::SetVoters(_) => {}
@@ -97,7 +95,7 @@ fn note_step(roster: &Roster, situation: &Situation, step: &Step) {
 /// On the leader, updates the longest time to live that its reports name.
 fn note_longest_session(context: &MemberContext, roster: &Roster) {
     if let Some(longest) = context.state.lessor.longest_session(context.sessions()) {
-        roster.own().longest_session = longest;
+        roster.set_longest_session(longest);
     }
 }
 
@@ -149,10 +147,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     // A replica counts as invited until it has reported as a member, so that it has a place all the time.
     for (id, peer) in members.nodes() {
         if reports.members.contains_key(id) && reports.invited.remove(&peer.incarnation).is_some() {
-            let mut state = roster.own();
-            state.gained_replica = Some(Instant::now());
-            state.lost_replica = None;
-            state.read_cut_off = None;
+            roster.own().gained_replica = Some(Instant::now());
         }
     }
     Situation {
@@ -233,7 +228,7 @@ fn nonces_to_show(context: &MemberContext, roster: &Roster, caller: &Presence) -
     }
     let written = anchor.rules().nonces_for_joiner(Instant::now(), caller.process);
     if written.is_none() {
-        // The keeper renews the permit at once, which writes a new nonce.
+        // The replica renews the permit at once, which writes a new nonce.
         anchor.prompted.notify_one();
     }
     Some(written.unwrap_or_default())
@@ -320,17 +315,16 @@ pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
              are waiting for",
         );
     }
-    let mut own = roster.own();
-    if own.majority_lost.is_none() {
+    let Some(lost) = roster.own().lost_majority.clone() else {
         return refuse(
             "the group is not founded again, because this member does not report a lost majority: it has a leader, \
              reaches a majority of the voters, or has lacked them for only a few seconds",
         );
-    }
-    if let Some(obstacle) = &own.refounding_obstacle {
+    };
+    if let Some(obstacle) = lost.obstacle {
         return refuse(&format!("the group is not founded again, because {obstacle}"));
     }
-    own.told_to_refound = Some(Instant::now());
+    roster.set_told_to_refound(true);
     roster.prompted.notify_one();
     Ok(Response::Refound)
 }

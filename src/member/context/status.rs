@@ -104,7 +104,10 @@ impl MemberContext {
                 false => Problem::Behind { entries },
             });
         }
-        let copies = self.roster.as_ref().and_then(|roster| roster.own().majority_lost);
+        let copies = self
+            .roster
+            .as_ref()
+            .and_then(|roster| Some(roster.own().lost_majority.as_ref()?.copies));
         problems
             .extend(copies.filter(|_| !has_leader).map(|copies| Problem::MajorityLost { copies }));
         if has_leader && self.anchor().is_some_and(|it| it.lacks_permit(self.identity.group)) {

@@ -35,6 +35,12 @@ struct Events {
     subscribers: Option<broadcast::Sender<GroupEvent>>,
 }
 
+impl Default for EventLog {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl EventLog {
     pub(crate) fn new() -> Self {
         let subscribers = Some(broadcast::Sender::new(EVENTS_MAX));

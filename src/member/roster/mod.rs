@@ -1,7 +1,11 @@
 //! What a replica knows about itself and about the other replicas. The replica shares it with its member, if it has one.
-//! [`place`] has the zone and the host of a replica.
+//! [`own_state`] has its own state, and [`place`] the zone and the host of a replica.
 
+mod own_state;
 pub(crate) mod place;
+mod writers;
+
+pub(crate) use own_state::{LostMajority, OwnState};
 
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::family_of;
@@ -11,7 +15,7 @@ use crate::api::locate::{
 };
 use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
-use crate::types::{Alarm, LeaseId};
+use crate::types::Alarm;
 use crate::vec_map::VecMap;
 use place::Place;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,51 +61,6 @@ pub(crate) struct Roster {
     pub(super) reported: Notify,
     /// Notified when the replica should ask the others now, instead of after its pause.
     pub(crate) prompted: Notify,
-}
-
-/// The state of this replica.
-#[derive(Debug, Default)]
-pub(crate) struct OwnState {
-    /// The address at which others reach this replica, once it is known.
-    pub(crate) address: Option<String>,
-    /// The incarnation with which this replica would become a member.
-    pub(crate) incarnation: u64,
-    /// Makes a replica that leaves report that its time is up, so the leader awaits no successor.
-    pub(crate) must_leave_now: bool,
-    pub(crate) group: Option<GroupOrigin>,
-    /// The revision of the restored backup in the data folder, or 0.
-    pub(crate) restored: u64,
-    pub(crate) leaving_since: Option<Instant>,
-    /// Set when the service has stopped its work. See [`is_draining`].
-    pub(crate) is_draining: bool,
-    pub(crate) leaderless_since: Option<Instant>,
-    /// Set while this replica reaches no majority of the voters: how many of the reached replicas have a copy.
-    pub(crate) majority_lost: Option<u32>,
-    pub(crate) saw_two_groups: Option<Instant>,
-    pub(crate) told_to_refound: Option<Instant>,
-    /// While `majority_lost` is set: why an operator's request to refound would have no effect.
-    pub(crate) refounding_obstacle: Option<String>,
-    /// The longest time to live among the group's sessions, according to the latest leader.
-    pub(crate) longest_session: Duration,
-    /// See [`ReplicaDetails::deleted`].
-    pub(crate) deleted: Option<Vec<String>>,
-    /// The address of a leader of this name without an anchor that has called this replica.
-    pub(crate) unanchored_caller: Option<String>,
-    /// Set while the replica has no member because of its disk.
-    pub(crate) has_no_copy: bool,
-    pub(crate) is_cut_off: bool,
-    /// When this process has found that the previous one on its folder did not shut down.
-    pub(crate) found_crash: Option<Instant>,
-    /// The incarnation of that process's member, and its sessions.
-    pub(crate) earlier_sessions: Option<(u64, Vec<LeaseId>)>,
-    /// When this replica's group has lost a replica, unless one has joined since.
-    pub(crate) lost_replica: Option<Instant>,
-    /// Likewise, when the record has last had the note of a replica that is cut off.
-    pub(crate) read_cut_off: Option<Instant>,
-    /// When a replica has last joined this leader.
-    pub(crate) gained_replica: Option<Instant>,
-    /// When a replica without a copy has last reported to this leader.
-    pub(crate) heard_no_copy: Option<Instant>,
 }
 
 /// The latest reports of other replicas of this group.
@@ -159,11 +118,12 @@ impl Reports {
 impl Roster {
     pub(crate) fn new(
         name: String,
+        address: Option<String>,
         options: ReplicaOptions,
         host: String,
         anchor: Option<Arc<AnchorLink>>,
     ) -> Self {
-        let own = OwnState { incarnation: random_incarnation(), ..OwnState::default() };
+        let own = OwnState { address, incarnation: random_incarnation(), ..OwnState::default() };
         Self {
             name,
             process: random_u64(),
@@ -233,7 +193,7 @@ impl Roster {
     pub(crate) fn report(&self) -> ReplicaPresence {
         let (own, remembered) = (self.own(), self.heartbeats(REMEMBERED_HEARTBEATS));
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < remembered);
-        let crashed_ago = own.found_crash.map(|at| at.elapsed());
+        let crashed_ago = own.earlier_process.as_ref().map(|earlier| earlier.found.elapsed());
         let leaving_for = match own.leaving_since {
             Some(_) if own.must_leave_now => Some(self.options.leave_within.max(LEAVING_MIN)),
             Some(since) => Some(since.elapsed().max(LEAVING_MIN)),
@@ -278,8 +238,11 @@ impl Roster {
         let has_no_copy = self.is_within(own.heard_no_copy, CLIENT_HEARTBEATS);
         // A replica that is cut off repeats its note once in a short permit.
         let noted = self.anchor.as_ref().zip(own.read_cut_off);
-        let is_cut_off = noted.is_some_and(|(anchor, at)| at.elapsed() < anchor.short_permit() * 2);
-        let has_vanished = !has_no_copy && self.is_within(own.lost_replica, FAULT_HEARTBEATS);
+        let is_cut_off = noted.is_some_and(|(anchor, at)| at.elapsed() < anchor.short_permit() * 2)
+            && own.is_after_last_join(own.read_cut_off);
+        let has_vanished = !has_no_copy
+            && self.is_within(own.lost_replica, FAULT_HEARTBEATS)
+            && own.is_after_last_join(own.lost_replica);
         let is_lost = leads && (is_cut_off || has_vanished);
         let all = [
             (Alarm::StoresDiffer, differ),
@@ -287,13 +250,6 @@ impl Roster {
             (Alarm::ReplicaLost, is_lost),
         ];
         all.into_iter().filter_map(|(alarm, holds)| holds.then_some(alarm))
-    }
-
-    /// Keeps those parts of the leader's report that this replica needs when that leader is gone.
-    pub(crate) fn note_leader(&self, details: &ReplicaDetails) {
-        self.own().longest_session = details.longest_session;
-        self.set_protected(details.is_protected);
-        self.reports().set_silences(&details.silent);
     }
 
     /// Whether a member of `own` serves the clients of `group`, because one of the two has replaced
@@ -304,9 +260,14 @@ impl Roster {
 
     /// Whether this replica has a leader that cannot serve, because the anchor's permit has ended.
     pub(crate) fn lacks_permit(&self) -> bool {
+        let anchored = self.anchor.as_ref().zip(self.led_group());
+        anchored.is_some_and(|(anchor, group)| anchor.lacks_permit(group.id))
+    }
+
+    /// The replica's group, unless that lacks a leader.
+    pub(crate) fn led_group(&self) -> Option<GroupOrigin> {
         let own = self.own();
-        let led = own.group.filter(|_| own.leaderless_since.is_none());
-        self.anchor.as_ref().zip(led).is_some_and(|(anchor, group)| anchor.lacks_permit(group.id))
+        if own.leaderless_since.is_none() { own.group } else { None }
     }
 
     /// Whether the leader has told a replica to join that has not reported as a member yet.
@@ -314,46 +275,15 @@ impl Roster {
         !self.reports().invited.is_empty()
     }
 
-    /// Marks this replica as leaving the group, or as staying.
-    pub(crate) fn set_leaving(&self, is_leaving: bool) {
-        let mut own = self.own();
-        own.leaving_since = is_leaving.then(|| own.leaving_since.unwrap_or_else(Instant::now));
-        self.reported.notify_one();
-    }
-
-    /// Tells the leader that this replica [drains](is_draining).
-    pub(crate) fn begin_drain(&self) {
-        self.own().is_draining = true;
-        self.reported.notify_one();
-        self.prompted.notify_one();
-    }
-
     /// Forgets the reports, after this replica's member has stopped. The ids in them may belong to another group.
     pub(crate) fn forget_reports(&self) {
         *self.reports() = Reports::default();
     }
 
-    /// Takes the incarnation `new`, if this replica has no group and has the incarnation `old`.
-    pub(crate) fn reserve(&self, (old, new): (u64, u64)) {
-        let mut own = self.own();
-        if own.group.is_none() && own.incarnation == old {
-            own.incarnation = new;
-        }
-    }
-
-    /// Makes this replica a founder of `group`, if it has no group and still has the reserved `incarnation`.
-    pub(crate) fn commit_to(&self, group: GroupOrigin, incarnation: u64) -> bool {
-        let mut own = self.own();
-        let is_reserved = own.group.is_none() && own.incarnation == incarnation;
-        own.group = own.group.or(is_reserved.then_some(group));
-        is_reserved
-    }
-
     /// Notes whether `other` belongs to a second working group of this name. The leader of this replica's own group may
     /// report that too, because only the leader asks all listed replicas.
     pub(crate) fn look_for_two_groups(&self, other: &Presence) {
-        let mut own = self.own();
-        let (Some(group), Some(its)) = (own.group, other.group) else { return };
+        let (Some(group), Some(its)) = (self.own().group, other.group) else { return };
         let is_second = match its.id == group.id {
             true => {
                 let reports_it = other.replica.as_ref().is_some_and(|it| it.sees_two_groups);
@@ -366,7 +296,7 @@ impl Roster {
             }
         };
         if is_second {
-            own.saw_two_groups = Some(Instant::now());
+            self.set_two_groups(true);
         }
     }
 

@@ -12,7 +12,7 @@ use super::{AnchorContents, POLL, StoredGroup};
 use crate::anchor::AnchorSlot;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
-use crate::anchor::rules::{ClaimGround, Claimant, RecordSwap, Sighting};
+use crate::anchor::rules::{ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord};
 use crate::api::founding::EarlierRevisions;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
@@ -49,7 +49,7 @@ struct RecordBlock {
     nonce: u64,
     /// When the last permit of the old group ends, and with it the trust in its sessions.
     permit_ends: Instant,
-    ground: ClaimGround,
+    reason: ClaimReason,
 }
 
 impl StoredGroup {
@@ -96,10 +96,10 @@ impl StoredGroup {
                             } else {
                                 old.permit_ends()
                             },
-                            ground: if is_closed {
-                                ClaimGround::Closed
+                            reason: if is_closed {
+                                ClaimReason::Closed
                             } else {
-                                ClaimGround::Expired
+                                ClaimReason::Expired
                             },
                         };
                     }
@@ -115,7 +115,7 @@ impl StoredGroup {
                 sleep(POLL).await;
             };
             point(Point::RecordBlocked);
-            if block.ground == ClaimGround::Expired {
+            if block.reason == ClaimReason::Expired {
                 block.outlast_permit().await?;
             }
             Ok(Takeover { block, contents: self.contents().await? })
@@ -175,7 +175,7 @@ impl StoredGroup {
 }
 
 /// Reads the record. Returns `None` after it has replaced a missing or damaged one by a blank.
-async fn read_or_mend(link: &AnchorLink) -> Result<Option<Sighting>, AnchorError> {
+async fn read_or_mend(link: &AnchorLink) -> Result<Option<SeenRecord>, AnchorError> {
     match link.read_record().await {
         Err(AnchorError::DamagedRecord) => {}
         read => return read.map(|()| link.rules().current().cloned()),
@@ -199,7 +199,7 @@ fn taken() -> Error {
 
 impl RecordBlock {
     /// Fails unless this tool has made the latest write of the record.
-    async fn read(&self) -> Result<Sighting> {
+    async fn read(&self) -> Result<SeenRecord> {
         self.link.read_record().await.map_err(|it| self.group.error(it))?;
         self.link
             .rules()
@@ -213,7 +213,7 @@ impl RecordBlock {
         let mut swap = swap.clone();
         while !self.link.swap_record(&swap).await.map_err(|it| self.group.error(it))? {
             // A waiting replica may have added notes, which changes the version and not the nonce.
-            let version = self.read().await?.version();
+            let version = self.read().await?.version;
             if version == swap.version {
                 return Err(taken());
             }
@@ -225,7 +225,7 @@ impl RecordBlock {
 
     /// Waits for the end of the old group's permit. New nonces keep replicas from claiming first.
     async fn outlast_permit(&mut self) -> Result<()> {
-        self.ground = ClaimGround::Expired;
+        self.reason = ClaimReason::Expired;
         while Instant::now() < self.permit_ends && !bug(Bug::TakeoverDoesNotWait) {
             sleep_until(self.permit_ends.min(Instant::now() + self.link.period())).await;
             let old = self.read().await?;
@@ -272,9 +272,12 @@ impl Takeover {
             let revision_of =
                 |it: &Option<BackupInfo>| it.as_ref().map_or(0, |it| it.revision.get());
             let claimant = Claimant {
-                ground: block.ground,
+                reason: block.reason,
                 address: String::new(),
-                copy: old.record.group.map(|group| (group, revision_of(&info))),
+                copy: old
+                    .record
+                    .group
+                    .map(|group| ClaimedCopy { group, revision: revision_of(&info) }),
                 restored: Some(
                     EarlierRevisions::default().and_up_to(revision_of(&contents.backup)),
                 ),

@@ -1,0 +1,148 @@
+//! Sends the requests of a round. The [state machine](crate::replica::machine::asking) chooses
+//! their addresses.
+
+use super::{ReplicaDriver, now};
+use crate::anchor::link::AnchorLink;
+use crate::api::address;
+use crate::api::locate::{Locate, Located, Presence};
+use crate::replica::machine::ReplicaMachine;
+use crate::replica::machine::observed::is_leader_for;
+use crate::replica::round::Round;
+use crate::vec_map::VecMap;
+use crate::wire::{self, PortState, port_state};
+use futures::FutureExt;
+use futures::stream::{self, StreamExt};
+use std::net::SocketAddr;
+use tokio::time::{sleep, timeout};
+
+/// An address counts as silent unless it refuses a connection within this many heartbeats.
+const REFUSAL_HEARTBEATS: u32 = 2;
+const CONNECTIONS_AT_ONCE: usize = 8;
+
+impl ReplicaDriver {
+    pub(super) async fn ask(&mut self) -> Round {
+        self.asked = now();
+        let plan = self.consult(&Round::default(), ReplicaMachine::plan_round);
+        if plan.reads_record
+            && let Some(anchor) = self.anchor()
+        {
+            anchor.prompted.notify_one();
+        }
+        if let Some(leader) = plan.leader {
+            let own = self.presence();
+            let asked = self.locator.ask(requests(&[leader], &own), &mut |_| false).await;
+            let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
+            if round.nodes().any(|node| is_leader_for(&own, node)) {
+                return round;
+            }
+        }
+        if plan.asks_members
+            && let Some(round) = self.ask_members().await
+        {
+            return round;
+        }
+        if plan.searches { self.search().boxed().await } else { Round::default() }
+    }
+
+    /// Asks the known members in each heartbeat. Returns `None` when it is time for a search.
+    async fn ask_members(&mut self) -> Option<Round> {
+        let began = now();
+        loop {
+            let own = self.presence();
+            let requests = requests(&self.machine.members, &own);
+            let mut is_news = |answer: &Located| self.machine.is_news(&own, &answer.callee);
+            let asked = self.locator.ask(requests, &mut is_news).await;
+            let round = Round::new(&own.name, asked, Some("only the members were asked".into()));
+            if round.nodes().any(|node| self.machine.is_news(&own, node)) {
+                return Some(round);
+            }
+            self.roster.set_leaderless(true);
+            if self.machine.is_search_due(&self.observe(&round), began) {
+                return None;
+            }
+            sleep(self.builder.timing.heartbeat).await;
+        }
+    }
+
+    /// Looks the replicas up, and asks all of them.
+    pub(super) async fn search(&mut self) -> Round {
+        self.machine.searched = Some(now());
+        let lookup = self.autopilot.look_up(self.builder.listen_address()).await;
+        let member = self.member();
+        let anchor = self.roster.anchor.as_deref();
+        let peers = anchor.and(member.as_deref()).map(|member| member.other_addresses());
+        let no_round = Round::default();
+        let seen = self.observe(&no_round);
+        let rules = || anchor.map(AnchorLink::rules);
+        let search =
+            self.machine.plan_search(&seen, rules().as_deref(), lookup, peers.unwrap_or_default());
+        let mut is_enough = |answer: &Located| {
+            if let Some(member) = &member {
+                member.note_address(&answer.callee);
+            }
+            search.is_ended_by(&answer.callee, rules().as_deref())
+        };
+        let asked =
+            self.locator.ask(requests(&search.addresses, &search.own), &mut is_enough).await;
+        let round = search.round(asked);
+        if search.seeks_address {
+            self.find_address(&search.own, &round).await;
+        }
+        round
+    }
+
+    /// Takes the listed address at which this replica has answered itself.
+    ///
+    /// A DNS cache can hide that address for longer than the old members wait for a successor. So
+    /// the replica meanwhile guesses its address. The leader tests the guess before it adds a
+    /// member.
+    async fn find_address(&mut self, own: &Presence, round: &Round) {
+        let mut found = round.answers.get(&own.process).map(|answer| answer.address.clone());
+        self.machine.address_guessed = found.is_none().then(now);
+        // A member that hears its leader is reached at its recorded address, and needs no guess.
+        if found.is_none() && own.address.is_empty() && own.leader().is_none() {
+            found = self.guess_address(round).await;
+        }
+        if found.is_some() {
+            if let Some(member) = self.member() {
+                member.addresses.set_own(found.clone());
+            }
+            self.roster.own().address = found;
+            self.roster.prompted.notify_one();
+        }
+    }
+
+    /// The IP address from which this replica reaches a member, with the port on which it listens.
+    async fn guess_address(&self, round: &Round) -> Option<String> {
+        let listen = self.builder.listen_address();
+        let (_, port) = address::parse(listen).ok()?;
+        let member =
+            round.answers.values().find(|answer| answer.located.callee.member.is_some())?;
+        let resolved =
+            timeout(self.builder.timing.patience(), wire::resolve(&member.address)).await;
+        let peers = resolved.ok()?.ok()?.into_iter();
+        let mut peers = peers.filter(|peer| wire::accepts_version_of(listen, peer.ip()));
+        Some(SocketAddr::new(peers.find_map(wire::source_towards)?, port).to_string())
+    }
+
+    /// Connects to the addresses that have not answered, until one accepts the connection.
+    pub(super) async fn port_states(&self, round: &Round) -> VecMap<String, PortState> {
+        let limit = self.roster.heartbeats(REFUSAL_HEARTBEATS);
+        let security = &self.builder.security;
+        let connect = |at: String| async move { (port_state(&at, security, limit).await, at) };
+        let addresses = stream::iter(round.unanswered.clone());
+        let mut attempts = addresses.map(connect).buffer_unordered(CONNECTIONS_AT_ONCE);
+        let mut states = VecMap::new();
+        while let Some((state, address)) = attempts.next().await {
+            states.insert(address, state);
+            if state == PortState::Accepts {
+                break;
+            }
+        }
+        states
+    }
+}
+
+fn requests(addresses: &[String], own: &Presence) -> Vec<(String, Locate)> {
+    addresses.iter().map(|address| (address.clone(), Locate::of(own.clone()))).collect()
+}

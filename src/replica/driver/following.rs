@@ -1,0 +1,127 @@
+//! Joins the group of a leader, and gives the application's client a route to it.
+
+use super::ReplicaDriver;
+use crate::api::locate::GroupOrigin;
+use crate::api::{Call, Query, Request};
+use crate::client::relay::{RelayRoute, retryable_if};
+use crate::client::{Lookup, connect_router};
+use crate::error::{Error, ErrorKind, Result};
+use crate::member::requests::gateway::Gateway;
+use crate::node::Entrance;
+use crate::raft::folders::retire::Disposal;
+use crate::replica::machine::observed::RolloutState;
+use crate::replica::machine::readiness::{self, MemberReadiness};
+use crate::replica::machine::steps::{Departure, Following};
+use crate::replica::round::{Answer, Round};
+use crate::types::{Consistency, TxnOp};
+use crate::wire::Service;
+use crate::wire::limits::OPENING_TIME;
+use futures::FutureExt;
+use std::future::ready;
+use std::sync::Arc;
+use tower::ServiceExt;
+
+impl ReplicaDriver {
+    pub(super) async fn enter(&mut self, group: GroupOrigin) -> Result<()> {
+        self.set_group(Some(group))?;
+        if self.restored.is_some() {
+            self.retire(Disposal::KeepForeign).await?;
+            self.open_port().await?;
+        }
+        Ok(())
+    }
+
+    /// Does what the leader has asked for. After a failure, a later round tries again.
+    pub(super) async fn follow(&mut self, leader: &Answer, following: Following) -> Result<()> {
+        let attempt = match following {
+            Following::Stay => Ok(()),
+            Following::Join => self.join(&leader.address).await?,
+            _ => self.connect(leader).boxed().await,
+        };
+        match following {
+            Following::AskForRemoval if attempt.is_ok() => self.roster.set_leaving(true),
+            // A majority has just answered, and it has every acknowledged write.
+            Following::DeleteMember if attempt.is_ok() => {
+                return self.leave_group(Departure::Removed).boxed().await;
+            }
+            _ => {}
+        }
+        self.log.followed(&leader.address, attempt.err());
+        Ok(())
+    }
+
+    /// The inner error is that of an attempt which a later round can repeat.
+    async fn join(&mut self, address: &str) -> Result<Result<()>> {
+        self.shared.awaited.set(format!("the data of the group at {address}"));
+        match self.start_member(Entrance::Join(address.to_owned())).await {
+            Err(error) if error.kind() != ErrorKind::Storage => {
+                self.open_port().await?;
+                Ok(Err(error))
+            }
+            joined => joined.map(Ok),
+        }
+    }
+
+    /// Sends the client's calls to remote members. Fails unless they serve a linearizable read.
+    async fn connect(&self, leader: &Answer) -> Result<()> {
+        let own = self.presence().member_id();
+        let others = leader.located.members.iter().filter(|(id, _)| Some(*id) != own);
+        let others = others.map(|(_, address)| address);
+        let endpoints = others.chain([&leader.address]).cloned().collect();
+        let group = self.group().map_or(0, |group| group.id);
+        let timeout = self.builder.timing.patience();
+        let security = self.builder.security.clone();
+        let lookup = self.lookup(group);
+        let members =
+            connect_router(endpoints, group, security, timeout + OPENING_TIME, lookup).await?;
+        let consistency = Consistency::Linearizable;
+        let read = Query { txn: TxnOp::default(), consistency, revision_min: None };
+        members.clone().oneshot(Call { request: Request::Query(read), timeout }).await?;
+        self.set_route(RelayRoute::Remote(members));
+        self.shared.set_rollout(RolloutState::Joined);
+        self.shared.has_started.send_replace(true);
+        Ok(())
+    }
+
+    /// The function with which the client finds further members of `group`.
+    fn lookup(&self, group: u128) -> Lookup {
+        let autopilot = self.autopilot.clone();
+        let listen = self.builder.listen_address().to_owned();
+        let anchor = self.roster.anchor.clone().filter(|anchor| !anchor.is_adopting);
+        Arc::new(move || {
+            // The record of another group may be a copy, with the addresses of another service.
+            if anchor.as_ref().is_some_and(|anchor| !anchor.rules().names(group)) {
+                return ready(Vec::new()).boxed();
+            }
+            let autopilot = autopilot.clone();
+            let listen = listen.clone();
+            async move { Vec::from_iter(autopilot.look_up(&listen).await.addresses) }.boxed()
+        })
+    }
+
+    pub(super) fn serve_if_caught_up(&self, round: &Round) {
+        let Some(member) = self.member() else { return };
+        let problems = member.health().problems;
+        match self.consult(round, |_, seen, rules| readiness::of_member(seen, rules, &problems)) {
+            MemberReadiness::Unusable => return,
+            MemberReadiness::LacksStore => {
+                self.log.lacks_store(&self.observe(round), &self.machine)
+            }
+            MemberReadiness::Ready => self.shared.set_rollout(RolloutState::Joined),
+        }
+        self.serve_by_member();
+    }
+
+    /// Sends the client's calls to the own member. The client retries them after a fault of its disk.
+    pub(super) fn serve_by_member(&self) {
+        if let Some(member) = self.member()
+            && !self.shared.is_served_by_member()
+        {
+            let retry = |answer| retryable_if(answer, Error::is_disk_fault);
+            self.set_route(RelayRoute::Member(Service::new(
+                Gateway::new(member).map_result(retry),
+            )));
+            self.shared.has_started.send_replace(true);
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Founds a group, for one of the [reasons](crate::replica::machine::founding) of the state machine.
+//!
+//! Replicas without a group and without an anchor first agree on their founders:
+//!
+//! ```text
+//! the first founder ── reserves each replica: `Locate` gives it a new incarnation
+//!                   ── looks up and asks again: all listed replicas still have those incarnations
+//!                   ── stores the founding record, which names the incarnations, and starts Raft
+//! another founder   ── finds its incarnation in a member's record, stores that, and starts Raft
+//! ```
+//!
+//! A replica never returns to an earlier incarnation. So between the two rounds there is a moment
+//! at which all listed replicas are reserved for one attempt. A founder that takes part in the
+//! group keeps its reservation from that moment on, and so is missing from every later attempt. A
+//! later attempt therefore fails if its list has such a founder. It also fails if fewer than
+//! `expect` other replicas exist.
+//!
+//! With an anchor, one replica claims the record:
+//!
+//! ```text
+//! read the backup ─▶ stop the member ─▶ read its log ─▶ swap the record ─▶ restore ─▶ found alone
+//! ```
+//!
+//! - The member's files are set aside before a successor can serve. So a restart cannot give the
+//!   old group its majority back while its permit lasts.
+//! - A claim that a crash interrupts is never continued. The record then expires.
+
+use super::{ReplicaDriver, now};
+use crate::anchor::link::{AnchorFailure, AnchorLink};
+use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::rules::{ClaimReason, Claimant};
+use crate::api::founding::Tail;
+use crate::api::locate::{GroupOrigin, Locate, Presence};
+use crate::client::relay::RelayRoute;
+use crate::error::Result;
+use crate::fault::{Bug, Point, bug, point};
+use crate::node::Entrance;
+use crate::raft::folders::retire::{self, Disposal};
+use crate::raft::identity::{
+    Base, BootstrapRecord, Founder, random_incarnation, random_u64, random_u128, wall_clock,
+};
+use crate::raft::run_blocking;
+use crate::replica::machine::folder::is_foreign;
+use crate::replica::machine::founding::{FirstState, LogRead};
+use crate::replica::machine::steps::{Claim, FoundingReason};
+use crate::replica::round::Round;
+use crate::types::{Alarm, GroupEvent};
+use crate::vec_map::VecMap;
+use futures::FutureExt;
+
+impl ReplicaDriver {
+    /// Tries to found a group. The replica goes on as before if another one comes first.
+    pub(super) async fn try_founding(&mut self, why: FoundingReason, round: &Round) -> Result<()> {
+        match why {
+            FoundingReason::NoGroup => match self.reserve(round).await {
+                Some(reserved) => self.found_first(&reserved).await,
+                None => Ok(()),
+            },
+            FoundingReason::Named(record) => {
+                let incarnation = self.roster.own().incarnation;
+                let is_named = record.id_by_incarnation(incarnation).is_some();
+                if is_named && self.roster.commit_to(record.origin(), incarnation) {
+                    self.start_member(Entrance::Found(record)).await?;
+                }
+                Ok(())
+            }
+            FoundingReason::Survivor { group, first_revision, tail } => {
+                let Err(error) = self.refound(group, first_revision, tail).await else {
+                    return Ok(());
+                };
+                // Go on as the old member if its files are still there. Without a volume, an exit
+                // would lose them.
+                tracing::error!(%error, "the group could not be founded again");
+                self.open_folder().await?;
+                if self.node.is_some() { Ok(()) } else { Err(error) }
+            }
+            FoundingReason::Claim(claim) => self.claim(*claim).boxed().await,
+        }
+    }
+
+    /// Replaces the content of the folder by `state`, and starts the first member of `group`.
+    /// Without `reserved` founders, the replica founds alone, with a new incarnation.
+    async fn found(
+        &mut self,
+        group: GroupOrigin,
+        state: FirstState,
+        reserved: Option<Vec<Founder>>,
+    ) -> Result<()> {
+        let first = group.revision;
+        let files = self.files();
+        let is_first_group = reserved.is_some();
+        let source = state.name();
+        self.set_route(RelayRoute::None);
+        self.stop_member().await?;
+        if self.restored.is_some() && state != FirstState::Restored {
+            self.retire(Disposal::KeepForeign).await?;
+        }
+        let (base, kept) = match state {
+            FirstState::Empty if is_first_group => (Base::empty_at(first), None),
+            FirstState::Empty => {
+                (Base::empty_at(first), run_blocking(move || files.set_aside()).await??)
+            }
+            FirstState::OwnCopy(last) => run_blocking(move || files.replace(last, first)).await??,
+            FirstState::AnchorBackup(last, data) => {
+                let restore = move || files.stage(&data).and_then(|()| files.replace(last, first));
+                run_blocking(restore).await??
+            }
+            FirstState::Restored => (run_blocking(move || files.renumber(first)).await??, None),
+        };
+        self.note_retired(kept).await;
+        let data = self.builder.folder.clone();
+        if base.is_empty()
+            && let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await
+        {
+            self.log.earlier_data(&folder);
+        }
+        let founders = reserved.unwrap_or_else(|| {
+            self.roster.renew_incarnation();
+            vec![founder(&self.roster.presence())]
+        });
+        let name = self.roster.name.clone();
+        let mut record = BootstrapRecord { group: group.id, name, founders, base: Some(base) };
+        if bug(Bug::RevisionsBeginAtOne) {
+            record.base.take_if(|base| base.is_empty());
+        }
+        if is_first_group {
+            record.log_founded();
+        } else {
+            let group = &record.name;
+            tracing::info!(group, revision = first, "the replica founds a group from {source}");
+        }
+        self.start_member(Entrance::Found(record)).await
+    }
+
+    /// Reserves the replicas of `round`, and returns their answers after that. Returns `None` if
+    /// another attempt or replica interferes.
+    async fn reserve(&mut self, round: &Round) -> Option<Round> {
+        let own = self.presence();
+        let mut reserved = VecMap::new();
+        let mut requests = Vec::new();
+        for (process, answer) in &round.answers {
+            let old = answer.located.callee.incarnation;
+            let new = if bug(Bug::FoundsWithoutReservation) { old } else { random_incarnation() };
+            reserved.insert(*process, new);
+            let request = Locate { caller: own.clone(), reserve: Some((old, new)) };
+            requests.push((answer.address.clone(), request));
+        }
+        let is_reserved = |round: &Round| {
+            let incarnations = round.nodes().map(|node| (node.process, node.incarnation));
+            round.gaps.is_empty() && round.has_no_group() && incarnations.eq(reserved.clone())
+        };
+        let round = Round::new(&own.name, self.locator.ask(requests, &mut |_| false).await, None);
+        point(Point::FoundingReserved);
+        if !is_reserved(&round) {
+            return None;
+        }
+        if bug(Bug::FoundsWithoutRecheck) {
+            return Some(round);
+        }
+        // The first list may be seconds old, and lack replicas that have founded a group since.
+        Some(self.search().boxed().await).filter(is_reserved)
+    }
+
+    /// Founds a group with the reserved replicas of `round`.
+    async fn found_first(&mut self, round: &Round) -> Result<()> {
+        point(Point::FoundingChecked);
+        // Only this replica has the restored state, so the others join and get a snapshot.
+        let count = if self.restored.is_some() { 1 } else { self.roster.options.voters as usize };
+        let founders: Vec<_> =
+            round.founders(self.roster.process, count).into_iter().map(founder).collect();
+        let revision = self.restored.unwrap_or_default().first_revision(round.clock());
+        let group = GroupOrigin { id: random_u128(), revision };
+        if !self.roster.commit_to(group, founders[0].incarnation) {
+            return Ok(());
+        }
+        self.found(group, FirstState::of_folder(self.restored.is_some()), Some(founders))
+            .boxed()
+            .await
+    }
+
+    /// Founds the successor of `old` alone, with this replica's copy of the data if it has one.
+    /// The other replicas recognize the successor by its id, and join it.
+    async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
+        let is_empty = self.presence().member.is_none_or(|member| member.last_entry.is_none());
+        self.set_route(RelayRoute::None);
+        let state = if is_empty {
+            self.retire(Disposal::Keep).await?;
+            FirstState::Empty
+        } else {
+            FirstState::OwnCopy(self.read_log(LogRead { tail, saved: None }).await?.revision)
+        };
+        let group = GroupOrigin { id: old.successor_id(random_u64()), revision };
+        self.machine.note_refounding(old);
+        self.found(group, state, None).boxed().await?;
+        let event = GroupEvent::Refounded { group: group.id };
+        tracing::warn!(is_empty, "{event}: the latest writes may be missing");
+        Ok(())
+    }
+
+    /// Founds a successor if this replica wins the record. Otherwise it goes on as before.
+    async fn claim(&mut self, claim: Claim) -> Result<()> {
+        let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
+        self.check_room_to_found().await?;
+        let had_others = self.member().is_some_and(|member| !member.other_addresses().is_empty());
+        let has_lost_replica = had_others && claim.reason != ClaimReason::Closed;
+        let outcome = self.win_record(&anchor, claim).await;
+        anchor.prompted.notify_one();
+        if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
+            point(Point::ClaimWritten);
+            self.machine.note_won_claim();
+            self.set_route(RelayRoute::None);
+            self.log.replaced(&record);
+            if has_lost_replica {
+                self.roster.note_lost_replica();
+                tracing::warn!(group = self.roster.name, "{}", Alarm::ReplicaLost);
+            }
+            self.found(new.into(), state, None).boxed().await?;
+            // A search with the silent members would delay the renewals of this process's sessions.
+            self.machine.searched = Some(now());
+            return Ok(());
+        }
+        if self.node.is_none() && self.port.is_none() {
+            self.open_folder().await?;
+        }
+        if let Err(error) = outcome.map_err(|error| anchor.explain(error)) {
+            self.check_start(&error)?;
+            self.log.cannot_found("a group", &error);
+            self.machine.claim_failure = Some(AnchorFailure { error, at: now() });
+        }
+        Ok(())
+    }
+
+    /// Returns the written record, and the data to found from. Returns `None` if another replica
+    /// has written the record first.
+    async fn win_record(
+        &mut self,
+        anchor: &AnchorLink,
+        mut claim: Claim,
+    ) -> Result<Option<(AnchorRecord, FirstState)>, AnchorError> {
+        let own = self.presence();
+        let mut backup = Ok(None);
+        if claim.reason == ClaimReason::NeededVoter {
+            anchor.read_record().await?;
+            if !claim.take_newer_record(&anchor.rules()) {
+                return Ok(None);
+            }
+            self.roster.set_leaderless(true);
+        } else {
+            backup = anchor.read_backup().await;
+        }
+        // The backup may have just shown that the copy is foreign. The next round sets it aside.
+        if CopyPosition::of(&own).is_some() && is_foreign(&own, anchor.is_adopting, &anchor.rules())
+        {
+            return Ok(None);
+        }
+        let mut stopped = None;
+        if let Some(read) = claim.log_read(&own, &backup)? {
+            match self.read_log(read).await {
+                Ok(copy) => stopped = Some(copy),
+                Err(error) => self.log.cannot_found("a group from its own copy", &error),
+            }
+        }
+        let chosen = claim.first_state(&own, stopped.as_ref(), backup, self.restored)?;
+        point(Point::ClaimPrepared);
+        let claimant = Claimant {
+            reason: claim.reason,
+            address: own.address,
+            copy: chosen.copy,
+            restored: chosen.restored,
+            clock: wall_clock(),
+            random: random_u128(),
+        };
+        let swap = anchor.rules().claim(now(), &claim.old, claimant);
+        // A store that refuses writes has also kept the leader from renewing its permit.
+        let is_won =
+            anchor.swap_record(&swap).await.inspect_err(|_| anchor.rules().restart_watch());
+        Ok(is_won?.then_some((swap.record, chosen.state)))
+    }
+}
+
+fn founder(node: &Presence) -> Founder {
+    Founder { address: node.address.clone(), incarnation: node.incarnation }
+}

@@ -1,0 +1,146 @@
+//! The shutdown of a replica: its member stays until the group has removed it. With an anchor, the
+//! last replica closes the record instead:
+//!
+//! ```text
+//! stop the member ─▶ read its log ─▶ write the backup ─▶ set the files aside ─▶ swap the record
+//! ```
+
+use super::{ReplicaDriver, now};
+use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::{AnchorError, CopyPosition};
+use crate::anchor::rules::is_needed;
+use crate::error::{Reason, Result};
+use crate::fault::{Bug, Point, bug, point};
+use crate::member::autopilot::manager::{has_vote, is_last};
+use crate::member::backup::for_anchor::ExcerptOptions;
+use crate::member::backup::in_place::LastExcerpt;
+use crate::member::context::MemberContext;
+use crate::raft::run_blocking;
+use crate::replica::machine::asking::URGENT_ROUNDS;
+use crate::replica::machine::leaving::{self, LeavingMember, LeavingStep};
+use crate::replica::round::Round;
+use futures::{FutureExt, select_biased};
+use tokio::time::{sleep, timeout};
+
+impl ReplicaDriver {
+    /// Waits for up to `leave_within` until the group has removed this replica's member. Fails if
+    /// other members still count on its vote.
+    pub(super) async fn leave(&mut self) -> Result<()> {
+        let Some(member) = self.member() else {
+            let fault = self.shared.disk_fault.borrow().clone();
+            return leaving::without_member(&self.observe(&Round::default()), fault.as_ref());
+        };
+        if bug(Bug::LeavesWithoutRemoval) {
+            return Ok(());
+        }
+        if self.autopilot.is_folder_durable {
+            return Ok(());
+        }
+        self.roster.set_leaving(true);
+        let limit = self.roster.options.leave_within;
+        let node = member.identity.node;
+        tracing::info!(node, ?limit, "the replica hands its data over, and leaves its group");
+        let began = now();
+        if timeout(limit, self.wait_for_removal(&member)).await == Ok(true) || !has_vote(&member) {
+            return Ok(());
+        }
+        self.log.kept_vote(&member, now() - began).map_or(Ok(()), Err)
+    }
+
+    /// Returns `true` when the group no longer needs the member, and `false` if waiting is useless.
+    async fn wait_for_removal(&mut self, member: &MemberContext) -> bool {
+        let heartbeat = self.builder.timing.heartbeat;
+        let anchor = self.roster.anchor.clone();
+        while !member.is_removed(member.identity.node) {
+            if let Some(error) = member.failure() {
+                return error.is_removal();
+            }
+            if bug(Bug::ShutdownGivesUpEarly) && self.presence().leader().is_none() {
+                return true;
+            }
+            let mut leadership = member.leader.changes();
+            let round = select_biased! {
+                round = self.ask().boxed().fuse() => round,
+                _ = leadership.changed().fuse() => continue,
+            };
+            let knows_leader = member.known_leader().is_some();
+            if !knows_leader && !self.autopilot.has_list() {
+                self.roster.set_leaderless(true);
+            }
+            let state = LeavingMember {
+                is_last: is_last(member) && !self.roster.awaits_member(),
+                reaches_store: self.anchor().is_some_and(|link| link.troubles().error().is_none()),
+            };
+            let step = self.consult(&round, |_, seen, rules| leaving::next(seen, rules, state));
+            match (step, &anchor) {
+                (LeavingStep::Stop, _) => return true,
+                (LeavingStep::StopWithVote, _) | (LeavingStep::Close, None) => return false,
+                (LeavingStep::Close, Some(anchor)) => {
+                    let closed = self.close(anchor, member).boxed().await;
+                    self.log.closed(&closed);
+                    return closed.is_ok();
+                }
+                (LeavingStep::AwaitLeader, _) => {
+                    // The leader may have removed this member, closed the record and ended.
+                    if knows_leader && let Some(anchor) = &anchor {
+                        anchor.prompted.notify_one();
+                    }
+                    _ = timeout(heartbeat, leadership.changed()).await;
+                }
+                (LeavingStep::AwaitRemoval, _) => sleep(heartbeat / URGENT_ROUNDS).await,
+            }
+        }
+        true
+    }
+
+    /// Stops `member` for good, and leaves all its data in the anchor. Retries during an outage of
+    /// the store, so the caller has to limit the time.
+    async fn close(&mut self, anchor: &AnchorLink, member: &MemberContext) -> Result<()> {
+        let group = member.origin();
+        let sessions = member.sessions();
+        let bytes_max = anchor.bytes_max;
+        let files = self.files();
+        self.stop_member().await?;
+        let saved = anchor.rules().record().and_then(|record| record.saved_in(group.id));
+        let read = move || {
+            let options = ExcerptOptions { is_session: &sessions, bytes_max, known_digest: None };
+            files.excerpt(saved, &options)
+        };
+        let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;
+        // The voters of rule 6 are those in the log of the stopped member.
+        if !is_needed(member.identity.node, &copy.voters) {
+            return Err(Reason::MembersAreChanging.into());
+        }
+        let position = CopyPosition::new(group, copy.last_entry);
+        let backup = anchor.backup_at(position, data);
+        if !bug(Bug::ClosesWithoutBackup) {
+            while let Err(error) = anchor.store_backup(&backup, true).await {
+                pause_after(anchor, error).await?;
+            }
+        }
+        point(Point::ClosingStored);
+        // The record stays open, so that a successor waits until those sessions have ended.
+        if !has_sessions {
+            return Ok(());
+        }
+        let files = self.files();
+        run_blocking(move || files.set_aside()).await??;
+        point(Point::ClosingRetired);
+        loop {
+            match anchor.try_closing(position).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => sleep(anchor.short_pause()).await,
+                Err(error) => pause_after(anchor, error).await?,
+            }
+        }
+    }
+}
+
+/// Fails unless the store may work again by itself.
+async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
+    let AnchorError::Away(_) = error else {
+        return Err(Reason::BadOption { detail: anchor.explain(error).to_string() }.into());
+    };
+    sleep(anchor.short_pause()).await;
+    Ok(())
+}

@@ -1,0 +1,244 @@
+//! Starts and stops the replica's member, and takes its files out of the folder.
+
+use super::ReplicaDriver;
+use crate::client::relay::RelayRoute;
+use crate::error::{Error, Fault, Reason, Result};
+use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
+use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder, map_size};
+use crate::raft::folders::MemberFolders;
+use crate::raft::folders::retire::{self, Disposal};
+use crate::raft::identity::wall_clock;
+use crate::raft::run_blocking;
+use crate::replica::locate_port::LocatePort;
+use crate::replica::machine::folder::RETIRED_MAX;
+use crate::replica::machine::founding::LogRead;
+use crate::replica::machine::steps::Departure;
+use crate::types::GroupEvent;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The time limit for joining, in heartbeats. A later round tries again.
+pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
+
+impl ReplicaDriver {
+    /// Opens the folder, with the note that an earlier process has left there.
+    pub(super) async fn open_at_start(&mut self) -> Result<()> {
+        let note = if self.anchor().is_some() { self.note.read().await? } else { None };
+        if let Some(note) = &note {
+            self.roster.note_crash(note.incarnation, note.sessions.clone());
+        }
+        self.open_folder().await?;
+        self.note.resume(note, self.member().map(|member| member.identity.incarnation));
+        Ok(())
+    }
+
+    /// Starts the member that the folder holds, if there is one.
+    pub(super) async fn open_folder(&mut self) -> Result<()> {
+        let lock = lock_folder(&self.builder.folder).await?;
+        let ReplicaFiles { data, log_dir, map_bytes } = self.files();
+        let clock = self.autopilot.has_list().then(wall_clock);
+        let is_empty = run_blocking(move || {
+            retire::complete(&data, log_dir.as_deref())?;
+            drop(lock);
+            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
+            in_place::clear_up(&data, map_bytes, clock)?;
+            Ok::<_, Error>(retire::is_empty(&data)?)
+        });
+        if is_empty.await?? {
+            return self.open_port().await;
+        }
+        let lookup = self.autopilot.look_up(self.builder.listen_address()).await;
+        self.machine.listed = Vec::from_iter(lookup.addresses);
+        self.start_member(Entrance::Resume).await
+    }
+
+    pub(super) fn files(&self) -> ReplicaFiles {
+        ReplicaFiles {
+            data: self.builder.folder.clone(),
+            log_dir: self.builder.log_dir.clone(),
+            map_bytes: map_size::to_reserve(self.builder.map_bytes),
+        }
+    }
+
+    /// If `entrance` is `Resume` and the folder holds no member, opens only the port.
+    pub(super) async fn start_member(&mut self, entrance: Entrance) -> Result<()> {
+        self.stop_member().await?;
+        let mut builder = self.builder.clone();
+        if matches!(entrance, Entrance::Join(_)) {
+            builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
+        }
+        let seeds = self.machine.listed.clone();
+        let start = ReplicaStart { roster: Arc::clone(&self.roster), seeds, entrance };
+        let opened = builder.open(Start::Replica(start)).await?;
+        self.restored = None;
+        let node = match opened {
+            Opened::Member(node) => node,
+            Opened::Vacant(restored) => {
+                if restored.is_some() {
+                    let files = self.files();
+                    self.restored = Some(run_blocking(move || files.restored_revisions()).await??);
+                }
+                return self.open_port().await;
+            }
+        };
+        let mut events = node.events();
+        let shared = Arc::clone(&self.shared);
+        self.forwarding.spawn(async move {
+            while let Some(event) = events.recv().await {
+                // The replica outlasts the removal of its member, and reports its own failure.
+                if !matches!(event, GroupEvent::Failed { .. }) {
+                    shared.events.push(event);
+                }
+            }
+        });
+        let entered = self.set_group(Some(node.shared().origin()));
+        self.set_node(Some(node));
+        self.machine.note_new_member();
+        self.roster.set_leaderless(false);
+        entered
+    }
+
+    /// Shows the application its new member, or that it has none. Returns the earlier one.
+    fn set_node(&mut self, node: Option<Node>) -> Option<Node> {
+        let member = node.as_ref().map(Node::shared);
+        self.shared.authenticator.send_replace(node.as_ref().map(Node::authenticator));
+        self.shared.member.send_replace(member.cloned());
+        self.clients.metric_store().include(member.and_then(|member| member.state.meters.store()));
+        std::mem::replace(&mut self.node, node)
+    }
+
+    /// Stops the member, or closes the port of a replica that has none.
+    pub(super) async fn stop_member(&mut self) -> Result<()> {
+        let Some(node) = self.detach_member().await else { return Ok(()) };
+        let closed = node.shutdown().await.map_err(|error| match error.reason() {
+            Reason::AssertionFailed { .. } => {
+                Fault::disk("the member cannot close its files", error).into()
+            }
+            _ => error,
+        });
+        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
+        self.forget_member();
+        closed
+    }
+
+    /// Closes the port, or returns the member after the replica has stopped using it.
+    pub(super) async fn detach_member(&mut self) -> Option<Node> {
+        if let Some(port) = self.port.take() {
+            port.close().await;
+        }
+        let member = self.member()?;
+        if self.shared.is_served_by_member() {
+            self.set_route(RelayRoute::None);
+        }
+        let node = self.set_node(None);
+        // The group has usually removed the member, so its waiting requests could not succeed.
+        member.end_waits();
+        node
+    }
+
+    pub(super) fn forget_member(&mut self) {
+        for alarm in self.shared.events.alarms() {
+            self.shared.events.push(GroupEvent::AlarmCleared { alarm });
+        }
+        self.roster.forget_reports();
+        self.roster.set_leaving(false);
+    }
+
+    /// Stops the member, if there is one, and empties the folder.
+    pub(super) async fn retire(&mut self, disposal: Disposal) -> Result<()> {
+        let is_restored = self.restored.take().is_some();
+        let has_data = self.node.is_some() || is_restored;
+        self.stop_member().await?;
+        let ReplicaFiles { data, log_dir, .. } = self.files();
+        let lock = lock_folder(&data).await?;
+        let kept = run_blocking(move || {
+            let _lock = lock;
+            if has_data {
+                return retire::retire(&data, log_dir.as_deref(), disposal);
+            }
+            // Another replica may have taken the log folder since this one started.
+            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
+            retire::retire(&data, log_dir.as_deref(), Disposal::Delete)
+        });
+        match kept.await?? {
+            Some(kept) if disposal == Disposal::KeepForeign => self.log.foreign(&kept, is_restored),
+            Some(kept) => self.note_retired(Some(kept)).await,
+            None => {}
+        }
+        if has_data {
+            self.roster.renew_incarnation();
+        }
+        Ok(())
+    }
+
+    /// Opens the port as a replica that is not a member.
+    pub(super) async fn open_port(&mut self) -> Result<()> {
+        // A failed start ends its runtime, and so closes its port. A simulation has no such runtime.
+        if crate::world::is_simulated() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        self.roster.own().restored = self.restored.map_or(0, |restored| restored.fallback);
+        self.port = Some(LocatePort::open(&self.builder, &self.roster).await?);
+        Ok(())
+    }
+
+    /// Gives up the member and its files. The replica goes on with an empty folder.
+    pub(super) async fn leave_group(&mut self, why: Departure) -> Result<()> {
+        match why {
+            Departure::Removed => self.roster.note_removal(),
+            Departure::Unfounded => {
+                let member = self.member();
+                self.stop_member().await?;
+                if member.is_some_and(|member| !member.presence().is_blank()) {
+                    // An entry has arrived in the last moment, so the group works.
+                    return self.start_member(Entrance::Resume).await;
+                }
+                self.roster.renew_incarnation();
+            }
+            _ => {}
+        }
+        self.log.departs(&why);
+        let next = why.next_group(self.group());
+        if next != self.group() {
+            self.set_route(RelayRoute::None);
+        }
+        let has_disk = !self.roster.own().has_no_copy;
+        if has_disk {
+            self.retire(why.disposal()).await?;
+        }
+        match &why {
+            Departure::Refounded(new) => {
+                self.shared.events.push(GroupEvent::Refounded { group: new.id });
+            }
+            Departure::Replaced(_, record) => self.log.replaced(record),
+            Departure::Lost(_) => self.roster.set_two_groups(false),
+            _ => {}
+        }
+        self.set_group(next)?;
+        self.roster.prompted.notify_one();
+        if has_disk { self.open_port().await } else { Ok(()) }
+    }
+
+    /// Stops the member, and stages its data for a new group.
+    pub(super) async fn read_log(&mut self, read: LogRead) -> Result<StoppedCopy> {
+        let files = self.files();
+        self.stop_member().await?;
+        run_blocking(move || files.stage_member(read.tail, read.saved)).await?
+    }
+
+    /// Logs the folder in which files are `kept`. With an anchor, deletes old ones instead.
+    pub(super) async fn note_retired(&self, kept: Option<PathBuf>) {
+        if self.anchor().is_none() {
+            return self.log.kept(kept);
+        }
+        let ReplicaFiles { data, log_dir, .. } = self.files();
+        let mut folders = log_dir.into_iter().chain([data]).filter(|folder| folder.exists());
+        let prune =
+            move || folders.try_for_each(|folder| retire::keep_newest(&folder, RETIRED_MAX));
+        if let Ok(Err(fault)) = run_blocking(prune).await {
+            tracing::warn!(error = %Error::from(fault), "retired folders cannot be deleted");
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! When a replica may found a group, and from which data. No other file allows a founding.
+//!
+//! | anchor | the replica founds a group if | see |
+//! |---|---|---|
+//! | none | no listed replica has a group, and this one is the first founder | [`first_group`] |
+//! | none | the first founder has named it | [`as_named`] |
+//! | none | its group has lost the majority, it has the newest log, and an operator or `refound_after` asks | [`successor`] |
+//! | yes | the record is closed, or has had no renewal for a permit | [`claim`] |
+//! | yes | it is one of two voters, and the other one is gone | [`claim`] |
+//!
+//! With an anchor, the founding also needs a successful compare-and-swap of the record. The numbers
+//! of rules are those of [`crate::anchor::rules`].
+//!
+//! Invariants without an anchor
+//! - Without an operator, the replica acts only if all listed replicas answer.
+//! - Without an operator, no new group begins while a session of the old one can still run, as far
+//!   as the replicas know, unless it has every write. It could lack a lock, and grant it again.
+
+use super::folder::is_foreign;
+use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
+use super::phases::{LostGroup, Seeking};
+use super::steps::{Awaiting, Claim, FoundingReason, ReplicaStep};
+use crate::anchor::link::AnchorFailure;
+use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
+use crate::anchor::rules::{
+    AnchorRules, ClaimReason, ClaimSource, ClaimedCopy, choose_source, is_needed, tail,
+};
+use crate::api::founding::{EarlierRevisions, Tail, first_revision};
+use crate::api::locate::{LastEntry, Presence};
+use crate::error::Reason;
+use crate::fault::{Bug, bug};
+use crate::member::backup::for_anchor::verified;
+use crate::member::backup::in_place::StoppedCopy;
+use crate::raft::identity::BootstrapRecord;
+use crate::replica::round::Round;
+use bytes::Bytes;
+
+/// One voter of two replaces its group when it has lacked a leader for this many heartbeats.
+const ALONE_HEARTBEATS: u32 = 5;
+
+/// The known bugs that the comparison of a copy with the record would hide from the simulation.
+const HIDDEN_BY_COMPARISON: [Bug; 5] = [
+    Bug::RevertedFolderCounts,
+    Bug::AnyVoterClaims,
+    Bug::VoterClaimsOtherGroup,
+    Bug::ClaimsWithOlderCopy,
+    Bug::JointStepIsSkipped,
+];
+
+/// The first founder founds a group when the same replicas have answered for 25 heartbeats: all
+/// that are listed, at least `expect`, and none with a group.
+pub(super) fn first_group(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep> {
+    let round = seen.round;
+    if seeking.foreign_since.is_some_and(|since| seen.now - since >= seen.settled()) {
+        let detail = format!("{}: correct the name of the peers, or group_name", round.gaps[0]);
+        return Some(ReplicaStep::Fail(Reason::FoundersDiffer { detail }.into()));
+    }
+    if !seeking.answers.are_settled(seen) || !round.has_no_group() {
+        return await_survivors(seeking, seen);
+    }
+    if let Err(error) = round.check_options(&seen.options) {
+        return Some(ReplicaStep::Fail(error));
+    }
+    let founds = seen.are_enough_listed() && round.first_founder() == Some(seen.own.process);
+    founds.then_some(ReplicaStep::Found(FoundingReason::NoGroup))
+}
+
+/// Keeps the start from timing out while the replicas of a lost group wait for its sessions.
+/// Each slow restart of this process would begin that wait anew.
+fn await_survivors(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep> {
+    let round = seen.round;
+    let since = seeking.answers.since()?;
+    let group = round.nodes().find_map(|node| node.group)?;
+    let copies = round.lost_majority(group)?;
+    let needs_operator = copies > 0 && !round.refounds_by_itself();
+    let is_waiting = seen.now - since < round.session_wait(group, copies);
+    (seen.are_enough_listed() && is_waiting && !needs_operator)
+        .then_some(ReplicaStep::RenewPatience)
+}
+
+/// A replica without a group takes part in a founding whose record names its present incarnation.
+pub(super) fn as_named(seen: &Observed<'_>) -> Option<FoundingReason> {
+    if seen.own.group.is_some() || seen.has_no_copy() {
+        return None;
+    }
+    let answers = seen.round.answers.values();
+    let encoded = answers.filter_map(|answer| answer.located.founding.as_deref());
+    let mut records = encoded.filter_map(BootstrapRecord::decode);
+    let record = records.find(|record| record.id_by_incarnation(seen.own.incarnation).is_some())?;
+    Some(FoundingReason::Named(record))
+}
+
+/// What a replica without an anchor knows about a group that has lost its majority.
+pub(super) struct MajorityLoss {
+    /// The answers, with this replica's own state.
+    pub(super) known: Round,
+    /// How many members still have a log.
+    pub(super) copies: u32,
+    pub(super) is_survivor: bool,
+}
+
+/// The step towards a successor of a lost group, if one is due.
+pub(super) fn successor(
+    lost: &LostGroup,
+    seen: &Observed<'_>,
+    loss: &MajorityLoss,
+) -> Option<ReplicaStep> {
+    let MajorityLoss { ref known, copies, is_survivor } = *loss;
+    let group = lost.group;
+    let has_every_write = known.has_every_write(group);
+    let is_requested = copies > 0 && known.is_told_to_refound(group);
+    if !is_requested {
+        if !lost.is_list_settled(seen) || !known.is_due_for_refounding() {
+            return None;
+        }
+        let left = lost.sessions_left(seen.now, known, copies);
+        if !left.is_zero() && !has_every_write {
+            return Some(ReplicaStep::Wait(Awaiting::Sessions { left, copies }));
+        }
+    }
+    let first_revision = successors_revision(lost, seen, loss).ok()?;
+    let tail = Tail::of_log(has_every_write);
+    is_survivor.then_some(ReplicaStep::Found(FoundingReason::Survivor {
+        group,
+        first_revision,
+        tail,
+    }))
+}
+
+/// The first revision of a successor, or why none can be founded and what an operator can do.
+pub(super) fn successors_revision(
+    lost: &LostGroup,
+    seen: &Observed<'_>,
+    loss: &MajorityLoss,
+) -> Result<u64, String> {
+    let list = &seen.list_name;
+    if let Some((_, leader)) = seen.round.nodes().find_map(Presence::leader) {
+        return Err(format!(
+            "another group of this name has a leader at {leader}. This replica joins that group \
+             when {list} lists this replica, and only replicas that answer. To go on with this \
+             replica's data instead, first stop the replicas of that group"
+        ));
+    }
+    let last = seen.revision.max(lost.group.revision);
+    let first = first_revision(last, loss.known.clock()).map_err(|error| error.to_string())?;
+    if loss.is_survivor && seen.own.address.is_empty() {
+        return Err(format!("this replica lacks its address: list it in {list}, or set advertise"));
+    }
+    Ok(first)
+}
+
+/// Whether replicas without the anchor may be serving, which they do without a permit.
+fn may_serve_without_permit(seen: &Observed<'_>) -> bool {
+    let round = seen.round;
+    let is_list_whole = round.complete(seen.own.process).is_some() && seen.are_enough_listed();
+    let has_unanchored = round.nodes().any(|node| node.member.is_some() && node.anchor().is_none());
+    has_unanchored || (seen.has_list && !is_list_whole)
+}
+
+/// Makes the wait of rule 4 longer if the round shows a reason for that.
+pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
+    let Some(record) = rules.record() else { return };
+    let leads = seen.own.leads() && is_named(record, seen.own.group);
+    let usable = CopyPosition::of(&seen.own).max(record.saved);
+    let is_newer = |node: &Presence| {
+        CopyPosition::of(node) > usable && !is_foreign(node, seen.has_list, rules)
+    };
+    // If a leader keeps its permit while this record expires, its group uses another store.
+    if seen.round.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
+        rules.note_newer_copy(seen.now);
+    }
+    if may_serve_without_permit(seen) || (leads && rules.missing_data.is_none()) {
+        rules.restart_watch();
+    }
+}
+
+/// The claim that the replica may make now. `failure` is that of its latest claim.
+pub(super) fn claim(
+    seen: &Observed<'_>,
+    rules: &AnchorRules,
+    failure: Option<&AnchorFailure>,
+) -> Option<Claim> {
+    let old = rules.current()?;
+    if seen.own.address.is_empty() || seen.is_stopping {
+        return None;
+    }
+    if failure.is_some_and(|failure| seen.now - failure.at < rules.period()) {
+        return None;
+    }
+    let has_expired = rules.wait_left(seen.now)?.is_zero();
+    // If the member's files cannot be read, only rule 4 can use the backup instead.
+    let needs_backup = failure.is_some() && has_expired;
+    let reason = if old.record.phase == RecordPhase::Closed {
+        ClaimReason::Closed
+    } else if is_only_voter_left(seen, &old.record) && !needs_backup {
+        ClaimReason::NeededVoter
+    } else if has_expired {
+        ClaimReason::Expired
+    } else {
+        return None;
+    };
+    if reason != ClaimReason::NeededVoter && may_serve_without_permit(seen) {
+        return None;
+    }
+    Some(Claim { reason, old: old.clone() })
+}
+
+/// Rule 5. The other voter has to miss a round, after a time without a leader or a time of silence.
+/// That takes 1.6 s by default, so a session of 5 s has at least 3 s left.
+fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
+    let lacks_leader =
+        seen.own.leader().is_none() && seen.leaderless_for() >= seen.heartbeats(ALONE_HEARTBEATS);
+    let was_silent =
+        seen.silent_for >= seen.heartbeats(SILENT_HEARTBEATS) + (seen.now - seen.asked);
+    let is_alone = (lacks_leader || was_silent) && seen.lacks_other_voter();
+    if bug(Bug::VoterClaimsOtherGroup) {
+        return is_alone;
+    }
+    is_alone && is_named(record, seen.own.group)
+}
+
+/// The data of a new group. The numbers are the revisions of the copies.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum FirstState {
+    Empty,
+    /// The data of the replica's stopped member.
+    OwnCopy(u64),
+    AnchorBackup(u64, Bytes),
+    /// An operator has restored a backup into the folder.
+    Restored,
+}
+
+impl FirstState {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Empty => "no data",
+            Self::OwnCopy(_) => "its own copy",
+            Self::AnchorBackup(..) => "the anchor's backup",
+            Self::Restored => "the restored folder",
+        }
+    }
+
+    /// The state of a group that has no predecessor's data.
+    pub(crate) fn of_folder(is_restored: bool) -> Self {
+        if is_restored { Self::Restored } else { Self::Empty }
+    }
+}
+
+/// How the driver has to read the log of the stopped member.
+#[derive(Debug)]
+pub(crate) struct LogRead {
+    pub(crate) tail: Tail,
+    /// An entry that the log must have.
+    pub(crate) saved: Option<LastEntry>,
+}
+
+/// The anchor's backup, as read after the record.
+type BackupRead = Result<Option<AnchorBackup>, AnchorError>;
+
+/// The choice of a claimant's data. The driver calls these functions in their order.
+impl Claim {
+    /// Under rule 5, the other voter may have renewed the record just before its end. Takes the
+    /// record that was read again. Returns `false` if that has ended the claim.
+    pub(crate) fn take_newer_record(&mut self, rules: &AnchorRules) -> bool {
+        let Some(new) = rules.current() else { return false };
+        let group = std::mem::replace(&mut self.old, new.clone()).record.group;
+        new.record.group == group && new.record.phase != RecordPhase::Closed
+    }
+
+    /// Returns `None` if the running member's copy is of no use, so that it need not stop yet.
+    pub(crate) fn log_read(
+        &self,
+        own: &Presence,
+        backup: &BackupRead,
+    ) -> Result<Option<LogRead>, AnchorError> {
+        let source = self.source(CopyPosition::of(own), backup)?;
+        let (ClaimSource::OwnCopy, Some(group)) = (source, own.group) else { return Ok(None) };
+        let saved = self.compared_record().and_then(|record| record.saved_in(group.id));
+        Ok(Some(LogRead { tail: tail(self.reason, self.old.record.saved, group.id), saved }))
+    }
+
+    /// The data to found from. `stopped` is what the log has shown, and `restored` is set if the
+    /// folder has a restored backup. That counts only if the anchor has no data.
+    pub(crate) fn first_state(
+        &self,
+        own: &Presence,
+        stopped: Option<&StoppedCopy>,
+        backup: BackupRead,
+        restored: Option<EarlierRevisions>,
+    ) -> Result<ChosenData, AnchorError> {
+        let has_every_write = |copy: &StoppedCopy| {
+            let is_current = self.compared_record().is_none_or(|old| copy.revision >= old.revision);
+            is_current && own.member_id().is_some_and(|id| is_needed(id, &copy.voters))
+        };
+        if self.reason == ClaimReason::NeededVoter && !stopped.is_some_and(has_every_write) {
+            let text =
+                "the replica's copy is unreadable, or may lack writes: it waits for a permit";
+            return Err(AnchorError::Away(text.to_owned()));
+        }
+        let own_copy = own.group.zip(stopped);
+        let position = own_copy.map(|(group, copy)| CopyPosition::new(group, copy.last_entry));
+        let (group, revision, state) = match (self.source(position, &backup)?, own_copy, backup) {
+            (ClaimSource::OwnCopy, Some((group, copy)), _) => {
+                (group.into(), copy.revision, FirstState::OwnCopy(copy.revision))
+            }
+            (ClaimSource::Backup, _, Ok(Some(backup))) => {
+                let revision = verified(&backup.data)?.revision.get();
+                (backup.position.group, revision, FirstState::AnchorBackup(revision, backup.data))
+            }
+            _ => {
+                let state = FirstState::of_folder(restored.is_some());
+                return Ok(ChosenData { state, copy: None, restored });
+            }
+        };
+        Ok(ChosenData { state, copy: Some(ClaimedCopy { group, revision }), restored: None })
+    }
+
+    fn source(
+        &self,
+        own: Option<CopyPosition>,
+        backup: &BackupRead,
+    ) -> Result<ClaimSource, AnchorError> {
+        if self.reason == ClaimReason::NeededVoter {
+            return Ok(ClaimSource::OwnCopy);
+        }
+        let position = backup.clone().map(|found| found.map(|backup| backup.position));
+        choose_source(&self.old.record, own, position)
+    }
+
+    /// The folder may have been put back to an older state, so its log is compared with the record.
+    fn compared_record(&self) -> Option<&AnchorRecord> {
+        if HIDDEN_BY_COMPARISON.into_iter().any(bug) {
+            return None;
+        }
+        Some(&self.old.record)
+    }
+}
+
+/// The data with which a successor begins, and the revisions that it has to exceed.
+#[derive(Debug)]
+pub(crate) struct ChosenData {
+    pub(crate) state: FirstState,
+    pub(crate) copy: Option<ClaimedCopy>,
+    pub(crate) restored: Option<EarlierRevisions>,
+}

@@ -1,0 +1,215 @@
+//! When a replica is ready: when a rolling update may go on, and when its start may return.
+//!
+//! ```text
+//! Holds ── no group seems to work ──▶ Released
+//!   │   ◀── a group works ─────────     │
+//!   └─────────▶ Joined ◀────────────────┘   for the rest of the process
+//! ```
+//!
+//! The readiness probe fails only in [`Holds`]. The start returns when the client has a route: at
+//! [`Joined`], and when the own member [serves without a leader](serves_without_leader).
+//!
+//! | new state | when | see |
+//! |---|---|---|
+//! | `Joined` | remote members have served a linearizable read, after `Following::Connect` | |
+//! | `Joined` | the own member has caught up with its leader | [`may_use_member`], [`of_member`] |
+//! | `Released` | the record has missed a renewal, no leader answers, and the backup is complete | [`by_record`] |
+//! | `Released` | the store cannot be read, and the member has used it before | [`by_record`] |
+//! | `Holds` | a group renews the record | [`by_record`] |
+//! | `Released` | with a list: for 25 heartbeats, no other address has had a member | [`PortChecks`] |
+//! | `Holds` | with a list: for 25 heartbeats, a group has had a leader | [`PortChecks`] |
+//!
+//! Invariant: no rule for founding tells `Released` from `Holds`. A firewall can make the port of a
+//! running member refuse connections.
+
+use super::folder::has_foreign_folder;
+use super::observed::RolloutState::{Holds, Joined, Released};
+use super::observed::{Observed, ServedBy};
+use super::phases::{Unserved, note_condition, take_turn};
+use super::steps::{Conclusion, ReplicaStep};
+use crate::anchor::objects::{CopyPosition, RecordPhase};
+use crate::anchor::rules::{AnchorRules, CopyOrigin};
+use crate::api::locate::Presence;
+use crate::types::Problem;
+use crate::vec_map::VecMap;
+use crate::wire::PortState;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For how long after its last refusal a silent address counts as deleted: twice as long as
+/// Kubernetes caches DNS.
+const DELETED_FOR: Duration = Duration::from_secs(60);
+
+/// Whether the application may read from the member of a replica with an anchor. It would otherwise
+/// open its configurations from a foreign or outdated folder. In an outage, no check is possible.
+pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
+    let cannot_check = seen.record_error.is_some() || seen.round.unanchored_leader().is_some();
+    if seen.own.member.is_none() || seen.has_joined() || cannot_check {
+        return true;
+    }
+    let (Some(record), Some(group)) = (rules.record(), seen.own.group) else { return false };
+    if record.phase == RecordPhase::Blank {
+        let counts = rules.origin(group.into(), seen.has_list) == CopyOrigin::Counts;
+        return counts && !has_foreign_folder(seen, rules);
+    }
+    let has_saved_writes = match seen.own.leader() {
+        // A leader compares its log with the record before it takes a permit.
+        Some(_) => !rules.permit_left(seen.now, group.id).is_zero(),
+        None => CopyPosition::of(&seen.own) >= record.saved,
+    };
+    record.names(group.id) && has_saved_writes
+}
+
+/// After 25 heartbeats without a leader the application gets its member: for its health, above all.
+pub(super) fn serves_without_leader(seen: &Observed<'_>) -> bool {
+    let is_useful = match seen.own.anchor() {
+        Some(_) => seen.served_by.is_none(),
+        None => seen.served_by != Some(ServedBy::RemoteMembers) && !seen.own.is_blank(),
+    };
+    is_useful && seen.leaderless_for() >= seen.settled()
+}
+
+/// The answer to [`ReplicaStep::ServeIfCaughtUp`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberReadiness {
+    Unusable,
+    /// The member serves, but the rollout waits: the address of the store may be wrong.
+    LacksStore,
+    Ready,
+}
+
+/// How far a member is whose health has these `problems`.
+pub(crate) fn of_member(
+    seen: &Observed<'_>,
+    rules: Option<&AnchorRules>,
+    problems: &[Problem],
+) -> MemberReadiness {
+    // A member without a permit still serves serializable reads, as of a configuration.
+    let is_harmless = |problem: &Problem| matches!(problem, Problem::NoPermit | Problem::CutOff);
+    if seen.state.leaving_since.is_some() || !problems.iter().all(is_harmless) {
+        MemberReadiness::Unusable
+    } else if rules.is_some_and(|rules| rules.record().is_none()) && !seen.knows_store {
+        MemberReadiness::LacksStore
+    } else {
+        MemberReadiness::Ready
+    }
+}
+
+/// The rule for a replica that has an anchor, no list, and no serving group.
+pub(super) fn by_record(
+    unserved: &mut Unserved,
+    seen: &Observed<'_>,
+    rules: &AnchorRules,
+) -> Option<ReplicaStep> {
+    let holds = seen.rollout == Holds;
+    if rules.current().is_none() {
+        let has_only_copy = rules.record().is_none() && seen.served_by.is_some();
+        let releases = holds && seen.knows_store && has_only_copy;
+        return releases.then_some(ReplicaStep::SetRollout(Released));
+    }
+    if unserved.is_abandoned {
+        // If the backup lacks saved writes, the rollout could delete the last folder that has them.
+        let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
+        return is_due.then_some(ReplicaStep::ReleaseIfSaved);
+    }
+    (unserved.is_renewed && seen.rollout == Released).then_some(ReplicaStep::SetRollout(Holds))
+}
+
+/// The rule for a replica with a list. An address that refuses connections has no member.
+///
+/// A silent address changes nothing. It may have a working group, so it cannot release the rollout.
+/// It may also be the cached address of the pod that the rollout has just ended, so it must not
+/// make a ready process unready.
+///
+/// For a while a DNS cache lacks each new replica, and still has that *deleted* address. Each step
+/// of the rollout would wait for the cache. So a new replica also relies on an earlier one, which
+/// has seen the deleted address refuse connections.
+#[derive(Debug, Default)]
+pub(crate) struct PortChecks {
+    /// When each address has last refused a connection, while the rollout is released.
+    refused: VecMap<String, Instant>,
+    /// Since when each round has spoken against the present state.
+    contradicted_since: Option<Instant>,
+    /// The most replicas that have answered in one round.
+    replicas_max: usize,
+}
+
+impl PortChecks {
+    /// Whether the driver has to connect to the addresses that have not answered: the lookup has
+    /// succeeded, and no answer shows a member or a foreign node that this replica has to wait for.
+    pub(crate) fn are_needed(seen: &Observed<'_>) -> bool {
+        let round = seen.round;
+        // A member that has restarted belongs to its group already, also without a majority.
+        let has_lost_majority = seen.own.member.is_some() && seen.state.lost_majority.is_some();
+        let is_awaited = |node: &Presence| {
+            node.member.is_some() && !(has_lost_majority && node.group == seen.own.group)
+        };
+        let are_gaps_silent = round.gaps.len() == round.unanswered.len();
+        !seen.has_joined() && are_gaps_silent && !round.nodes().any(is_awaited)
+    }
+
+    /// The steps after a round. `ports` has the result of each connection, if they were needed.
+    pub(crate) fn next(
+        &mut self,
+        seen: &Observed<'_>,
+        ports: Option<&VecMap<String, PortState>>,
+    ) -> Vec<ReplicaStep> {
+        let round = seen.round;
+        let is_released = seen.rollout == Released;
+        self.refused.retain(|_, at| is_released && seen.now - *at < DELETED_FOR);
+        let deleted = ports.map(|ports| self.note_ports(seen.now, ports));
+        // A port that accepts connections may have a member with other certificates.
+        let explains = |deleted: &Vec<String>| {
+            let is_empty = |(address, state): (&String, &PortState)| match state {
+                PortState::Refuses => true,
+                PortState::Silent => deleted.contains(address),
+                PortState::Accepts => false,
+            };
+            ports.is_some_and(|ports| ports.iter().all(is_empty))
+        };
+        // A list that lacks this replica, or is too short for a founding, may lack members too.
+        let is_list_whole = round.answers.contains_key(&seen.own.process)
+            && round.answers.len() + round.unanswered.len() >= seen.options.expect as usize;
+        let proof = deleted.filter(|deleted| is_list_whole && explains(deleted));
+        let mut reported = round.reports().filter_map(|report| report.details.deleted.as_ref());
+        let shown = if round.nodes().any(|node| node.leader().is_some()) {
+            Holds
+        } else if proof.is_some() || reported.any(explains) {
+            Released
+        } else {
+            seen.rollout
+        };
+        let shared_proof = if is_released { proof } else { None };
+        let mut steps = vec![ReplicaStep::Report(Conclusion::Deleted(shared_proof))];
+        if seen.rollout == Joined {
+            return steps;
+        }
+        // The group can be founded only after the last step of a rollout. The first replicas of a
+        // large service must not give up before that.
+        if is_released && round.answers.len() > self.replicas_max {
+            steps.push(ReplicaStep::RenewPatience);
+        }
+        self.replicas_max = self.replicas_max.max(round.answers.len());
+        note_condition(&mut self.contradicted_since, shown != seen.rollout, seen.now);
+        if self.contradicted_since.take_if(|since| seen.now - *since >= seen.settled()).is_some() {
+            steps.push(ReplicaStep::SetRollout(shown));
+            if shown == Released && !round.unanswered.is_empty() {
+                steps.push(ReplicaStep::Report(Conclusion::PortsRefuse));
+            }
+        }
+        steps
+    }
+
+    /// Returns the addresses that have refused connections earlier, and not now.
+    fn note_ports(&mut self, now: Instant, ports: &VecMap<String, PortState>) -> Vec<String> {
+        for (address, state) in ports.iter() {
+            match state {
+                PortState::Refuses => _ = self.refused.insert(address.clone(), now),
+                PortState::Accepts => _ = self.refused.remove(address),
+                PortState::Silent => {}
+            }
+        }
+        let earlier = self.refused.iter().filter(|(_, at)| **at < now);
+        earlier.map(|(address, _)| address.clone()).collect()
+    }
+}

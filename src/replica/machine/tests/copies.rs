@@ -1,0 +1,83 @@
+//! Which data a claimant founds from, and what happens to the files after a fault of the disk.
+
+use super::rig::{ENTRY, GROUP, OTHER, SECOND, Transcript, client, member, record};
+use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::rules::ClaimReason;
+use crate::api::founding::EarlierRevisions;
+use crate::api::locate::LastEntry;
+use crate::error::{Error, Reason};
+use crate::member::backup::in_place::StoppedCopy;
+use crate::raft::folders::retire::Disposal;
+use crate::replica::machine::founding::FirstState;
+use crate::replica::machine::observed::ServedBy;
+use crate::replica::machine::steps::Claim;
+use crate::replica::round::Round;
+
+fn claim(reason: ClaimReason, record: AnchorRecord) -> Claim {
+    let mut replica = Transcript::anchored(member(1), record.clone());
+    let now = replica.observe(&Round::default()).now;
+    replica.rules().note_record(now, record, Some("v".into()));
+    Claim { reason, old: replica.rules().current().unwrap().clone() }
+}
+
+fn backup_at(index: u64) -> Result<Option<AnchorBackup>, AnchorError> {
+    let position = CopyPosition::new(GROUP, LastEntry { index, ..ENTRY });
+    Ok(Some(AnchorBackup { name: String::new(), position, data: Default::default() }))
+}
+
+#[test]
+fn a_claimant_stops_its_member_only_for_a_copy_that_is_newer_than_the_backup() {
+    let claim = claim(ClaimReason::Expired, record(1));
+    let own = |index| Transcript::of(member(1).at_index(index)).observe(&Round::default()).own;
+    assert!(claim.log_read(&own(10), &backup_at(10)).unwrap().is_none());
+    assert_eq!(claim.log_read(&own(11), &backup_at(10)).unwrap().unwrap().saved, Some(ENTRY));
+    let refusal = claim.log_read(&own(9), &Ok(None)).unwrap_err();
+    assert!(refusal.to_string().contains("lacks saved writes"), "{refusal}");
+}
+
+#[test]
+fn one_voter_of_two_founds_only_from_a_log_that_has_every_write() {
+    let claim = claim(ClaimReason::NeededVoter, AnchorRecord { revision: 500, ..record(1) });
+    let own = Transcript::of(member(1)).observe(&Round::default()).own;
+    let state = |revision, voters| {
+        let stopped = StoppedCopy { revision, last_entry: ENTRY, voters: vec![voters] };
+        claim.first_state(&own, Some(&stopped), Ok(None), None).ok().map(|chosen| chosen.state)
+    };
+    assert_eq!(state(500, vec![1, 2]), Some(FirstState::OwnCopy(500)));
+    assert_eq!(state(499, vec![1, 2]), None);
+    assert_eq!(state(500, vec![1, 2, 3]), None);
+}
+
+#[test]
+fn a_restored_folder_counts_only_if_the_anchor_has_no_data() {
+    let claim = claim(ClaimReason::Expired, AnchorRecord::default());
+    let own = Transcript::of(client(1)).observe(&Round::default()).own;
+    let state = |backup, restored| {
+        claim.first_state(&own, None, backup, restored).map(|chosen| chosen.state)
+    };
+    let restored = Some(EarlierRevisions::default());
+    assert_eq!(state(Ok(None), None), Ok(FirstState::Empty));
+    assert_eq!(state(Ok(None), restored), Ok(FirstState::Restored));
+    // The backup is chosen, and then refused because it has no content.
+    assert!(state(backup_at(10), restored).unwrap_err().to_string().contains("cannot restore"));
+}
+
+#[test]
+fn files_are_set_aside_after_a_repeated_fault_only_while_the_group_works_without_them() {
+    let fault = Error::from(Reason::DiskFailed { detail: "a write fails".into() });
+    let no_round = Round::default();
+    let mut replica = Transcript::of(client(1));
+    let mut fail = |served_by, group| {
+        replica.served_by = served_by;
+        let seen = replica.observe(&no_round);
+        replica.machine.disk.note_stop(group);
+        let pause = replica.machine.disk.count_fault(&seen);
+        (pause, replica.machine.disk.note_test(&seen, &fault))
+    };
+    let remote = Some(ServedBy::RemoteMembers);
+    assert_eq!(fail(remote, Some(GROUP)), (SECOND * 2, None));
+    assert_eq!(fail(None, Some(GROUP)), (SECOND * 4, None));
+    assert_eq!(fail(remote, Some(GROUP)), (SECOND * 8, Some(Disposal::Keep)));
+    assert_eq!(fail(None, Some(OTHER)).1, Some(Disposal::Keep));
+    assert_eq!(fail(None, None).1, Some(Disposal::KeepForeign));
+}

@@ -1,0 +1,235 @@
+//! The task that reads the anchor's record. While the replica's member leads, the task also renews
+//! the permit (rule 2 of [`crate::anchor::rules`]), and runs the [saver](super::saver).
+
+use super::saver::save_while_leading;
+use crate::anchor::link::{AnchorFailure, AnchorLink};
+use crate::anchor::objects::{AnchorError, AnchorRecord};
+use crate::anchor::rules::MissingData;
+use crate::fault::{Bug, Point, bug, point};
+use crate::logging::LoggedCondition;
+use crate::member::context::MemberContext;
+use crate::member::roster::Roster;
+use crate::raft::identity::random_u64;
+use futures::future::{BoxFuture, OptionFuture};
+use futures::{FutureExt, select_biased};
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The most bytes of addresses in the record, which keeps the record below 2 KiB.
+const ADDRESS_BYTES_MAX: usize = 1000;
+
+struct RecordTask<'a> {
+    anchor: &'a AnchorLink,
+    roster: &'a Roster,
+    failing: LoggedCondition,
+}
+
+/// A running read of the record. It goes on when the replica's member changes. Dropping it would
+/// close the connection, and connecting to a slow store again can take longer than a permit.
+struct RecordRead<'a> {
+    call: BoxFuture<'a, Result<(), AnchorError>>,
+    began: Instant,
+    /// The nonce that the replica has known before.
+    nonce: Option<u64>,
+}
+
+/// Does nothing if the replica has no anchor.
+pub(super) async fn run(
+    roster: &Roster,
+    mut member: watch::Receiver<Option<Arc<MemberContext>>>,
+) -> Infallible {
+    let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
+    let mut task = RecordTask { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
+    let mut read = None;
+    loop {
+        let current = member.borrow_and_update().clone();
+        anchor.rules().missing_data = None;
+        let saver =
+            current.as_ref().map(|member| save_while_leading(anchor, member).boxed().fuse());
+        select_biased! {
+            _ = member.changed().fuse() => {}
+            never = task.run(current.as_deref(), &mut read).fuse() => return never,
+            _ = OptionFuture::from(saver) => {}
+        }
+    }
+}
+
+impl<'a> RecordTask<'a> {
+    async fn run(
+        &mut self,
+        member: Option<&MemberContext>,
+        read: &mut Option<RecordRead<'a>>,
+    ) -> Infallible {
+        let mut leadership = member.map(|member| member.leader.changes());
+        let leader = || member.filter(|member| member.leader.current().is_me);
+        loop {
+            let RecordRead { began, nonce, .. } = *read.get_or_insert_with(|| self.begin_read());
+            let attempt = async {
+                let answer = OptionFuture::from(read.as_mut().map(|read| &mut read.call)).await;
+                *read = None;
+                answer.transpose()?;
+                match leader() {
+                    Some(leader) => self.renew(leader, began).await,
+                    None => Ok(true),
+                }
+            };
+            let outcome = select_biased! {
+                outcome = attempt.fuse() => outcome,
+                never = self.report_delay(began).fuse() => return never,
+            };
+            // A joiner waits for a new nonce.
+            let group = self.roster.own().group.map_or(0, |group| group.id);
+            let is_news =
+                |record: &AnchorRecord| Some(record.nonce) != nonce && !record.names(group);
+            if self.anchor.rules().record().is_some_and(is_news) {
+                self.roster.prompted.notify_one();
+            }
+            let next = began + self.anchor.period();
+            let is_done = outcome == Ok(true);
+            self.report(outcome.err().map(|error| self.anchor.explain(error)));
+            loop {
+                let changed = leadership.as_mut().map(|changes| changes.changed().boxed().fuse());
+                let is_due = select_biased! {
+                    () = self.anchor.prompted.notified().fuse() => true,
+                    _ = OptionFuture::from(changed) => leader().is_some(),
+                    () = sleep_until(next).fuse() => true,
+                    () = sleep(self.anchor.short_pause()).fuse() => !is_done || self.is_urgent(leader()),
+                };
+                if is_due {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn begin_read(&self) -> RecordRead<'a> {
+        let nonce = self.anchor.rules().record().map(|record| record.nonce);
+        RecordRead { call: self.anchor.read_record(), began: Instant::now(), nonce }
+    }
+
+    /// An attempt with many slow steps goes on, but counts as failing until it ends. The leader can
+    /// then hand over while the permit lasts.
+    async fn report_delay(&self, began: Instant) -> Infallible {
+        sleep_until(began + self.anchor.permit / 3).await;
+        let error = AnchorError::Away("the anchor's store answers slowly. Check its load".into());
+        self.anchor.troubles().record.get_or_insert(AnchorFailure { error, at: Instant::now() });
+        pending().await
+    }
+
+    /// Whether the replica has no serving leader, or leads and has to record other members.
+    fn is_urgent(&self, leader: Option<&MemberContext>) -> bool {
+        let is_outdated =
+            |members| self.anchor.rules().record().is_some_and(|record| record.members != members);
+        self.roster.led_group().is_none_or(|group| self.anchor.lacks_permit(group.id))
+            || leader.map(addresses).is_some_and(is_outdated)
+    }
+
+    fn report(&mut self, error: Option<AnchorError>) {
+        if let Some(error) = &error {
+            if self.failing.is_due(true) {
+                tracing::error!(group = self.roster.name, "{error}");
+            }
+        } else if let Some(after) = self.failing.ends() {
+            tracing::info!(?after, "the anchor works again");
+        }
+        let mut troubles = self.anchor.troubles();
+        let at = troubles.record.as_ref().map_or_else(Instant::now, |first| first.at);
+        troubles.record = error.map(|error| AnchorFailure { error, at });
+    }
+
+    /// Renews the permit after a read that has begun at `began`. Returns whether it has.
+    async fn renew(&self, leader: &MemberContext, began: Instant) -> Result<bool, AnchorError> {
+        let anchor = self.anchor;
+        let group = leader.origin();
+        let own = anchor.rules().record().filter(|record| record.names(group.id)).cloned();
+        if own.as_ref().is_some_and(|record| record.notes.has_cut_off_replica) {
+            self.roster.own().read_cut_off = Some(began);
+        }
+        let is_resuming = own.is_some() && anchor.permit_left(group.id).is_zero();
+        // Replicas without an anchor may have renewed sessions for longer than a permit.
+        let ends_sessions =
+            !anchor.is_adopting && own.is_some_and(|own| own.has_only_dead_sessions());
+        let nonce = random_u64();
+        let swap = anchor.rules().renewal(Instant::now(), group.into(), anchor.is_adopting, nonce);
+        let Some(mut swap) = swap else { return Ok(false) };
+        let Ok(Some(term)) = timeout(anchor.period(), confirmed_term(leader)).await else {
+            return Ok(false);
+        };
+        let is_current = || timeout(anchor.period(), self.is_current(leader, &swap.record));
+        if is_resuming && is_current().await != Ok(true) {
+            return Ok(false);
+        }
+        point(Point::PermitConfirmed);
+        let stored = anchor.saving.borrow().stored.filter(|stored| stored.group.id == group.id);
+        swap.record.saved = swap.record.saved.max(stored);
+        swap.record.revision = swap.record.revision.max(leader.progress().revision.get());
+        swap.record.members = addresses(leader);
+        if !anchor.swap_record(&swap).await? {
+            return Ok(false);
+        }
+        if ends_sessions {
+            leader.state.lessor.end_early(term, leader.sessions());
+        }
+        if bug(Bug::PermitCountsFromAnswer) {
+            anchor.rules().note_permit(group.id, Instant::now() + anchor.permit);
+        }
+        anchor.rules().note_permit(group.id, began + anchor.permit);
+        // The saver may have found the backup missing since the start of this write.
+        anchor.saving.send_modify(|progress| progress.saved = stored.min(progress.stored));
+        Ok(true)
+    }
+
+    /// Whether the confirmed `leader` has all that its group has written into `record`. Raft cannot
+    /// notice that the folders of a majority, such as a single voter, were put back.
+    async fn is_current(&self, leader: &MemberContext, record: &AnchorRecord) -> bool {
+        let has_saved = match record.saved_in(leader.identity.group) {
+            Some(entry) => leader.has_entry(entry).await,
+            None => Some(true),
+        };
+        let missing_data = match has_saved {
+            _ if bug(Bug::RevertedFolderCounts) => return true,
+            None => return false,
+            Some(false) => MissingData::SavedWrites,
+            Some(true) if leader.progress().revision.get() < record.revision => {
+                MissingData::Revisions
+            }
+            Some(true) => return true,
+        };
+        tracing::error!(
+            group = self.roster.name,
+            "the data folder is older than the anchor's record, as after a restore of its volume: \
+             a successor group with all saved writes begins after one permit"
+        );
+        self.anchor.rules().missing_data = Some(missing_data);
+        self.roster.prompted.notify_one();
+        false
+    }
+}
+
+/// The term in which a majority has confirmed `leader`. Waits until it has applied all committed
+/// entries, and tracks the leases.
+async fn confirmed_term(leader: &MemberContext) -> Option<u64> {
+    let confirmed = leader.read_index.confirm().await.ok()?;
+    if confirmed.node != leader.identity.node {
+        return None;
+    }
+    leader.applied(confirmed.index).await.ok()?;
+    while leader.state.lessor.remaining(Some(&[])).is_none() {
+        sleep(leader.timing.heartbeat / 50).await;
+    }
+    Some(confirmed.term)
+}
+
+/// The addresses for the record: the leader's, and then those of the newest members.
+fn addresses(leader: &MemberContext) -> Vec<String> {
+    let all = leader.addresses.own().into_iter().chain(leader.other_addresses().into_iter().rev());
+    let mut bytes = 0;
+    let fits = |address: &String| {
+        bytes += address.len();
+        bytes <= ADDRESS_BYTES_MAX
+    };
+    all.take_while(fits).collect()
+}

@@ -29,6 +29,7 @@ pub struct AppBuilder {
 }
 
 /// Where the participant of a service comes from.
+#[cfg_attr(feature = "testing", expect(clippy::large_enum_variant))]
 pub(super) enum AppStart {
     Mode(StartMode),
     #[cfg(feature = "testing")]

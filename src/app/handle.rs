@@ -66,7 +66,8 @@ pub(super) struct AppState {
     pub(super) settings: AppSettings,
     pub(super) runtime: Handle,
     pub(super) client: Client,
-    /// The participant, from its start until its shutdown. Only `RunningApp` clones the `Arc`.
+    /// The participant, from its start until its shutdown. Only `RunningApp` may clone the `Arc`,
+    /// because `shutdown` does nothing while another clone exists.
     pub(super) participant: watch::Sender<Option<AnyParticipant>>,
     pub(super) awaited: Awaited,
     pub(super) lifecycle: Lifecycle,

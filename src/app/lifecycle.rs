@@ -57,8 +57,8 @@ impl Lifecycle {
 /// All that depends on whether `run` or `start` has started the service.
 #[derive(Debug)]
 pub(super) struct EntryPoint {
-    /// Whether the application drains its requests after the stop, with no time limit. The
-    /// participant then still starts and is supervised, and a new session waits for the group.
+    /// Whether the application goes on after the stop, until it calls `shutdown`. If so, the
+    /// participant still starts, its failure is reported, and a new session waits for the group.
     pub(super) drains_after_stop: bool,
     /// Whether the process outlasts a failure, which the log and the liveness probe then report.
     pub(super) outlasts_failure: bool,

@@ -77,7 +77,7 @@ pub(super) trait Participant: Any + Send + Sync {
         None
     }
 
-    /// Prepares the shutdown when the service stops. Returns a task that has to last until then.
+    /// Called when the service begins to stop. Keep the returned task until the shutdown.
     fn begin_drain(&self) -> Option<Task> {
         None
     }

@@ -56,7 +56,7 @@ impl NoteWriter {
 
     pub(super) async fn read(&self) -> Result<Option<FolderNote>> {
         let file = Arc::clone(&self.file);
-        Ok(run_blocking(move || file.lock().ignore_poison().read()).await?)
+        run_blocking(move || file.lock().ignore_poison().read()).await
     }
 
     /// The folder has had `note`, and its member has started with this `incarnation`.

@@ -16,8 +16,8 @@
 //! | [`folder_note`] | what a process leaves for the next one on its folder |
 //! | [`saved_keys`] | reads the keys in the anchor's backup |
 //!
-//! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
-//! member and a majority of it has answered since.
+//! Invariant: a replica deletes the files of its member at once only if they have no write, or if
+//! the group has removed the member and a majority has answered since. It sets all others aside.
 
 mod awaited;
 mod driver;
@@ -66,7 +66,7 @@ const DROP_WITHIN: Duration = Duration::from_secs(2);
 ///
 /// Call [`shutdown`](Self::shutdown) when the process is told to stop.
 /// Dropping a replica ends its sessions, and blocks for up to two more seconds to give its vote
-/// back. Unlike `shutdown`, it does not wait for a successor to copy the data.
+/// back. Unlike `shutdown`, it does not wait for another replica to copy the data.
 ///
 /// ```no_run
 /// # async fn f() -> quorate::Result<()> {

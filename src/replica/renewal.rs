@@ -146,7 +146,7 @@ impl<'a> RecordTask<'a> {
         let group = leader.origin();
         let own = anchor.rules().record().filter(|record| record.names(group.id)).cloned();
         if own.as_ref().is_some_and(|record| record.notes.has_cut_off_replica) {
-            self.roster.own().read_cut_off = Some(began);
+            self.roster.own().read_cut_off = Some(Instant::now());
         }
         let is_resuming = own.is_some() && anchor.permit_left(group.id).is_zero();
         // Replicas without an anchor may have renewed sessions for longer than a permit.

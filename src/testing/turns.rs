@@ -2,7 +2,7 @@
 //!
 //! `cargo test` runs a test on each core, and macOS allows a program 256 file descriptors. A member
 //! holds about twelve: four for its runtime, four for LMDB, three for its log and one for its lock.
-//! The test's tasks may use real sockets, so the runtime needs its four.
+//! The runtime's four cannot be avoided, because a test may use real sockets.
 //!
 //! Invariants
 //! - A group waits only before its start, and only while other groups run.

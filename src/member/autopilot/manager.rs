@@ -315,7 +315,7 @@ pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
              are waiting for",
         );
     }
-    let Some(lost) = roster.own().lost_majority.clone() else {
+    let Some(lost) = roster.request_refounding() else {
         return refuse(
             "the group is not founded again, because this member does not report a lost majority: it has a leader, \
              reaches a majority of the voters, or has lacked them for only a few seconds",
@@ -324,7 +324,6 @@ pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
     if let Some(obstacle) = lost.obstacle {
         return refuse(&format!("the group is not founded again, because {obstacle}"));
     }
-    roster.set_told_to_refound(true);
     roster.prompted.notify_one();
     Ok(Response::Refound)
 }

@@ -1,7 +1,7 @@
 //! The state of a replica that its driver, its member and its port share.
 //!
-//! Each field has one writer. If several events change a field, that writer is a function in
-//! [`writers`](super::writers), and each event calls it.
+//! Each field has one writer. If several events change a field, that writer is the file
+//! [`writers`](super::writers), which has a function for each event.
 
 use crate::api::locate::GroupOrigin;
 use crate::types::LeaseId;

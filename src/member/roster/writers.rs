@@ -1,12 +1,19 @@
-//! The writers of those fields of [`OwnState`](super::OwnState) that several events change.
+//! The writers of those fields of [`OwnState`] that several events change.
 
 use super::Roster;
-use super::own_state::{CrashedProcess, LostMajority};
+use super::own_state::{CrashedProcess, LostMajority, OwnState};
 use crate::api::locate::{GroupOrigin, ReplicaDetails};
 use crate::raft::identity::random_incarnation;
 use crate::types::LeaseId;
 use std::time::Duration;
 use tokio::time::Instant;
+
+impl OwnState {
+    fn end_loss(&mut self) {
+        self.lost_majority = None;
+        self.told_to_refound = None;
+    }
+}
 
 impl Roster {
     pub(crate) fn renew_incarnation(&self) {
@@ -32,8 +39,9 @@ impl Roster {
     }
 
     pub(crate) fn set_group(&self, group: Option<GroupOrigin>) {
-        self.own().group = group;
-        self.end_loss();
+        let mut own = self.own();
+        own.group = group;
+        own.end_loss();
     }
 
     /// The group has a leader. `report` is set if that is another replica. This one keeps the parts
@@ -44,13 +52,9 @@ impl Roster {
             self.set_protected(report.is_protected);
             self.reports().set_silences(&report.silent);
         }
-        self.set_leaderless(false);
-        self.end_loss();
-    }
-
-    fn end_loss(&self) {
-        self.set_lost_majority(None);
-        self.set_told_to_refound(false);
+        let mut own = self.own();
+        note_beginning(&mut own.leaderless_since, false);
+        own.end_loss();
     }
 
     pub(crate) fn set_leaderless(&self, is_leaderless: bool) {
@@ -61,8 +65,15 @@ impl Roster {
         self.own().lost_majority = lost;
     }
 
-    pub(crate) fn set_told_to_refound(&self, is_told: bool) {
-        self.own().told_to_refound = is_told.then(Instant::now);
+    /// Takes an operator's request to refound, if the majority is lost and nothing is in the way.
+    /// Returns the loss. One lock covers both steps, so the request cannot outlast that loss.
+    pub(crate) fn request_refounding(&self) -> Option<LostMajority> {
+        let mut own = self.own();
+        let lost = own.lost_majority.clone()?;
+        if lost.obstacle.is_none() {
+            own.told_to_refound = Some(Instant::now());
+        }
+        Some(lost)
     }
 
     pub(crate) fn set_two_groups(&self, sees_two: bool) {

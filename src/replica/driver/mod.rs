@@ -11,7 +11,8 @@
 //! | [`other_voter`] | wakes the driver when the other one of two voters falls silent |
 //! | [`leaving`] | shuts the replica down, and closes the anchor's record |
 //!
-//! The driver has no timers. It reads the clock only in [`now`], and passes that time on.
+//! The state machine keeps all timers that decide something. The driver only sleeps, limits its
+//! waits, and reads the monotonic clock in [`now`].
 
 mod asking;
 mod following;

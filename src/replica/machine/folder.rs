@@ -2,22 +2,23 @@
 //!
 //! | [`Departure`] | when | the files are |
 //! |---|---|---|
-//! | `Removed` | the leader says that the group has removed the member, and a majority has answered since | deleted |
-//! | `Unfounded` | the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
-//! | `RemovedEarlier` | with an anchor, the removal is older than this process: [`was_removed_earlier`] | set aside |
+//! | `Removed` | the leader answers `Instruction::Stop`, and a majority has then served a read | deleted |
+//! | `RemovedEarlier` | with an anchor, the leader answers so before a group has served this process: [`was_removed_earlier`] | set aside |
 //! | `Refounded` | a member of a successor group answers: [`for_successor`] | set aside |
-//! | `Replaced` | the record names another group, whose leader has a permit: [`for_record`] | set aside |
-//! | `Lost` | the majority is gone, and [another group leads](is_superseded) or [no copy is left](without_copies) | set aside |
+//! | `Replaced` | the anchor's record names another group, whose leader has a permit: [`for_record`] | set aside |
 //! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_folder`] | set aside as foreign |
+//! | `Unfounded` | without an anchor, the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
+//! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no copy is left](without_copies). A started replica with a durable folder waits for the copies | set aside |
 //!
 //! Files are also set aside in these cases:
-//! - A fault of the disk repeats, or the group has changed during it: [`after_disk_fault`].
-//! - The folder has a restored backup, and the replica enters a group or founds one from other data.
-//!   These files count as foreign.
+//! - The group has changed during a fault of the disk. Or the fault repeats, and the group works
+//!   without the files or the anchor can replace them: [`after_disk_fault`].
+//! - The folder has a restored backup, and the replica enters a group or founds one from other
+//!   data. These files count as foreign.
 //! - The replica founds a successor, or closes the anchor's record. A restart must not give the old
 //!   group its vote back.
 //!
-//! A replica with an anchor keeps its three newest folders, and all foreign ones.
+//! A replica with an anchor later deletes all but the three newest of them, and no foreign ones.
 
 use super::observed::{Observed, ServedBy, has_permit, is_named, leads_with_same_store};
 use super::phases::LostGroup;

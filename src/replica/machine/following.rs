@@ -2,7 +2,7 @@
 
 use super::observed::{Observed, ServedBy, is_of_group};
 use super::steps::{Awaiting, Conclusion, Departure, Following, ReplicaStep};
-use super::{ReplicaMachine, folder, founding};
+use super::{ReplicaMachine, folder, founding, readiness};
 use crate::api::locate::{Instruction, Presence};
 use crate::error::Reason;
 use crate::replica::round::Answer;
@@ -30,7 +30,7 @@ impl ReplicaMachine {
             None if seen.own.leader().is_none() => return None,
             _ => vec![ReplicaStep::Report(Conclusion::Leader(None))],
         };
-        if !self.is_told_to_wait || seen.own.leads() || seen.has_started {
+        if !readiness::is_awaiting_vote(seen, self.instruction) {
             steps.push(serve);
         }
         Some(steps)
@@ -68,13 +68,12 @@ impl ReplicaMachine {
         }
         let details = report.map(|report| report.details.clone());
         steps.push(ReplicaStep::Report(Conclusion::Leader(details)));
-        let instruction = located.instruction;
-        self.is_told_to_wait = matches!(instruction, Some(Instruction::Join | Instruction::Wait));
+        self.instruction = located.instruction;
         let is_member = seen.own.member.is_some();
         let can_join = !seen.has_no_copy();
         // A replica without a copy waits only if no anchor has the data.
         let can_wait = !seen.has_started && (can_join || seen.own.anchor().is_none());
-        let following = match instruction {
+        let following = match located.instruction {
             Some(Instruction::Stop) if is_member => Following::DeleteMember,
             Some(Instruction::Leave) if is_member => Following::AskForRemoval,
             _ if is_member => Following::Stay,

@@ -1,20 +1,28 @@
-//! When a replica may found a group, and from which data. No other file allows a founding.
+//! When a replica may *found* a group, that is, start a new one, and from which data.
 //!
-//! | anchor | the replica founds a group if | see |
+//! Without an anchor, the replicas look each other up in their *list* of peers:
+//!
+//! | the replica founds if | its data | see |
 //! |---|---|---|
-//! | none | no listed replica has a group, and this one is the first founder | [`first_group`] |
-//! | none | the first founder has named it | [`as_named`] |
-//! | none | its group has lost the majority, it has the newest log, and an operator or `refound_after` asks | [`successor`] |
-//! | yes | the record is closed, or has had no renewal for a permit | [`claim`] |
-//! | yes | it is one of two voters, and the other one is gone | [`claim`] |
+//! | no listed replica has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
+//! | the first founder has chosen it as a further voter | none | [`as_named`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed | its own copy. With `refound_after`, none if no copy is left | [`successor`] |
 //!
-//! With an anchor, the founding also needs a successful compare-and-swap of the record. The numbers
-//! of rules are those of [`crate::anchor::rules`].
-//!
-//! Invariants without an anchor
-//! - Without an operator, the replica acts only if all listed replicas answer.
+//! - Without an operator, a founding begins only if all listed replicas answer.
 //! - Without an operator, no new group begins while a session of the old one can still run, as far
 //!   as the replicas know, unless it has every write. It could lack a lock, and grant it again.
+//!
+//! With an anchor, the replica has to win a compare-and-swap of the anchor's record, the [`claim`].
+//! The numbers of rules are those of [`crate::anchor::rules`].
+//!
+//! | the replica claims if | its data | rule |
+//! |---|---|---|
+//! | no group has renewed the record for a permit. A new anchor needs that wait too | the newer of its copy and the anchor's backup. If neither exists, a restored backup or none | 4 |
+//! | it is one of two voters, and the other one is gone | its own copy | 5 |
+//! | the last replica has *closed* the record at its shutdown | as under rule 4 | 6 |
+//!
+//! Rules 4 and 6 do not apply while replicas without the anchor [may be serving](may_serve_without_permit).
+//! A claim fails if its data lacks a write that the record counts as saved.
 
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
@@ -97,6 +105,26 @@ pub(super) struct MajorityLoss {
     /// How many members still have a log.
     pub(super) copies: u32,
     pub(super) is_survivor: bool,
+}
+
+/// How many logs are left, if the group has neither a leader nor a majority of its voters.
+pub(super) fn copies_without_majority(
+    lost: &LostGroup,
+    seen: &Observed<'_>,
+    known: &Round,
+) -> Option<u32> {
+    if seen.round.nodes().any(|node| node.is_in(lost.group.id) && node.leader().is_some()) {
+        return None;
+    }
+    known.lost_majority(lost.group)
+}
+
+impl MajorityLoss {
+    /// Otherwise the replicas forget the group, and found a first group. That uses a restored
+    /// backup, which an empty successor would not.
+    pub(super) fn needs_successor(&self) -> bool {
+        self.copies > 0 || (self.known.refounds_by_itself() && !self.known.has_restored_backup())
+    }
 }
 
 /// The step towards a successor of a lost group, if one is due.

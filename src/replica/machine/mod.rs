@@ -31,7 +31,7 @@ mod with_list;
 
 use crate::anchor::link::AnchorFailure;
 use crate::anchor::rules::AnchorRules;
-use crate::api::locate::GroupOrigin;
+use crate::api::locate::{GroupOrigin, Instruction};
 use crate::error::{Error, Reason, Result};
 use disk::DiskFaults;
 use list_history::ListHistory;
@@ -60,8 +60,8 @@ pub(super) struct ReplicaMachine {
     pub(super) searched: Option<Instant>,
     /// Set while the replica's address is a guess: when the list has last lacked this replica.
     pub(super) address_guessed: Option<Instant>,
-    /// Whether the leader's latest instruction keeps the start from returning.
-    is_told_to_wait: bool,
+    /// The latest instruction of a leader.
+    instruction: Option<Instruction>,
     /// The group that the application has used, while the replica has no group.
     forgotten: Option<GroupOrigin>,
     /// Why and when the latest claim of the anchor's record has failed.

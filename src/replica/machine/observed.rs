@@ -39,7 +39,7 @@ pub(crate) struct Observed<'a> {
     /// Whether the start has returned, or may return.
     pub(crate) has_started: bool,
     pub(crate) rollout: RolloutState,
-    /// Whether the process has passed a readiness probe, or has been served.
+    /// Whether the process has passed a readiness probe, or has reached `Joined`.
     pub(crate) has_been_ready: bool,
     /// Whether an earlier process of the replica's member has reached the same store.
     pub(crate) knows_store: bool,

@@ -27,13 +27,14 @@ pub(super) enum ReplicaPhase {
     /// The replica or its member is new, and has not had a round yet.
     #[default]
     Starting,
-    /// The replica has a leader. With an anchor, the record names that group, and it has served.
+    /// The replica has a leader. With an anchor, the record also names that leader's group, and the
+    /// replica has been served by a group before.
     Following,
     /// Without an anchor: the replica has no group, and finds no leader.
     Seeking(Seeking),
     /// Without an anchor: the replica has a group, and finds no leader.
     Lost(LostGroup),
-    /// With an anchor: no group serves the replica.
+    /// With an anchor: any other time after the first round.
     Unserved(Unserved),
 }
 

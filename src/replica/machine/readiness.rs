@@ -6,17 +6,21 @@
 //!   └─────────▶ Joined ◀────────────────┘   for the rest of the process
 //! ```
 //!
-//! The readiness probe fails only in [`Holds`]. The start returns when the client has a route: at
-//! [`Joined`], and when the own member [serves without a leader](serves_without_leader).
+//! - The readiness probe fails in [`Holds`], and after the replica has ended.
+//! - The call that starts the replica returns when a member serves the client: at [`Joined`], while
+//!   it [lacks its store](MemberReadiness::LacksStore), or [without a leader](serves_without_leader).
+//!   It also returns if the replica has a member when its patience ends.
+//! - `Replica::health` and `Replica::ready` do not use these states. They tell whether a request
+//!   could be served now.
 //!
 //! | new state | when | see |
 //! |---|---|---|
-//! | `Joined` | remote members have served a linearizable read, after `Following::Connect` | |
-//! | `Joined` | the own member has caught up with its leader | [`may_use_member`], [`of_member`] |
-//! | `Released` | the record has missed a renewal, no leader answers, and the backup is complete | [`by_record`] |
-//! | `Released` | the store cannot be read, and the member has used it before | [`by_record`] |
-//! | `Holds` | a group renews the record | [`by_record`] |
-//! | `Released` | with a list: for 25 heartbeats, no other address has had a member | [`PortChecks`] |
+//! | `Joined` | the leader needs no further member, and remote members have served a linearizable read | |
+//! | `Joined` | the own member has caught up, and the leader does not keep it waiting for a vote | [`is_awaiting_vote`], [`may_use_member`], [`of_member`] |
+//! | `Released` | without a list: the record has missed a renewal, no leader answers, and the backup has all saved writes | [`by_record`] |
+//! | `Released` | without a list: the store cannot be read, and the member has used it before | [`by_record`] |
+//! | `Holds` | without a list: a group renews the record | [`by_record`] |
+//! | `Released` | with a list: for 25 heartbeats, each other address has refused connections, or answered without a member of a working group | [`PortChecks`] |
 //! | `Holds` | with a list: for 25 heartbeats, a group has had a leader | [`PortChecks`] |
 //!
 //! Invariant: no rule for founding tells `Released` from `Holds`. A firewall can make the port of a
@@ -29,7 +33,7 @@ use super::phases::{Unserved, note_condition, take_turn};
 use super::steps::{Conclusion, ReplicaStep};
 use crate::anchor::objects::{CopyPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, CopyOrigin};
-use crate::api::locate::Presence;
+use crate::api::locate::{Instruction, Presence};
 use crate::types::Problem;
 use crate::vec_map::VecMap;
 use crate::wire::PortState;
@@ -39,6 +43,13 @@ use tokio::time::Instant;
 /// For how long after its last refusal a silent address counts as deleted: twice as long as
 /// Kubernetes caches DNS.
 const DELETED_FOR: Duration = Duration::from_secs(60);
+
+/// A rollout must not stop a voter before this new replica has taken a vote that is vacant. The
+/// leader says so by its latest instruction, `Join` or `Wait`.
+pub(super) fn is_awaiting_vote(seen: &Observed<'_>, instruction: Option<Instruction>) -> bool {
+    let is_told_to_wait = matches!(instruction, Some(Instruction::Join | Instruction::Wait));
+    is_told_to_wait && !seen.own.leads() && !seen.has_started
+}
 
 /// Whether the application may read from the member of a replica with an anchor. It would otherwise
 /// open its configurations from a foreign or outdated folder. In an outage, no check is possible.
@@ -184,8 +195,8 @@ impl PortChecks {
         if seen.rollout == Joined {
             return steps;
         }
-        // The group can be founded only after the last step of a rollout. The first replicas of a
-        // large service must not give up before that.
+        // No group can be founded until the rollout has replaced each old process. So whenever more
+        // replicas answer than before, the start gets its whole patience again.
         if is_released && round.answers.len() > self.replicas_max {
             steps.push(ReplicaStep::RenewPatience);
         }

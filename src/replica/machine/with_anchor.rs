@@ -1,5 +1,5 @@
-//! The phases of a replica with an anchor, and the order of its rules. Only the record decides to
-//! which group the replica belongs.
+//! The phases of a replica with an anchor, and the order of its rules. The record decides to which
+//! group the replica belongs, unless the replica is adopting the anchor.
 //!
 //! A replica that also has a list of peers is *adopting* the anchor: other replicas may still run
 //! without one, and serve without a permit. It follows such a leader too.

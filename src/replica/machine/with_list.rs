@@ -62,9 +62,7 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
         steps.push(ReplicaStep::ServeWithoutLeader);
     }
     let known = seen.with_own();
-    let is_led =
-        seen.round.nodes().any(|node| node.is_in(lost.group.id) && node.leader().is_some());
-    let (false, Some(copies)) = (is_led, known.lost_majority(lost.group)) else {
+    let Some(copies) = founding::copies_without_majority(lost, seen, &known) else {
         lost.lost_since = None;
         return steps.push(ReplicaStep::Report(Conclusion::Majority));
     };
@@ -75,10 +73,9 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
     let loss = MajorityLoss { is_survivor: lost.note_survivor(seen, &known), known, copies };
     let obstacle = founding::successors_revision(lost, seen, &loss).err();
     steps.push(ReplicaStep::Report(Conclusion::NoMajority { copies, obstacle }));
-    // A replica with a restored backup founds the next group, rather than an empty successor.
-    if copies == 0 && (!loss.known.refounds_by_itself() || loss.known.has_restored_backup()) {
-        steps.extend(folder::without_copies(lost, seen, &loss.known));
-    } else {
+    if loss.needs_successor() {
         steps.extend(founding::successor(lost, seen, &loss));
+    } else {
+        steps.extend(folder::without_copies(lost, seen, &loss.known));
     }
 }

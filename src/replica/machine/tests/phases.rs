@@ -52,6 +52,19 @@ fn a_founder_without_a_log_gives_up_and_seeks_again() {
 }
 
 #[test]
+fn a_replica_that_gets_a_group_without_a_leader_is_lost_anew_in_each_group() {
+    let mut replica = Transcript::of(vacant(4));
+    replica.in_full(0, [], &format!("Seeking: {NO_LEADER}"));
+    replica.own = client(4);
+    let waits = format!("Lost: {NO_LEADER}, serve without a leader, no majority");
+    replica.in_full(5, [vacant(5), vacant(6)], &waits);
+    replica.at(10, [vacant(5), vacant(6)], "no majority, wait 25s for sessions");
+    replica.at(11, [vacant(5), vacant(6), vacant(7)], "no majority");
+    replica.own = client(4).of(OTHER);
+    replica.at(16, [vacant(5), vacant(6), vacant(7)], "no majority, wait 25s for sessions");
+}
+
+#[test]
 fn a_new_replica_outlasts_its_patience_while_others_wait_for_old_sessions() {
     let mut replica = Transcript::of(vacant(1));
     replica.in_full(

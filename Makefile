@@ -133,9 +133,10 @@ overload:
 	cargo build $(OPTIMIZED) --bin quorate-bench
 	$(or $(CARGO_TARGET_DIR),target)/release/quorate-bench overload --heartbeat-ms 200 --clients 4000 --member-cpu 9
 
-## Compile with the oldest supported Rust, and for Windows and macOS (needs rustup or micromamba)
+# The head of .ci/platforms lists the names, as in PLATFORMS='musl arm64'.
+## Run replicas on musl, on arm64 and in Compose, and compile for Windows, macOS and the oldest Rust; or only PLATFORMS
 platforms:
-	.ci/platforms
+	.ci/platforms $(PLATFORMS)
 
 ## Test the library and the adapters with the oldest allowed dependencies (needs PostgreSQL)
 oldest:
@@ -307,6 +308,13 @@ ROLLOUTS ?= 10
 throttled:
 	cargo build --locked $(PLAIN) --package quorate-example-service
 	tests/replicas/throttled $(or $(CARGO_TARGET_DIR),target)/plain/quorate-example-service $(ROLLOUTS)
+
+CROWD ?= 50
+.PHONY: crowd
+## Start, roll and lose CROWD optimized replicas with an anchor (needs PostgreSQL and Python)
+crowd:
+	cargo build $(OPTIMIZED) --bin quorate --bin quorate-example-service
+	tests/replicas/crowd $(addprefix $(or $(CARGO_TARGET_DIR),target)/release/,quorate-example-service quorate) $(CROWD)
 
 # The program is also built against version 0.1.4, in the way of `upgrade-build`.
 WITHOUT_REPORTS = target/released/9b011ff7

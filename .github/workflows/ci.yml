@@ -36,3 +36,25 @@ jobs:
             target
           key: cargo-${{ matrix.part }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/shared-build', '.ci/rustc', '.github/workflows/ci.yml') }}
       - run: .ci/run ${{ matrix.part }}
+
+  # The two commands that the README gives to a new user, with the runner's own Rust.
+  readme:
+    name: readme on ${{ matrix.runner }}
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo run -p quorate-replicas --profile demo
+      - run: cargo test --locked
+
+  windows:
+    name: cargo check for Windows
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/platforms windows

@@ -212,13 +212,15 @@ impl Unserved {
         }
     }
 
-    pub(super) fn note(&mut self, now: Instant, rules: &AnchorRules, hears_leader: bool) {
+    pub(super) fn note(&mut self, seen: &Observed<'_>, rules: &AnchorRules, hears_leader: bool) {
         let Some(read @ SeenRecord { record, .. }) = rules.current() else { return };
         let is_serving = record.phase == RecordPhase::Serving && !rules.is_overdue();
-        note_condition(&mut self.serving_since, is_serving, now);
+        note_condition(&mut self.serving_since, is_serving, seen.now);
         // Earlier renewals do not count, because joining a new group takes a moment.
         self.is_renewed = self.serving_since.is_some_and(|at| read.since > at + rules.period() / 2);
-        self.is_cut_off = self.is_renewed && !hears_leader;
+        // A round ends early if a member names a new leader, as it does during a rollout.
+        let is_proven = self.is_cut_off || seen.round.has_asked_all;
+        self.is_cut_off = self.is_renewed && !hears_leader && is_proven;
         self.is_abandoned = read.is_unrenewed() && !hears_leader;
     }
 }

@@ -119,7 +119,7 @@ fn while_unserved(
     let record = &read.record;
     let period = rules.period();
     let leads = |node: &Presence| node.leads() && is_named(record, node.group);
-    unserved.note(seen.now, rules, has_leader || seen.others().any(leads));
+    unserved.note(seen, rules, has_leader || seen.others().any(leads));
     let mut steps = Vec::new();
     let has_new_backup = !has_leader && record.saved != unserved.followed;
     if has_new_backup && take_turn(&mut unserved.next_following, seen.now, period / 2) {

@@ -131,6 +131,20 @@ fn a_new_replica_lets_a_rollout_go_on_only_while_no_group_lives() {
 }
 
 #[test]
+fn a_round_that_has_ended_early_does_not_show_that_the_replica_is_cut_off() {
+    let mut replica = Transcript::anchored(vacant(2), record(1));
+    replica.at(0, [], "wait for Anchor");
+    replica.at(4, [], "wait for Anchor");
+    replica.record = Some(record(2));
+    replica.has_asked_all = false;
+    replica.at(5, [member(3)], "wait for Anchor");
+    assert!(!replica.machine.is_cut_off());
+    replica.has_asked_all = true;
+    replica.at(6, [silent(1), member(3)], "wait for Anchor");
+    assert!(replica.machine.is_cut_off());
+}
+
+#[test]
 fn a_follower_outlasts_the_permit_that_its_leader_has_from_another_store() {
     let mut replica = Transcript::anchored(member(2), record(1));
     replica.at(100, [leader(1)], "serve");

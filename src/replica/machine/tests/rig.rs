@@ -160,6 +160,7 @@ pub(super) struct Transcript {
     pub(super) rollout: RolloutState,
     pub(super) served_by: Option<ServedBy>,
     pub(super) knows_store: bool,
+    pub(super) has_asked_all: bool,
     pub(super) rules: Option<AnchorRules>,
     began: Instant,
     now: Instant,
@@ -180,6 +181,7 @@ impl Transcript {
             rollout: RolloutState::Holds,
             served_by: None,
             knows_store: false,
+            has_asked_all: true,
             rules: None,
             began,
             now: began,
@@ -294,7 +296,7 @@ impl Transcript {
             (address, Ok(self.answer(replica)))
         };
         let asked = others.into_iter().chain([self.own.clone()]).map(ask).collect();
-        Round { has_asked_all: true, ..Round::new("", asked, None) }
+        Round { has_asked_all: self.has_asked_all, ..Round::new("", asked, None) }
     }
 
     pub(super) fn observe<'a>(&self, round: &'a Round) -> Observed<'a> {

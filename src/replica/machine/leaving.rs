@@ -2,14 +2,14 @@
 
 use super::folder::is_needless;
 use super::observed::Observed;
-use crate::anchor::rules::AnchorRules;
+use crate::anchor::rules::{AnchorRules, is_needed};
 use crate::api::locate::Instruction;
 use crate::error::{Error, Result};
 
 /// What the leaving member knows apart from its round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeavingMember {
-    /// Whether the member is the only voter, and no other replica is about to become one.
+    /// Whether the member knows no other voter, and no other replica is about to become one.
     pub(crate) is_last: bool,
     /// Whether the latest calls of the anchor's store have succeeded.
     pub(crate) reaches_store: bool,
@@ -48,7 +48,9 @@ pub(crate) fn next(
         }
         let can_save = member.reaches_store && rules.missing_data.is_none();
         let is_alone = seen.own.leader().is_none() && seen.lacks_other_voter();
-        if is_open && can_save && (member.is_last || is_alone) {
+        // A member that has just joined knows no voters yet, and has no data to save.
+        let is_voter = seen.own.member.as_ref().is_some_and(|own| is_needed(own.id, &own.voters));
+        if is_open && can_save && is_voter && (member.is_last || is_alone) {
             return LeavingStep::Close;
         }
     }

@@ -99,6 +99,15 @@ fn a_leaver_that_has_handed_over_closes_only_after_it_has_asked_the_other_voter(
 }
 
 #[test]
+fn a_joiner_that_leaves_before_it_knows_any_voter_does_not_close_the_record() {
+    let mut replica = Transcript::anchored(member(4).blank(), record(1));
+    replica.is_last = true;
+    assert_eq!(replica.leaves(Some(leader(1))), LeavingStep::AwaitRemoval);
+    replica.own = leader(1).of_two();
+    assert_eq!(replica.leaves(None), LeavingStep::Close);
+}
+
+#[test]
 fn a_leader_claims_as_soon_as_its_silent_standby_misses_a_round() {
     let mut replica = Transcript::anchored(leader(1).of_two(), record(1));
     replica.at(0, [silent(2)], "wait for Anchor");

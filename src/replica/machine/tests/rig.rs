@@ -122,6 +122,7 @@ impl Described {
         self.with_member(|member| {
             member.is_blank = true;
             member.last_entry = None;
+            member.voters.clear();
         })
     }
 
@@ -161,6 +162,7 @@ pub(super) struct Transcript {
     pub(super) served_by: Option<ServedBy>,
     pub(super) knows_store: bool,
     pub(super) has_asked_all: bool,
+    pub(super) is_last: bool,
     pub(super) rules: Option<AnchorRules>,
     began: Instant,
     now: Instant,
@@ -182,6 +184,7 @@ impl Transcript {
             served_by: None,
             knows_store: false,
             has_asked_all: true,
+            is_last: false,
             rules: None,
             began,
             now: began,
@@ -273,7 +276,7 @@ impl Transcript {
             rules.note_record(self.now, record.clone(), Some("v".into()));
         }
         let round = other.map_or_else(Round::default, |other| self.round(vec![other]));
-        let member = LeavingMember { is_last: false, reaches_store: true };
+        let member = LeavingMember { is_last: self.is_last, reaches_store: true };
         leaving::next(&self.observe(&round), self.rules.as_ref(), member)
     }
 

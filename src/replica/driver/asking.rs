@@ -70,7 +70,7 @@ impl ReplicaDriver {
         let lookup = self.autopilot.look_up(self.builder.listen_address()).await;
         let member = self.member();
         let anchor = self.roster.anchor.as_deref();
-        let peers = anchor.and(member.as_deref()).map(|member| member.other_addresses());
+        let peers = member.as_ref().map(|member| member.other_addresses());
         let no_round = Round::default();
         let seen = self.observe(&no_round);
         let rules = || anchor.map(AnchorLink::rules);

@@ -110,8 +110,7 @@ impl ReplicaMachine {
         since.is_none_or(|at| seen.now - at >= self.search_pause(seen))
     }
 
-    /// `peers` are the other members that the own member knows, if it has an anchor. One voter of
-    /// two ends its group unless the other answers, and the record can lack that voter.
+    /// `peers` are the other members that the log of the own member names.
     pub(crate) fn plan_search(
         &mut self,
         seen: &Observed<'_>,
@@ -135,7 +134,12 @@ impl ReplicaMachine {
         if needs_permit {
             add_missing(&mut addresses, Vec::from_iter(self.leader.clone()));
         }
-        add_missing(&mut addresses, peers);
+        // One voter of two ends its group unless the other answers, and the record can lack that
+        // voter. A leaving member may have missed its removal, and only its log names the members
+        // that have replaced the listed ones.
+        if rules.is_some() || seen.is_stopping {
+            add_missing(&mut addresses, peers);
+        }
         let seeks_address = self.seeks_address(seen);
         Search {
             own: seen.own.clone(),

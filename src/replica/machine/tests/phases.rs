@@ -8,8 +8,9 @@ use crate::anchor::objects::AnchorRecord;
 use crate::api::locate::Instruction::{Leave, Wait};
 use crate::replica::machine::asking::RoundPlan;
 use crate::replica::machine::observed::RolloutState::{Holds, Joined, Released};
-use crate::replica::machine::observed::ServedBy;
+use crate::replica::machine::observed::{Observed, ServedBy};
 use crate::replica::machine::readiness::{MemberReadiness, of_member};
+use crate::replica::options::Listed;
 use crate::replica::round::Round;
 use crate::types::Problem;
 use crate::wire::PortState::{Accepts, Refuses, Silent};
@@ -153,6 +154,20 @@ fn only_refused_connections_release_a_rollout_and_a_leader_holds_it_again() {
     assert_eq!(replica.rollout, Released);
     replica.probes(92, leader(3).of(GROUP), Refuses, "no proof, Holds");
     assert_eq!(replica.rollout, Holds);
+}
+
+#[test]
+fn a_leaving_member_also_asks_the_unlisted_members_that_its_log_names() {
+    let no_round = Round::default();
+    let mut replica = Transcript::of(member(1));
+    let staying = replica.observe(&no_round);
+    let leaving = Observed { is_stopping: true, ..staying.clone() };
+    let mut asked = |seen| {
+        let lookup = Listed { addresses: ["h1:1".to_owned()].into(), failure: None };
+        replica.machine.plan_search(seen, None, lookup, vec!["h4:1".to_owned()]).addresses
+    };
+    assert_eq!(asked(&staying), ["h1:1"]);
+    assert_eq!(asked(&leaving), ["h1:1", "h4:1"]);
 }
 
 #[test]

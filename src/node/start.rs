@@ -399,10 +399,16 @@ impl NodeBuilder {
             "the lookup of {address}, on which it is to listen. Check the name servers of this host, or listen on an IP address"
         ));
         let listener = wire::bind(address, self.security.clone()).await?;
-        if let (Some(_), Ok(advertised)) = (&self.advertise, self.own_address()) {
-            wire::check_advertised(address, &advertised).await?;
-        }
+        self.check_advertised().await?;
         Ok(Some(listener))
+    }
+
+    /// Fails if the advertised address has the version of IP on which the node does not listen.
+    pub(crate) async fn check_advertised(&self) -> Result<()> {
+        let (Some(_), Ok(advertised)) = (&self.advertise, self.own_address()) else {
+            return Ok(());
+        };
+        wire::check_advertised(self.listen_address(), &advertised).await
     }
 
     /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id. Fails

@@ -2,7 +2,7 @@
 //!
 //! Each test runs in a network namespace of its own, whose only link leads back into it.
 
-use crate::kit::alone::is_alone_by;
+use crate::kit::alone::{is_alone_by, is_started_alone};
 use quorate::testing::MemoryAnchor;
 use quorate::{Autopilot, Client, Error, Node, NodeBuilder, Reason};
 use std::net::TcpListener;
@@ -18,6 +18,9 @@ const NAME: &str = "hosts=$(mktemp); echo '2001:db8::2 pod' > $hosts; \
 
 /// Returns true in the namespace, after `steps` have set it up.
 fn enter(test: &str, steps: &[&str]) -> bool {
+    if is_started_alone() {
+        return true;
+    }
     let script = format!(r#"{LINK}; {}; exec "$@""#, steps.join("; "));
     let arguments = ["--map-root-user", "--net", "--mount", "sh", "-ec", &script, "sh"];
     let tried = Command::new("unshare").args(arguments).arg("true").output();

@@ -25,6 +25,7 @@ pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 impl ReplicaDriver {
     /// Opens the folder, with the note that an earlier process has left there.
     pub(super) async fn open_at_start(&mut self) -> Result<()> {
+        self.builder.check_advertised().await?;
         let note = if self.anchor().is_some() { self.note.read().await? } else { None };
         if let Some(note) = &note {
             self.roster.note_crash(note.incarnation, note.sessions.clone());

@@ -4,10 +4,15 @@ use std::process::Command;
 
 const ALONE: &str = "QUORATE_TEST_ALONE";
 
+/// Whether this process runs only one test.
+pub(crate) fn is_started_alone() -> bool {
+    std::env::var_os(ALONE).is_some()
+}
+
 /// Returns true in the process that only runs this test. Otherwise starts that process, checks that the test has passed
 /// there, and returns false.
 pub(crate) fn is_alone(test: &str) -> bool {
-    if std::env::var_os(ALONE).is_some() {
+    if is_started_alone() {
         return true;
     }
     run(Command::new(std::env::current_exe().unwrap()).env(ALONE, "1"), test);
@@ -16,7 +21,7 @@ pub(crate) fn is_alone(test: &str) -> bool {
 
 /// The same, but the program `by` starts the process, with the arguments `with`.
 pub(crate) fn is_alone_by(by: &str, with: &[&str], test: &str) -> bool {
-    if std::env::var_os(ALONE).is_some() {
+    if is_started_alone() {
         return true;
     }
     let program = std::env::current_exe().unwrap();

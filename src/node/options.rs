@@ -161,8 +161,9 @@ pub struct NodeOptions {
     pub hold_format_level: bool,
     /// The store of the replicas' anchor:
     /// [`Autopilot::anchor`](crate::Autopilot::anchor), or with `peers`
-    /// [`Autopilot::with_anchor`](crate::Autopilot::with_anchor). Needs `group_name`, `listen` and [`anchors`](Self::anchors).
-    /// `Debug` hides the address. Its serialized form has it, **with its password**.
+    /// [`Autopilot::with_anchor`](crate::Autopilot::with_anchor). Needs `group_name`, `listen` and
+    /// [`anchors`](Self::anchors). `Debug` hides the address. Its serialized form has it, **with
+    /// its password**.
     pub anchor: Option<SecretText>,
     /// How long a group with an anchor serves without its store:
     /// [`Autopilot::permit`](crate::Autopilot::permit).

@@ -12,8 +12,8 @@ impl NodeOptions {
     ///
     /// # Errors
     ///
-    /// - [`BadOption`](crate::Reason::BadOption) as for [`builder`](Self::builder). Also if `peers`, `expect`, `group_name` or `listen`
-    ///   is not set.
+    /// - [`BadOption`](crate::Reason::BadOption) as for [`builder`](Self::builder). Also if
+    ///   `peers`, `expect`, `group_name` or `listen` is not set.
     /// - The errors of `autopilot`.
     ///
     /// # Cancel safety
@@ -35,8 +35,8 @@ impl NodeOptions {
     ///
     /// # Errors
     ///
-    /// [`BadOption`](crate::Reason::BadOption) as for [`start_replica`](Self::start_replica), and the errors of
-    /// `NodeBuilder::open_replica`.
+    /// [`BadOption`](crate::Reason::BadOption) as for [`start_replica`](Self::start_replica), and
+    /// the errors of `NodeBuilder::open_replica`.
     ///
     /// # Cancel safety
     ///

@@ -1,6 +1,7 @@
 //! What the driver shares with the `Replica` that the application holds.
 //!
-//! The application writes `stops` and `has_passed_probe`. The driver's task writes all other fields.
+//! The application writes `stops` and `has_passed_probe`. The driver's task writes all other
+//! fields.
 
 use super::machine::observed::RolloutState;
 use crate::client::relay::RelayRoute;

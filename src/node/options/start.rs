@@ -5,8 +5,8 @@ use crate::error::{Error, Reason, Result};
 use crate::node::{Node, NodeBuilder};
 
 impl NodeOptions {
-    /// Returns a builder with all options applied except `solo`, `form`, `join`, and those of [`Autopilot`](crate::Autopilot). Use it if
-    /// the program itself decides how to start the node.
+    /// Returns a builder with all options applied except `solo`, `form`, `join`, and those of
+    /// [`Autopilot`](crate::Autopilot). Use it if the program itself decides how to start the node.
     ///
     /// # Errors
     ///

@@ -112,7 +112,8 @@ impl ReplicaDriver {
         self.serve_by_member();
     }
 
-    /// Sends the client's calls to the own member. The client retries them after a fault of its disk.
+    /// Sends the client's calls to the own member. The client retries them after a fault of its
+    /// disk.
     pub(super) fn serve_by_member(&self) {
         if let Some(member) = self.member()
             && !self.shared.is_served_by_member()

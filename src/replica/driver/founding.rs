@@ -1,4 +1,5 @@
-//! Founds a group, for one of the [reasons](crate::replica::machine::founding) of the state machine.
+//! Founds a group, for one of the [reasons](crate::replica::machine::founding) of the state
+//! machine.
 //!
 //! Replicas without a group and without an anchor first agree on their founders:
 //!

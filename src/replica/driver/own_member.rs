@@ -176,7 +176,8 @@ impl ReplicaDriver {
 
     /// Opens the port as a replica that is not a member.
     pub(super) async fn open_port(&mut self) -> Result<()> {
-        // A failed start ends its runtime, and so closes its port. A simulation has no such runtime.
+        // A failed start ends its runtime, and so closes its port. A simulation has no such
+        // runtime.
         if crate::world::is_simulated() {
             sleep(Duration::from_millis(1)).await;
         }

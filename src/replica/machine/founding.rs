@@ -21,8 +21,9 @@
 //! | it is one of two voters, and the other one is gone | its own copy | 5 |
 //! | the last replica has *closed* the record at its shutdown | as under rule 4 | 6 |
 //!
-//! Rules 4 and 6 do not apply while replicas without the anchor [may be serving](may_serve_without_permit).
-//! A claim fails if its data lacks a write that the record counts as saved.
+//! Rules 4 and 6 do not apply while replicas without the anchor [may be
+//! serving](may_serve_without_permit). A claim fails if its data lacks a write that the record
+//! counts as saved.
 
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};

@@ -8,8 +8,9 @@
 //!
 //! - The readiness probe fails in [`Holds`], and after the replica has ended.
 //! - The call that starts the replica returns when a member serves the client: at [`Joined`], while
-//!   it [lacks its store](MemberReadiness::LacksStore), or [without a leader](serves_without_leader).
-//!   It also returns if the replica has a member when its patience ends.
+//!   it [lacks its store](MemberReadiness::LacksStore), or [without a
+//!   leader](serves_without_leader). It also returns if the replica has a member when its patience
+//!   ends.
 //! - `Replica::health` and `Replica::ready` do not use these states. They tell whether a request
 //!   could be served now.
 //!

@@ -73,7 +73,11 @@ async fn cluster_with_disks_that_can_hang() -> Cluster {
         pod.set("LD_PRELOAD", library.display());
         pod.set("HANG_WHILE", hang_file(pod).display());
     }
-    cluster.start().await
+    let cluster = cluster.start().await;
+    // A new group purges its first entries at once. A follower whose disk hangs before it has
+    // acknowledged them needs a snapshot, and so cannot serve the counter if that runs there.
+    counts_up_by(&cluster.connect().await, 2).await;
+    cluster
 }
 
 #[tokio::test]

@@ -127,8 +127,6 @@ impl AnchorLink {
         period: Duration,
         is_adopting: bool,
     ) -> Self {
-        let mut rules = AnchorRules::new(name.to_owned(), permit, period);
-        rules.shares_watch = !is_adopting;
         Self {
             period,
             answer_time: Mutex::default(),
@@ -141,7 +139,7 @@ impl AnchorLink {
             name: name.to_owned(),
             permit,
             is_adopting,
-            rules: Mutex::new(rules),
+            rules: Mutex::new(AnchorRules::new(name.to_owned(), permit, period, is_adopting)),
             updates: AtomicU64::new(0),
             troubles: Mutex::default(),
             saving: watch::Sender::default(),

@@ -43,7 +43,7 @@ pub(crate) const CLOCK_PART: u32 = 20;
 const EARLIER_MEMBERS_MAX: usize = 7;
 
 /// What one replica knows about the anchor.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct AnchorRules {
     name: String,
     permit: Duration,
@@ -53,8 +53,9 @@ pub(crate) struct AnchorRules {
     held: Option<HeldPermit>,
     /// Rule 13: the latest time at which the permit of the replica's leader can end.
     leaders_permit_ends: Option<Instant>,
-    /// False for a replica with a list of peers, which counts only time in which all peers answer.
-    pub(super) shares_watch: bool,
+    /// Whether the replica also has a list of peers. It then counts only time in which all peers
+    /// answer, and so shares no watch with other replicas.
+    is_adopting: bool,
     nonces: Vec<u64>,
     joiners: Joiners,
     /// Set if the folder of the replica's present member was put back to an older state.
@@ -190,19 +191,8 @@ impl SeenRecord {
 }
 
 impl AnchorRules {
-    pub(crate) fn new(name: String, permit: Duration, period: Duration) -> Self {
-        Self {
-            name,
-            permit,
-            period,
-            leaders_permit_ends: None,
-            shares_watch: true,
-            seen: None,
-            held: None,
-            nonces: Vec::new(),
-            joiners: Joiners::default(),
-            missing_data: None,
-        }
+    pub(crate) fn new(name: String, permit: Duration, period: Duration, is_adopting: bool) -> Self {
+        Self { name, permit, period, is_adopting, ..Self::default() }
     }
 
     pub(crate) fn permit(&self) -> Duration {
@@ -248,7 +238,7 @@ impl AnchorRules {
             }
             let has_new_notes = same.record.notes != record.notes;
             *same = SeenRecord { record, version, answered: now, ..*same };
-            if has_new_notes && self.shares_watch {
+            if has_new_notes && !self.is_adopting {
                 same.take_noted_watch();
             }
             return;
@@ -265,7 +255,7 @@ impl AnchorRules {
             surpassed: None,
             backup: None,
         });
-        if self.shares_watch {
+        if !self.is_adopting {
             new.take_noted_watch();
         }
     }
@@ -276,7 +266,7 @@ impl AnchorRules {
         let next = (old.noted_watch() + self.period).min(old.shared_watch_max());
         let watched_ms = old.watched.as_millis().try_into().ok()?;
         let is_due = old.is_unrenewed() && old.noted_watch() < next && next <= old.watched;
-        (self.shares_watch && is_due)
+        (!self.is_adopting && is_due)
             .then(|| old.with_notes(RecordNotes { watched_ms, ..old.record.notes }))
     }
 
@@ -305,9 +295,9 @@ impl AnchorRules {
     /// Rule 10 for a copy of `group`.
     ///
     /// A clone of the store founds successors too, so a related group that is later than the
-    /// record's needs proof: this replica has held its permit, or has a list of peers
-    /// (`is_adopting`), which may have refounded the group without the anchor.
-    pub(crate) fn origin(&self, group: RecordedGroup, is_adopting: bool) -> CopyOrigin {
+    /// record's needs proof: this replica has held its permit, or has a list of peers, which
+    /// may have refounded the group without the anchor.
+    pub(crate) fn origin(&self, group: RecordedGroup) -> CopyOrigin {
         let Some(SeenRecord { record, backup, .. }) = &self.seen else {
             return CopyOrigin::Unknown;
         };
@@ -323,7 +313,8 @@ impl AnchorRules {
         let is_related = family_of(group.id) == family_of(saved.id)
             || GroupOrigin::from(group).is_related_to(saved.into());
         let is_later = record.group.is_some_and(|named| named < group);
-        let mut has_proof = is_adopting || self.held.is_some_and(|held| held.group == group.id);
+        let mut has_proof =
+            self.is_adopting || self.held.is_some_and(|held| held.group == group.id);
         has_proof |= bug(Bug::LaterGroupCounts);
         if is_related && (!is_later || has_proof) {
             CopyOrigin::Counts
@@ -438,19 +429,18 @@ impl AnchorRules {
         RecordSwap { version: old.version.clone(), record }
     }
 
-    /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. With
-    /// `is_adopting`, the group has run without an anchor, and a list of peers shows it to be unique.
+    /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. The group
+    /// of an adopting replica has run without an anchor, and a list of peers shows it to be unique.
     pub(crate) fn renewal(
         &self,
         now: Instant,
         group: RecordedGroup,
-        is_adopting: bool,
         nonce: u64,
     ) -> Option<RecordSwap> {
         let old = self.current()?;
         let has_permit = !self.permit_left(now, group.id).is_zero();
-        let may_replace = match self.origin(group, is_adopting) {
-            CopyOrigin::Counts => has_permit || is_adopting,
+        let may_replace = match self.origin(group) {
+            CopyOrigin::Counts => has_permit || self.is_adopting,
             CopyOrigin::Unknown => has_permit,
             CopyOrigin::Foreign => false,
         };

@@ -152,8 +152,7 @@ impl<'a> RecordTask<'a> {
         // Replicas without an anchor may have renewed sessions for longer than a permit.
         let ends_sessions =
             !anchor.is_adopting && own.is_some_and(|own| own.has_only_dead_sessions());
-        let nonce = random_u64();
-        let swap = anchor.rules().renewal(Instant::now(), group.into(), anchor.is_adopting, nonce);
+        let swap = anchor.rules().renewal(Instant::now(), group.into(), random_u64());
         let Some(mut swap) = swap else { return Ok(false) };
         let Ok(Some(term)) = timeout(anchor.period(), confirmed_term(leader)).await else {
             return Ok(false);

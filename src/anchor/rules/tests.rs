@@ -15,7 +15,7 @@ struct Watcher {
 impl Watcher {
     fn new() -> Self {
         Self {
-            rules: AnchorRules::new("billing".into(), SECOND * 30, SECOND * 5),
+            rules: AnchorRules::new("billing".into(), SECOND * 30, SECOND * 5, false),
             now: Instant::now(),
         }
     }
@@ -106,9 +106,10 @@ fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group(
     let mut watcher = Watcher::new();
     watcher.read(1);
     watcher.rules.note_backup(None);
-    let may_renew = |first_revision, is_adopting| {
+    let mut may_renew = |first_revision, is_adopting| {
+        watcher.rules.is_adopting = is_adopting;
         let group = RecordedGroup { first_revision, id: 1 };
-        watcher.rules.renewal(watcher.now, group, is_adopting, 1).is_some()
+        watcher.rules.renewal(watcher.now, group, 1).is_some()
     };
     assert!(may_renew(200, true) && !may_renew(200, false) && !may_renew(50, true));
 }
@@ -116,10 +117,11 @@ fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group(
 #[test]
 fn a_group_that_adopts_an_anchor_does_not_overwrite_the_data_of_another_one() {
     let mut watcher = Watcher::new();
+    watcher.rules.is_adopting = true;
     watcher.read(1);
     let may_renew = |watcher: &Watcher, id| {
         let group = RecordedGroup { first_revision: 200, id };
-        watcher.rules.renewal(watcher.now, group, true, 1).is_some()
+        watcher.rules.renewal(watcher.now, group, 1).is_some()
     };
     assert!(!may_renew(&watcher, 1), "the backup is not read yet");
     watcher.rules.note_backup(Some(GROUP.into()));
@@ -134,9 +136,9 @@ fn a_successor_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
     watcher.rules.note_backup(Some(GROUP.into()));
     let later =
         RecordedGroup { first_revision: 200, id: successor_id(Some(GROUP.into()), 3 << 64) };
-    assert_eq!(watcher.rules.origin(later, false), CopyOrigin::Foreign);
+    assert_eq!(watcher.rules.origin(later), CopyOrigin::Foreign);
     watcher.rules.note_permit(later.id, watcher.now);
-    assert_eq!(watcher.rules.origin(later, false), CopyOrigin::Counts);
+    assert_eq!(watcher.rules.origin(later), CopyOrigin::Counts);
 }
 
 #[test]

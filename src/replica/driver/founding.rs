@@ -250,8 +250,7 @@ impl ReplicaDriver {
             backup = anchor.read_backup().await;
         }
         // The backup may have just shown that the copy is foreign. The next round sets it aside.
-        if CopyPosition::of(&own).is_some() && is_foreign(&own, anchor.is_adopting, &anchor.rules())
-        {
+        if CopyPosition::of(&own).is_some() && is_foreign(&own, &anchor.rules()) {
             return Ok(None);
         }
         let mut stopped = None;

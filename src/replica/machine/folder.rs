@@ -65,13 +65,13 @@ pub(super) fn was_removed_earlier(seen: &Observed<'_>) -> bool {
 }
 
 /// Whether the data of `node` is not that of the anchor, by rule 10.
-pub(crate) fn is_foreign(node: &Presence, is_adopting: bool, rules: &AnchorRules) -> bool {
-    node.group.is_some_and(|group| rules.origin(group.into(), is_adopting) == CopyOrigin::Foreign)
+pub(crate) fn is_foreign(node: &Presence, rules: &AnchorRules) -> bool {
+    node.group.is_some_and(|group| rules.origin(group.into()) == CopyOrigin::Foreign)
 }
 
 pub(super) fn has_foreign_folder(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     let lacks_saved_writes = rules.missing_data == Some(MissingData::SavedWrites);
-    seen.own.member.is_some() && (lacks_saved_writes || is_foreign(&seen.own, seen.has_list, rules))
+    seen.own.member.is_some() && (lacks_saved_writes || is_foreign(&seen.own, rules))
 }
 
 /// The departure that the anchor's record demands.

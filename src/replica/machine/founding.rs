@@ -191,9 +191,7 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     let Some(record) = rules.record() else { return };
     let leads = seen.own.leads() && is_named(record, seen.own.group);
     let usable = CopyPosition::of(&seen.own).max(record.saved);
-    let is_newer = |node: &Presence| {
-        CopyPosition::of(node) > usable && !is_foreign(node, seen.has_list, rules)
-    };
+    let is_newer = |node: &Presence| CopyPosition::of(node) > usable && !is_foreign(node, rules);
     // If a leader keeps its permit while this record expires, its group uses another store.
     if seen.round.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
         rules.note_newer_copy(seen.now);

@@ -61,7 +61,7 @@ pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     }
     let (Some(record), Some(group)) = (rules.record(), seen.own.group) else { return false };
     if record.phase == RecordPhase::Blank {
-        let counts = rules.origin(group.into(), seen.has_list) == CopyOrigin::Counts;
+        let counts = rules.origin(group.into()) == CopyOrigin::Counts;
         return counts && !has_foreign_folder(seen, rules);
     }
     let has_saved_writes = match seen.own.leader() {

@@ -156,8 +156,7 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
     }
     let adopter = seen.round.unanchored_leader().unwrap_or(&seen.own);
     let serves = |node: &Presence| rules.record().is_some_and(|record| has_permit(record, node));
-    let is_foreign = folder::is_foreign(adopter, seen.has_list, rules);
-    if seen.has_list && is_foreign && !seen.round.nodes().any(serves) {
+    if seen.has_list && folder::is_foreign(adopter, rules) && !seen.round.nodes().any(serves) {
         return Some(AnchorError::Refused(format!(
             "the anchor has the data of another group than the one at {}, and that group may \
              still run: choose an unused anchor to keep the data of the peers, or stop all \

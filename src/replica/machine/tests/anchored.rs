@@ -65,8 +65,7 @@ fn a_newer_copy_delays_a_claim_and_a_foreign_one_does_not() {
 
 #[test]
 fn peers_do_not_start_with_the_anchor_of_another_group() {
-    let mut replica = Transcript::anchored(leader(1).of(OTHER), record(1));
-    replica.has_list = true;
+    let mut replica = Transcript::adopting(leader(1).of(OTHER), record(1));
     replica.at(0, [], "fail: the anchor has the data of another group than the one at h1");
 }
 

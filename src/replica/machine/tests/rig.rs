@@ -152,7 +152,7 @@ impl Described {
 pub(super) struct Transcript {
     pub(super) machine: ReplicaMachine,
     pub(super) own: Described,
-    pub(super) has_list: bool,
+    has_list: bool,
     pub(super) revision: u64,
     /// What the replica reads from its anchor once a second.
     pub(super) record: Option<AnchorRecord>,
@@ -193,8 +193,14 @@ impl Transcript {
     }
 
     pub(super) fn anchored(own: Described, record: AnchorRecord) -> Self {
-        let rules = Some(AnchorRules::new(String::new(), PERMIT, PERMIT / 6));
+        let rules = Some(AnchorRules::new(String::new(), PERMIT, PERMIT / 6, false));
         Self { record: Some(record), rules, has_list: false, ..Self::of(own) }
+    }
+
+    /// A replica with both an anchor and a list.
+    pub(super) fn adopting(own: Described, record: AnchorRecord) -> Self {
+        let rules = Some(AnchorRules::new(String::new(), PERMIT, PERMIT / 6, true));
+        Self { record: Some(record), rules, ..Self::of(own) }
     }
 
     pub(super) fn rules(&mut self) -> &mut AnchorRules {

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | no listed replica has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
 //! | the first founder has chosen it as a further voter | none | [`as_named`] |
-//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed | its own copy. With `refound_after`, none if no copy is left | [`successor`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed | its own copy. With `refound_after`, none if no copy is left | [`MajorityLoss::successor`] |
 //!
 //! - Without an operator, a founding begins only if all listed replicas answer.
 //! - Without an operator, no new group begins while a session of the old one can still run, as far
@@ -100,7 +100,8 @@ pub(super) fn as_named(seen: &Observed<'_>) -> Option<FoundingReason> {
 }
 
 /// What a replica without an anchor knows about a group that has lost its majority.
-pub(super) struct MajorityLoss {
+pub(super) struct MajorityLoss<'a> {
+    pub(super) lost: &'a LostGroup,
     /// The answers, with this replica's own state.
     pub(super) known: Round,
     /// How many members still have a log.
@@ -120,62 +121,53 @@ pub(super) fn copies_without_majority(
     known.lost_majority(lost.group)
 }
 
-impl MajorityLoss {
+impl MajorityLoss<'_> {
     /// Otherwise the replicas forget the group, and found a first group. That uses a restored
     /// backup, which an empty successor would not.
     pub(super) fn needs_successor(&self) -> bool {
         self.copies > 0 || (self.known.refounds_by_itself() && !self.known.has_restored_backup())
     }
-}
 
-/// The step towards a successor of a lost group, if one is due.
-pub(super) fn successor(
-    lost: &LostGroup,
-    seen: &Observed<'_>,
-    loss: &MajorityLoss,
-) -> Option<ReplicaStep> {
-    let MajorityLoss { ref known, copies, is_survivor } = *loss;
-    let group = lost.group;
-    let has_every_write = known.has_every_write(group);
-    let is_requested = copies > 0 && known.is_told_to_refound(group);
-    if !is_requested {
-        if !lost.is_list_settled(seen) || !known.is_due_for_refounding() {
-            return None;
+    /// The step towards a successor of the lost group, if one is due.
+    pub(super) fn successor(&self, seen: &Observed<'_>) -> Option<ReplicaStep> {
+        let Self { lost, ref known, copies, is_survivor } = *self;
+        let group = lost.group;
+        let has_every_write = known.has_every_write(group);
+        let is_requested = copies > 0 && known.is_told_to_refound(group);
+        if !is_requested {
+            if !lost.is_list_settled(seen) || !known.is_due_for_refounding() {
+                return None;
+            }
+            let left = lost.sessions_left(seen.now, known, copies);
+            if !left.is_zero() && !has_every_write {
+                return Some(ReplicaStep::Wait(Awaiting::Sessions { left, copies }));
+            }
         }
-        let left = lost.sessions_left(seen.now, known, copies);
-        if !left.is_zero() && !has_every_write {
-            return Some(ReplicaStep::Wait(Awaiting::Sessions { left, copies }));
-        }
+        let first_revision = self.successors_revision(seen).ok()?;
+        let tail = Tail::of_log(has_every_write);
+        let reason = FoundingReason::Survivor { group, first_revision, tail };
+        is_survivor.then_some(ReplicaStep::Found(reason))
     }
-    let first_revision = successors_revision(lost, seen, loss).ok()?;
-    let tail = Tail::of_log(has_every_write);
-    is_survivor.then_some(ReplicaStep::Found(FoundingReason::Survivor {
-        group,
-        first_revision,
-        tail,
-    }))
-}
 
-/// The first revision of a successor, or why none can be founded and what an operator can do.
-pub(super) fn successors_revision(
-    lost: &LostGroup,
-    seen: &Observed<'_>,
-    loss: &MajorityLoss,
-) -> Result<u64, String> {
-    let list = &seen.list_name;
-    if let Some((_, leader)) = seen.round.nodes().find_map(Presence::leader) {
-        return Err(format!(
-            "another group of this name has a leader at {leader}. This replica joins that group \
-             when {list} lists this replica, and only replicas that answer. To go on with this \
-             replica's data instead, first stop the replicas of that group"
-        ));
+    /// The first revision of a successor, or why none can be founded and what an operator can do.
+    pub(super) fn successors_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
+        let list = &seen.list_name;
+        if let Some((_, leader)) = seen.round.nodes().find_map(Presence::leader) {
+            return Err(format!(
+                "another group of this name has a leader at {leader}. This replica joins that \
+                 group when {list} lists this replica, and only replicas that answer. To go on \
+                 with this replica's data instead, first stop the replicas of that group"
+            ));
+        }
+        let last = seen.revision.max(self.lost.group.revision);
+        let first = first_revision(last, self.known.clock()).map_err(|error| error.to_string())?;
+        if self.is_survivor && seen.own.address.is_empty() {
+            return Err(format!(
+                "this replica lacks its address: list it in {list}, or set advertise"
+            ));
+        }
+        Ok(first)
     }
-    let last = seen.revision.max(lost.group.revision);
-    let first = first_revision(last, loss.known.clock()).map_err(|error| error.to_string())?;
-    if loss.is_survivor && seen.own.address.is_empty() {
-        return Err(format!("this replica lacks its address: list it in {list}, or set advertise"));
-    }
-    Ok(first)
 }
 
 /// Whether replicas without the anchor may be serving, which they do without a permit.

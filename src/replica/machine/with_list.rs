@@ -70,11 +70,12 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
     if folder::is_superseded(lost, seen, copies) {
         return steps.extend(folder::give_up("another group of its name has a leader"));
     }
-    let loss = MajorityLoss { is_survivor: lost.note_survivor(seen, &known), known, copies };
-    let obstacle = founding::successors_revision(lost, seen, &loss).err();
+    let is_survivor = lost.note_survivor(seen, &known);
+    let loss = MajorityLoss { lost, known, copies, is_survivor };
+    let obstacle = loss.successors_revision(seen).err();
     steps.push(ReplicaStep::Report(Conclusion::NoMajority { copies, obstacle }));
     if loss.needs_successor() {
-        steps.extend(founding::successor(lost, seen, &loss));
+        steps.extend(loss.successor(seen));
     } else {
         steps.extend(folder::without_copies(lost, seen, &loss.known));
     }

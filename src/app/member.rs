@@ -79,7 +79,7 @@ impl Participant for OwnReplica {
     }
 
     fn can_read_configs(&self) -> bool {
-        self.0.has_joined() || self.0.relies_on_anchor()
+        self.0.can_read_configs()
     }
 
     fn follows_crash(&self) -> bool {

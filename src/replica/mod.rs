@@ -391,9 +391,11 @@ impl Replica {
         }
     }
 
-    /// Whether a working group has served this replica at some time.
-    pub(crate) fn has_joined(&self) -> bool {
-        self.0.shared.rollout() == RolloutState::Joined
+    /// Whether a working group has served this replica at some time, or the anchor's backup has the
+    /// saved data of any group that this replica can join.
+    pub(crate) fn can_read_configs(&self) -> bool {
+        let relies_on_anchor = self.0.roster.anchor.as_ref().is_some_and(|link| !link.is_adopting);
+        self.0.shared.rollout() == RolloutState::Joined || relies_on_anchor
     }
 
     pub(crate) fn has_been_ready(&self) -> bool {
@@ -403,11 +405,6 @@ impl Replica {
     /// Whether the previous process on the folder has not shut down. It takes an anchor to know.
     pub(crate) fn follows_crash(&self) -> bool {
         self.0.roster.own().earlier_process.is_some()
-    }
-
-    /// Whether the anchor's backup has the saved data of any group that this replica can join.
-    pub(crate) fn relies_on_anchor(&self) -> bool {
-        self.0.roster.anchor.as_ref().is_some_and(|anchor| !anchor.is_adopting)
     }
 
     pub(crate) fn newer_backups(&self) -> Option<watch::Receiver<()>> {

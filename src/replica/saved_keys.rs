@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-pub(super) type SavedKeysRead =
-    BoxFuture<'static, Option<Arc<(Revision, BTreeMap<Bytes, KeyValue>)>>>;
+type KeysAtRevision = Arc<(Revision, BTreeMap<Bytes, KeyValue>)>;
+pub(super) type SavedKeysRead = BoxFuture<'static, Option<KeysAtRevision>>;
 
 /// Concurrent calls of the returned function share one read of the store.
 pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> SavedKeysRead {
@@ -29,10 +29,7 @@ pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> Sa
 }
 
 /// Only tasks on the replica's runtime may call the store.
-async fn on_own_runtime(
-    anchor: Arc<AnchorLink>,
-    client: Client,
-) -> Option<Arc<(Revision, BTreeMap<Bytes, KeyValue>)>> {
+async fn on_own_runtime(anchor: Arc<AnchorLink>, client: Client) -> Option<KeysAtRevision> {
     let (sender, answer) = oneshot::channel();
     let _task = client.spawn(async move { _ = sender.send(complete_backup(&anchor).await) });
     let Some(backup) = answer.await.ok()?? else { return Some(Arc::default()) };

@@ -60,8 +60,7 @@ impl ReplicaMachine {
             Some(step) => Some(vec![step]),
             None => self.follow_leader(trusted, serve(ReplicaStep::ServeIfCaughtUp)),
         };
-        let is_of_record = seen.own.group.is_none()
-            || rules.record().is_some_and(|record| is_named(record, seen.own.group));
+        let is_of_record = seen.own.group.is_none_or(|group| rules.names(group.id));
         steps.extend(self.change_phase(seen, rules, with_leader.is_some() && is_of_record));
         if let Some(with_leader) = with_leader {
             steps.extend(with_leader);

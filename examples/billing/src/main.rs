@@ -12,13 +12,14 @@
 mod database;
 mod http;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use database::{SCHEMA, connect, fenced};
 use quorate::App;
-use quorate::recipes::{Config, JobRun, Leadership, Schedule, Shard};
+use quorate::recipes::{Config, JobRun, Leadership, LockGuard, Schedule, Shard};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::RwLock;
 use tokio::time::{sleep, timeout};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -36,6 +37,8 @@ struct Billing {
     app: App,
     database: String,
     settings: Config<Settings>,
+    /// Each payment in flight has a read guard, so the shutdown can wait for all of them.
+    payments: Arc<RwLock<()>>,
 }
 
 #[tokio::main]
@@ -46,6 +49,8 @@ async fn main() -> Result<()> {
     let address = std::env::var("HTTP").unwrap_or("127.0.0.1:8080".to_owned());
 
     let builder = App::from_env("billing")?.address(&address).stop_on_signals();
+    // A payment that still runs this long after SIGTERM is cut off, as by a crash.
+    let builder = builder.stop_within(Duration::from_secs(10));
     let running = builder.anchors(quorate_anchors::open).run(async |app| {
         let database = std::env::var("DATABASE_URL").context("set DATABASE_URL")?;
         connect(&database).await?.batch_execute(SCHEMA).await?;
@@ -59,12 +64,15 @@ async fn main() -> Result<()> {
         let set_level = move |it: &Settings| anyhow::Ok(log.reload(it.log.parse::<Targets>()?)?);
         let _level = settings.map(set_level).await?;
 
-        let billing = Billing { app: app.clone(), database, settings };
+        let billing = Billing { app: app.clone(), database, settings, payments: Arc::default() };
         let schedule = Schedule::cron("*/5 * * * * *", "UTC")?;
         app.spawn_leader("relay", billing.clone(), Billing::relay);
         app.spawn_shards("carts", 16, billing.clone(), Billing::keep_carts);
         app.spawn_job("invoices", schedule, billing.clone(), Billing::write_invoices);
-        axum::serve(listener, http::router(billing)).with_graceful_shutdown(app.stopping()).await?;
+        let routes = http::router(billing.clone());
+        axum::serve(listener, routes).with_graceful_shutdown(app.stopping()).await?;
+        // axum waits only for clients that are still connected, and the locks end with the closure.
+        drop(billing.payments.write().await);
         anyhow::Ok(())
     });
     Ok(running.await?)
@@ -104,11 +112,30 @@ impl Billing {
         Ok(())
     }
 
+    /// axum drops a handler when its client hangs up. That may end the wait for the lock, but not
+    /// the payment, so the guard moves into a task of its own.
+    #[expect(clippy::disallowed_methods, reason = "the shutdown waits for `payments`")]
+    async fn charge(self, customer: String, payment: Duration) -> Result<i64> {
+        let lock = self.app.lock(format!("customer/{customer}"));
+        let lock = timeout(Duration::from_secs(10), lock).await??;
+        let in_flight = self.payments.clone().read_owned().await;
+        ensure!(!self.app.is_stopping(), "the process is stopping: send the request again");
+        let task = tokio::spawn(async move {
+            let _in_flight = in_flight;
+            let paid = self.pay(&customer, &lock, payment).await;
+            // If the client has hung up, only the log tells of the error.
+            paid.inspect_err(|error| tracing::warn!(customer, "a payment has failed: {error:#}"))
+        });
+        task.await?
+    }
+
     /// Adds a cent, and returns the new balance. No transaction spans the call of the payment
     /// provider, which takes `payment`. So only the lock prevents a lost update.
-    async fn charge(&self, customer: &str, payment: Duration) -> Result<i64> {
+    ///
+    /// A crash or a lost lock can still end this after the provider has charged. A real service
+    /// therefore gives the provider an idempotency key, and the client repeats its request.
+    async fn pay(&self, customer: &str, lock: &LockGuard, payment: Duration) -> Result<i64> {
         let name = format!("customer/{customer}");
-        let lock = timeout(Duration::from_secs(10), self.app.lock(&name)).await??;
         let mut db = connect(&self.database).await?;
 
         // The read is fenced too, or a former holder could still write after it.

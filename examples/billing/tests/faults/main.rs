@@ -1,6 +1,7 @@
 //! Real processes and a real PostgreSQL go through the faults of a service, without an operator.
 
 mod anchored;
+mod handlers;
 
 use quorate::Client;
 use quorate_test_kit::{
@@ -47,6 +48,14 @@ impl Pod {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the task ends when its client is dropped")]
+async fn connect(postgres: &Postgres) -> tokio_postgres::Client {
+    let (client, connection) =
+        tokio_postgres::connect(&postgres.url(), tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
 async fn number(db: &tokio_postgres::Client, query: &str) -> i64 {
     db.query_one(query, &[]).await.unwrap().get(0)
 }
@@ -63,12 +72,8 @@ impl Service {
         service
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the task ends when its client is dropped")]
     async fn database(&self) -> tokio_postgres::Client {
-        let (client, connection) =
-            tokio_postgres::connect(&self.postgres.url(), tokio_postgres::NoTls).await.unwrap();
-        tokio::spawn(connection);
-        client
+        connect(&self.postgres).await
     }
 
     fn folder_of(&self, address: &str) -> PathBuf {
@@ -82,6 +87,7 @@ impl Service {
         command.env_clear().env("HTTP", &http).env("DATABASE_URL", database);
         match self.has_anchor {
             true => command.env("QUORATE_ANCHOR", self.postgres.url()).env("QUORATE_PERMIT", "15s"),
+            false if self.peers.len() == 1 => command.env("QUORATE_SOLO", "true"),
             false => command.env("QUORATE_PEERS", self.peers.join(",")),
         };
         command.env("QUORATE_LISTEN", address);

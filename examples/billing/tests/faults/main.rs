@@ -2,6 +2,7 @@
 
 mod anchored;
 mod handlers;
+mod old_lock;
 
 use quorate::Client;
 use quorate_test_kit::{

@@ -12,7 +12,8 @@ TIMED ?=
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	cluster stalls shards size fleet test-groups upgrade upgrade-build upgrade-run newest-release \
 	book commands picture release-check workflow oldest lints test run-examples quick overload \
-	script-lints sim-short old-tests
+	script-lints sim-short old-tests package-install first-program platforms-build oldest-build \
+	network-build replicas-build alerts-build cluster-build
 
 # All debug programs. Each command selects the whole workspace and its tests, so that all use the
 # same features and share one build of the library.
@@ -58,7 +59,7 @@ run-examples:
 BASE ?= HEAD
 # The top-level modules of the library that differ from BASE, as filters for its unit tests.
 CHANGED = $(shell git diff --name-only $(BASE) -- 'src/*.rs' | sed -E 's,^src/([a-z_]+).*,\1::,' | sort -u)
-## Check formatting and the repository's rules, and run the unit tests of the modules that differ from BASE
+## Check formatting and the repository's rules, and run the unit tests of the modules that differ from BASE, or else of all
 quick:
 	cargo fmt --all --check
 	cargo test --locked --workspace --lib --test tidy --no-run
@@ -97,7 +98,7 @@ script-lints:
 workflow:
 	actionlint
 
-## Run the library's tests, with more cases for the expensive ones, and a new seed for property tests
+## Run the library's tests, with more cases for the expensive ones, and a new seed for property tests, or SEED
 thorough:
 	THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
 
@@ -115,11 +116,18 @@ shards:
 	cargo test --locked --test recipes -- --nocapture shards_of_each_killed
 
 ## Install the library, the adapters and both programs from packages and from git, and follow the tutorial
-package:
+package: package-install
+	$(MAKE) first-program
+
+## First step of package: install the crates, and follow the tutorial
+package-install:
 	.ci/package
+
+## Second step of package: run the README's program in a new project
+first-program:
 	tests/first-program
 
-## Measure what quorate adds to the build of a program; with BESIDE, also at that commit
+## Measure what quorate adds to the build of a program; with BESIDE, also at that commit; ROWS='check debug' selects rows
 size:
 	python3 -B tests/size/measure.py $(if $(BESIDE),--beside $(BESIDE)) $(ROWS)
 
@@ -138,9 +146,17 @@ overload:
 platforms:
 	.ci/platforms $(PLATFORMS)
 
+## Compile for the platforms without running anything
+platforms-build:
+	.ci/platforms --build $(PLATFORMS)
+
 ## Test the library and the adapters with the oldest allowed dependencies (needs PostgreSQL)
 oldest:
 	.ci/oldest
+
+## Build the tests of oldest without running them
+oldest-build:
+	.ci/oldest --no-run
 
 ## Validate the manifests, the compose file and the alert rules in examples/kubernetes
 deploy-files:
@@ -244,8 +260,9 @@ sim-build:
 	cargo test --locked $(SIM_BUILD) --test sim --no-run
 
 # Long runs turn off openraft's validation of its state at each access, which would take an eighth
-# of their time. They also accept a slower build for faster code.
-LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
+# of their time. They also accept a slower build for faster code. They need no debug info, because
+# `make sim` repeats a failed seed.
+LONG = cargo test --locked --profile sim --config profile.sim.incremental=false --config profile.sim.debug=false \
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
@@ -262,10 +279,13 @@ TTL ?= 5
 FAULTS ?= all
 JOBS ?= 8
 NETWORK = tests/network/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-network-faults --jobs $(JOBS) $(OPTIONS)
-## Run real processes behind firewalls and proxies that fail (needs root, iproute2 and nftables)
-network:
-	cargo build $(OPTIMIZED) --bin quorate-network-faults
+## Run real processes behind firewalls and proxies that fail (needs root, iproute2, nftables, e2fsprogs and loop devices)
+network: network-build
 	$(NETWORK) --ttl $(TTL) $(FAULTS)
+
+## First step of network: build its program
+network-build:
+	cargo build $(OPTIMIZED) --bin quorate-network-faults
 
 # This uses the debug build, which `make verify` has already made.
 ## Run the three network faults that look most like the exit of a process
@@ -274,9 +294,8 @@ network-worst:
 	$(subst /release/,/debug/,$(NETWORK)) --ttl $(TTL) --rounds 2 --roles l,hl proxy:1@mesh c-proxy:7@mesh c-reset-in:7
 
 ROUNDS ?= 20
-## Measure how soon an election has a new leader, and how soon writes succeed after Raft's leader ends
-takeover:
-	cargo build $(OPTIMIZED) --bin quorate-network-faults
+## Measure how soon an election has a new leader, and how soon writes succeed after Raft's leader ends (needs the same as network)
+takeover: network-build
 	for role in hf hl; do \
 		$(NETWORK) --ttl 1 --rounds $(ROUNDS) --roles $$role kill:3 kill:3@mesh pod:3 stop:3 drop:3 || exit 1; \
 		$(NETWORK) --ttl 5 --rounds $(ROUNDS) --roles $$role shutdown return panic kill:0 || exit 1; \
@@ -294,9 +313,12 @@ UPDATES ?= 34
 REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$(UPDATES))) \
 	ready:5 kill:10 stop:30 scale:2 exchange:10 lost:100
 ## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)
-replicas:
-	cargo build $(OPTIMIZED) --bin quorate-replicas
+replicas: replicas-build
 	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-replicas $(REPLICAS)
+
+## First step of replicas: build its program
+replicas-build:
+	cargo build $(OPTIMIZED) --bin quorate-replicas
 
 # The profile `dev` optimizes some dependencies, and turns their assertions off. This one has the
 # code of cargo's default debug profile, which a new project gets.
@@ -319,9 +341,13 @@ crowd:
 # The program is also built against version 0.1.4, in the way of `upgrade-build`.
 WITHOUT_REPORTS = target/released/9b011ff7
 .PHONY: alerts
-## Let Prometheus and `quorate health` watch replicas whose work fails, or only CASES (needs PostgreSQL)
-alerts:
+## Let Prometheus and `quorate health` watch replicas whose work fails, or only CASES (needs PostgreSQL and Prometheus)
+alerts: alerts-build
 	$(DEBUG_PROGRAMS)
+	tests/alerts/run $(DEBUG) target/outside/build/debug $(CASES)
+
+## First step of alerts: build its service against version 0.1.4
+alerts-build:
 	mkdir -p $(WITHOUT_REPORTS)/target
 	git archive 9b011ff7 | tar -x -C $(WITHOUT_REPORTS)
 	cp -pr tests/alerts $(WITHOUT_REPORTS)/target
@@ -329,16 +355,18 @@ alerts:
 	cp $(WITHOUT_REPORTS)/Cargo.lock $(WITHOUT_REPORTS)/target/alerts
 	CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --quiet \
 		--manifest-path $(WITHOUT_REPORTS)/target/alerts/Cargo.toml --target-dir target/outside/build
-	tests/alerts/run $(DEBUG) target/outside/build/debug $(CASES)
 
 # tests/cluster/README.md explains SCENARIOS, RUNS, JOBS, PROGRAMS and the other variables.
 ## Run the manifests of examples/kubernetes on a real Kubernetes (needs root and cgroup v1)
-cluster:
+cluster: cluster-build
+	tests/cluster/run $(SCENARIOS)
+
+## First step of cluster: check the host, and build the programs
+cluster-build:
 	tests/cluster/cluster check
 	python3 -B tests/cluster/judge_test.py
 	$(if $(PROGRAMS),,cargo build $(OPTIMIZED) --bin quorate --bin quorate-example-service --bin ticker --bin check-kubernetes-anchor)
 	$(if $(PROGRAMS),,$(if $(filter anchor operator,$(SCENARIOS)),tests/cluster/operator/build $(or $(CARGO_TARGET_DIR),target)/release))
-	tests/cluster/run $(SCENARIOS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
 IMAGES ?= 5000

@@ -88,7 +88,7 @@ commands:
 ## Draw docs/takeover.svg from a run of the tutorial's service
 picture:
 	$(DEBUG_PROGRAMS)
-	python3 -B examples/tutorial/picture.py $(or $(CARGO_TARGET_DIR),target)/debug/ticker docs/takeover.svg
+	python3 -B examples/tutorial/picture.py $(or $(CARGO_TARGET_DIR),target)/debug/tutorial docs/takeover.svg
 
 ## Lint the Python and shell files that are newer than 0.1.4 (needs shellcheck)
 script-lints:
@@ -365,7 +365,7 @@ cluster: cluster-build
 cluster-build:
 	tests/cluster/cluster check
 	python3 -B tests/cluster/judge_test.py
-	$(if $(PROGRAMS),,cargo build $(OPTIMIZED) --bin quorate --bin quorate-example-service --bin ticker --bin check-kubernetes-anchor)
+	$(if $(PROGRAMS),,cargo build $(OPTIMIZED) --bin quorate --bin quorate-example-service --bin tutorial-probes --bin check-kubernetes-anchor)
 	$(if $(PROGRAMS),,$(if $(filter anchor operator,$(SCENARIOS)),tests/cluster/operator/build $(or $(CARGO_TARGET_DIR),target)/release))
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.

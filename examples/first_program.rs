@@ -2,27 +2,27 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use quorate::{App, Result, recipes::Config, recipes::Leadership};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// Runs in one process at a time. If it fails, another process takes over.
 async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()> {
-    println!("leading with token {}, in batches of {}", lead.token(), batch.get());
-    lead.stop_requested().await; // your work
+    while !lead.is_stop_requested() {
+        println!("leading with token {}, in batches of {}", lead.token(), batch.get());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// Runs in each process.
+async fn service(app: App) -> Result<()> {
+    let batch = app.config("batch", 100).await?; // reloads everywhere
+    app.spawn_leader("relay", batch, relay);
+    app.stopping().await; // your server, whose handlers can call `app.lock`
     Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let service = async |app: App| -> Result<()> {
-        let batch = app.config("batch", 100).await?; // reloads in all processes
-        app.spawn_leader("relay", batch, relay);
-
-        let lock = app.lock("customer/17").await?;
-        println!("locked with token {}", lock.token());
-        lock.release().await?;
-
-        app.stopping().await; // your server
-        Ok(())
-    };
+    tracing_subscriber::fmt::init();
     App::from_env("billing")?.stop_on_signals().run(service).await
 }

@@ -5,21 +5,29 @@
 //! Begin with [`App`], which runs a service in its group:
 //!
 //! ```no_run
-//! use quorate::{App, Result};
+//! use quorate::{App, Result, recipes::Config, recipes::Leadership};
+//! use std::{sync::Arc, time::Duration};
 //!
-//! async fn service(app: App) -> Result<()> {
-//!     let batch = app.config("batch", 100).await?; // reloads in all processes
-//!     app.spawn_leader("relay", batch, async |batch, lead| {
+//! /// Runs in one process at a time. If it fails, another process takes over.
+//! async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()> {
+//!     while !lead.is_stop_requested() {
 //!         println!("leading with token {}, in batches of {}", lead.token(), batch.get());
-//!         lead.stop_requested().await; // your work, in one process at a time
-//!         std::io::Result::Ok(())
-//!     });
+//!         tokio::time::sleep(Duration::from_secs(1)).await;
+//!     }
+//!     Ok(())
+//! }
+//!
+//! /// Runs in each process.
+//! async fn service(app: App) -> Result<()> {
+//!     let batch = app.config("batch", 100).await?; // reloads everywhere
+//!     app.spawn_leader("relay", batch, relay);
 //!     app.stopping().await; // your server, whose handlers can call `app.lock`
 //!     Ok(())
 //! }
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<()> {
+//!     tracing_subscriber::fmt::init();
 //!     App::from_env("billing")?.stop_on_signals().run(service).await
 //! }
 //! ```
@@ -27,8 +35,8 @@
 //! With `QUORATE_SOLO=true` this program runs alone. In production, run it as several *replicas*,
 //! and give all of them the same two variables:
 //!
-//! - `QUORATE_ANCHOR` names the [*anchor*](_docs::anchor), two small objects in PostgreSQL or
-//!   Kubernetes. With it the replicas find each other, and recover even when all of them are lost.
+//! - `QUORATE_ANCHOR` names the [*anchor*](_docs::how_it_works), two small objects in PostgreSQL
+//!   or Kubernetes. With it the replicas find each other, and recover even when all are lost.
 //!   Add the crate `quorate-anchors`, and call [`AppBuilder::anchors`] before `run`.
 //! - `QUORATE_SECRET` is the [*secret*](_docs::tls), which encrypts the traffic and shuts other
 //!   processes out. Enable the feature `tls`. The command `quorate secret` prints a new secret.
@@ -36,8 +44,8 @@
 //! With `QUORATE_ENDPOINTS` the program is a *remote client* of a group that runs elsewhere. That
 //! also works with `default-features = false`, and so on Windows.
 //!
-//! Continue with the [tutorial](_docs::tutorial), [A service](_docs::service) or
-//! [An existing service](_docs::existing).
+//! Continue with the [tutorial](_docs::tutorial), [How it works](_docs::how_it_works),
+//! [Elections, locks and configuration](_docs::uses) and [Production](_docs::production).
 //!
 //! # What a service uses
 //!

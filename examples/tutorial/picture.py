@@ -1,4 +1,4 @@
-"""Usage: picture.py TICKER SVG. Kills one leader of three replicas, stops the next, and draws that."""
+"""Usage: picture.py PROGRAM SVG. Kills one leader of three replicas, stops the next, and draws that."""
 import signal
 import socket
 import subprocess
@@ -12,7 +12,7 @@ from pathlib import Path
 
 Tick = namedtuple("Tick", "at replica token")
 Event = namedtuple("Event", "at replica text")
-TICKS_OF_A_LEADER = 10
+TICKS_OF_A_LEADER = 5
 
 
 def free_address():
@@ -28,8 +28,8 @@ def record(program, cleanup):
 
     def listen(replica, lines):
         for line in lines:
-            if line.startswith("tick with token"):
-                ticks.append(Tick(time.monotonic(), replica, int(line.split()[-1])))
+            if line.startswith("leading with token"):
+                ticks.append(Tick(time.monotonic(), replica, int(line.split()[3].rstrip(","))))
 
     def start(replica):
         variables = {

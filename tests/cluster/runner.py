@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import anchor_goals
+import tutorial
 from commands import Failure, cluster, kubectl
 from node_faults import ALL_NODES, run_with_fault
 from pods import SERVICE, STATE
@@ -75,7 +76,7 @@ def prepare(settings, trials):
     programs = [settings.programs / SERVICE, settings.programs / "quorate"]
     cluster("load-image", "quorate-example:1", *programs, "curl", "timeout", "bash")
     if any(trial.name == "tutorial" for trial in trials):
-        cluster("load-image", "ticker:1", settings.programs / "ticker")
+        cluster("load-image", "billing:1", settings.programs / tutorial.PROGRAM)
     if any(trial.name == "operator" for trial in trials):
         cluster("load-image", "operator:1", settings.programs / "operator")
     if any(trial.has_lease for trial in trials):

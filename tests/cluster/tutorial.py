@@ -1,4 +1,4 @@
-"""Runs the commands of docs/tutorial.md for Kubernetes, as they stand on the page."""
+"""Deploys the tutorial's service with the commands of docs/kubernetes.md, as they stand there."""
 import os
 import re
 import signal
@@ -8,21 +8,24 @@ from pathlib import Path
 from commands import Failure, run
 
 ROOT = Path(__file__).resolve().parents[2]
+PROGRAM = "tutorial-probes"
 TICK = re.compile(r"\[pod/(.*?)/.*with token (\d+)")
 
 
 def follow(trial):
     trial.needs_leader = False  # the trial would wait for the counter of the example service
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/tutorial.md").read_text(), re.S)
+    page = (ROOT / "docs/kubernetes.md").read_text()
+    section = page.partition("## Deploy your service")[2].partition("\n## ")[0]
+    blocks = re.findall(r"```sh\n(.*?)```", section, re.S)
     deploy, delete_leader, remove = [it for it in blocks if "kubectl" in it]
     trial.kubectl("delete", "secret", "quorate")
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "quorate").symlink_to(ROOT)
-        Path(folder, "ticker").mkdir()
+        Path(folder, "billing").mkdir()
 
         def shell(script):
             kubectl = f'kubectl() {{ command kubectl -n {trial.namespace} "$@"; }}'
-            script = f"cd {folder}/ticker\n{kubectl}\n{script}"
+            script = f"cd {folder}/billing\n{kubectl}\n{script}"
             return run("timeout", 3 * trial.settings.patience, "bash", "-e", "-c", script)
 
         shell(deploy)
@@ -32,8 +35,8 @@ def follow(trial):
             raise Failure(f"no other pod leads with a larger token: {ticks}")
 
         # A deletion by force still sends SIGTERM, so also kill a leader without a warning.
-        trial.kubectl("rollout", "status", "deployment/ticker", "--timeout=5m")
+        trial.kubectl("rollout", "status", "deployment/billing", "--timeout=5m")
         pod = next(it for it in trial.pods() if it.name == leader)
-        os.kill(pod.process("ticker"), signal.SIGKILL)
-        shell(f"{delete_leader.splitlines()[0]}\nuntil ticks | grep -v {token}; do sleep 1; done")
+        os.kill(pod.process(PROGRAM), signal.SIGKILL)
+        shell(f"{delete_leader.splitlines()[0]}\nuntil leading | grep -v {token}; do sleep 1; done")
         shell(remove)

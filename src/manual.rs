@@ -44,14 +44,17 @@ documents! {
     existing: "docs/existing.md",
     guarantees: "docs/guarantees.md",
     health: "docs/health.md",
+    how_it_works: "docs/how-it-works.md",
     jobs: "docs/jobs.md",
     kubernetes: "docs/kubernetes.md",
     limits: "docs/limits.md",
     locks: "docs/locks.md",
+    messages: "docs/messages.md",
     metrics: "docs/metrics.md",
     old_lock: "docs/old-lock.md",
     operations: "docs/operations.md",
     options: "docs/options.md",
+    production: "docs/production.md",
     recipes: "docs/recipes.md",
     replicas: "docs/replicas.md",
     service: "docs/service.md",
@@ -63,6 +66,7 @@ documents! {
     troubleshooting: "docs/troubleshooting.md",
     tutorial: "docs/tutorial.md",
     upgrading: "docs/upgrading.md",
+    uses: "docs/uses.md",
 }
 
 // Released versions have these modules, so the documentation of other crates may link to them.
@@ -73,7 +77,7 @@ pub mod etcd {}
 pub mod etcd_model {}
 /// See [the tutorial](crate::_docs::tutorial).
 pub mod getting_started {}
-/// See [Monitoring](crate::_docs::health) and [Troubleshooting](crate::_docs::troubleshooting).
+/// See [Monitoring](crate::_docs::health) and [Messages](crate::_docs::messages).
 pub mod logging {}
 /// See [Backup and recovery](crate::_docs::backup).
 pub mod recovery {}

@@ -38,7 +38,7 @@ pub(super) enum AppStart {
 
 impl App {
     /// Reads from the `QUORATE_` variables whether this process runs alone, as a replica, as a
-    /// fixed member or as a remote client. [A service](crate::_docs::service) lists them.
+    /// fixed member or as a remote client. [Options](crate::_docs::options) lists them.
     /// `service` is the default for the name of a group of replicas, and for the data folder.
     ///
     /// # Errors

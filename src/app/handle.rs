@@ -37,7 +37,7 @@ const LAST_SESSION_TIME: Duration = Duration::from_secs(3);
 pub(super) const STOPPING: &str = "the process is stopping";
 
 /// A service that runs in a group. Clone it into tasks and handlers.
-/// [A service](crate::_docs::service) explains it.
+/// [The tutorial](crate::_docs::tutorial) introduces it.
 ///
 /// ```no_run
 /// # async fn f() -> quorate::Result<()> {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The advice for a folder that a replica with an anchor has set aside. It names no command,
 /// because a group that is made from the folder would run beside the anchor's group.
-const OTHER_FOLDERS: &str = "see \"Other data folders\" in the manual's page on anchors";
+const OTHER_FOLDERS: &str = "see \"Other data directories\" in the manual's page on anchors";
 
 pub(super) struct ReplicaLog {
     builder: NodeBuilder,

@@ -18,7 +18,7 @@ impl GroupBuilder {
     /// Starts the processes as replicas of a service, and waits until their group works.
     /// `service` gets the index of a process, and a builder in place of [`App::from_env`]. The
     /// default [address](AppBuilder::address) is `process-<index>`. If `service` fails later, the
-    /// test fails. [A service](crate::_docs::service#tests) has an example.
+    /// test fails. [The tutorial](crate::_docs::tutorial) has an example.
     ///
     /// # Errors
     ///

@@ -67,7 +67,7 @@ pub(crate) fn location_checksum(address: &str) -> Option<u32> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AnchorUsage {
-    /// The size of the data without what [gives way](crate::_docs::anchor#the-size-of-the-backup).
+    /// The size of the data without what [gives way](crate::_docs::anchor#the-size-of-the-saved-state).
     /// The count ends at four times the limit.
     pub bytes: u64,
     /// The limit of the store.

@@ -8,6 +8,15 @@
 //! Client, leader and followers only pass the bytes on. A receiving process decodes the command only to validate it and
 //! to fill its [`Summary`]. The most frequent command is a *plain put*: a transaction that consists of one valid put
 //! without a lease and without options. It is recognized and read in place, without an allocation.
+//!
+//! A member keeps no decoded command. Another thread would free it, after its memory has left the
+//! CPU's cache, and that makes a put slower.
+//!
+//! Rejected designs
+//! - Several writes in one log entry. It needs a new format, and limits that count entries would
+//!   lose their meaning.
+//! - Another allocator. That is the application's choice.
+//! - Pools of buffers. They make a put no faster.
 
 use super::auth::Caller;
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};

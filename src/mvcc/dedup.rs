@@ -14,6 +14,14 @@
 //! The thread that applies entries holds all kept answers in memory. A flush writes to disk the clients that have
 //! changed since the previous flush.
 //!
+//! Rejected designs
+//! - Random ids that clients choose. Once the group had forgotten a client, it could not tell a
+//!   late copy of its first write from the first write of a new client.
+//! - A lease for each client. All clients would renew all the time, so that the group could forget
+//!   a few.
+//! - Retries by the member. A member repeats only what was certainly not written to a log, while
+//!   the client can also ask another member.
+//!
 //! Invariants
 //! - A write and its kept answer are recorded atomically: in memory, on disk, in snapshots and in the state's hash.
 //! - No client id is assigned twice. The state machine *forgets* (unregisters) a client only if it has not written for

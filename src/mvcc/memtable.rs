@@ -23,6 +23,11 @@
 //! are merged, as in an LSM tree, so that few remain and each entry is copied a logarithmic number of times. Large ones
 //! are *indexed* instead: one hash index covers all of them, so that a lookup does not have to search each one.
 //!
+//! Rejected designs
+//! - Persistent maps. They copy a path of nodes for each change.
+//! - Concurrent maps. They cannot be read as of one version.
+//! - A read cache that readers fill. It needs a lock or a copy for each miss.
+//!
 //! Invariants
 //! - The memtables and the tables together contain the whole state. Each new version includes the frozen memtable until
 //!   its flush is committed. Where a memtable and the tables overlap, their data is equal.

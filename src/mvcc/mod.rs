@@ -28,6 +28,11 @@
 //! - a read of a key at an old revision returns the state that the key's next change replaced (`read.rs`);
 //! - compaction deletes rows from the front of `ev` (`compact.rs`).
 //!
+//! Rejected designs
+//! - Versions stored by key and revision. A plain read would search among the versions.
+//! - etcd's index in memory. It has to be rebuilt at each start.
+//! - An index row for every change. Each write would insert at a random place of a large tree.
+//!
 //! Invariants
 //! - The module is deterministic: it reads no clock, draws no random numbers, and performs no network calls.
 //! - One atomic update, in memory and on disk, covers the keys, the revision, the log position, the membership, the

@@ -9,6 +9,12 @@
 //! woken ─▶ waits for a turn ─▶ tokio's run queue ─▶ passes the turn on ─▶ is polled
 //! ```
 //!
+//! Rejected designs
+//! - Slowing the accepts only after a delay is measured. By then the member has accepted the crowd.
+//! - Holding the first request of each new connection. Earlier clients open connections too.
+//! - A second runtime for clients. Each write would pass between two more threads.
+//! - Longer timeouts in the clients. The group still loses its leader.
+//!
 //! Invariants
 //! - Tasks get their turns in the order in which they were woken, except in [`Turns::wait`].
 //! - A task has a turn only while it is in the run queue, and not while it waits for I/O.

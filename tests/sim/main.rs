@@ -11,6 +11,11 @@
 //!
 //! The simulation uses the normal library. It replaces its sockets and threads (`quorate::sim`), and some functions of
 //! the C library ([`system`]).
+//!
+//! Rejected designs
+//! - turmoil. It moves the clocks of all hosts together. Leases fail when clocks differ, so each
+//!   member has its own clock here.
+//! - A storage trait with a test implementation. LMDB is C code, and would not use it.
 
 #![allow(clippy::print_stdout, reason = "a simulation prints its results")]
 #![allow(

@@ -4,6 +4,14 @@
 //! other members at random, and moves with a probability that grows with the difference. Thousands of clients decide
 //! independently, and would otherwise all move to the emptiest member at once.
 //!
+//! The client decides, because only it knows whether it can reach the other member, and whether a
+//! backup is running.
+//!
+//! Rejected designs
+//! - The member closes connections. Calls in flight would have unknown outcomes, and a client with
+//!   one endpoint would come back.
+//! - A hash chooses each client's member. Small fleets would lose their nearest member.
+//!
 //! Invariants
 //! - The client leaves its member only after the other member has served a linearizable read over the new connection.
 //! - A client whose endpoint is not an advertised address connects only to its configured endpoints: they may be

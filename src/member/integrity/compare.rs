@@ -19,6 +19,12 @@
 //! A member never marks or stops another member. It asks for the hashes over the same kind of connection as Raft
 //! messages use. Both ends of such a connection identify themselves, so answers cannot come from another group.
 //!
+//! Rejected designs
+//! - etcd's alarm, which stops all members. It undoes no wrong read, and turns each flipped bit
+//!   into an outage.
+//! - Replacing the state in a running member. Its watches, its lease deadlines and openraft's
+//!   position all come from the wrong state.
+//!
 //! Invariants
 //! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
 //!   not answer, it fails without the mark.

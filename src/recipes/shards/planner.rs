@@ -4,6 +4,14 @@
 //! longer, and then usually finds nothing to do. So a process that has died delays the plan by [`TURN`], and not until its
 //! session ends.
 //!
+//! A process owns a shard only through an owner key of its own, so a wrong plan causes only delay.
+//!
+//! Rejected designs
+//! - An elected coordinator. While it is dead and its session lasts, no shard could move.
+//! - Rendezvous hashing. Its shares are uneven, and a rolling update can move a shard at each step.
+//! - A label for the release of each process. Users would have to set it, and it would miss a
+//!   restart of the same release.
+//!
 //! Invariant: a plan is written only if the plan that it follows is still the stored one.
 
 use super::keys::{ProcessValue, ShardKeys};

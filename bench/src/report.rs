@@ -1,4 +1,4 @@
-//! The results of a run, as written to the JSON file. `bench/README.md` documents them; the names are stable.
+//! The results of a run, as written to the JSON file. The names are stable.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The results of `scale`, as written to the JSON file. `bench/README.md` documents them.
+//! The results of `scale`, as written to the JSON file.
 
 use crate::report::Machine;
 use serde::{Deserialize, Serialize};

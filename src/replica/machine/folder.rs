@@ -6,13 +6,13 @@
 //! | `RemovedEarlier` | with an anchor, the leader answers so before a group has served this process: [`was_removed_earlier`] | set aside |
 //! | `Refounded` | a member of a successor group answers: [`for_successor`] | set aside |
 //! | `Replaced` | the anchor's record names another group, whose leader has a permit: [`for_record`] | set aside |
-//! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_folder`] | set aside as foreign |
+//! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_folder`]. With a list too, the replica first waits until the anchor's group serves or it could claim | set aside as foreign |
 //! | `Unfounded` | without an anchor, the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
 //! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no copy is left](without_copies). A started replica with a durable folder waits for the copies | set aside |
 //!
 //! Files are also set aside in these cases:
 //! - The group has changed during a fault of the disk. Or the fault repeats, and the group works
-//!   without the files or the anchor can replace them: [`after_disk_fault`].
+//!   without the files, or the replica has an anchor and cannot read them: [`after_disk_fault`].
 //! - The folder has a restored backup, and the replica enters a group or founds one from other
 //!   data. These files count as foreign.
 //! - The replica founds a successor, or closes the anchor's record. A restart must not give the old

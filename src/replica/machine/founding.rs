@@ -4,9 +4,9 @@
 //!
 //! | the replica founds if | its data | see |
 //! |---|---|---|
-//! | no listed replica has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
+//! | at least `expect` listed replicas have answered for 25 heartbeats, none has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
 //! | the first founder has chosen it as a further voter | none | [`as_named`] |
-//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed | its own copy. With `refound_after`, none if no copy is left | [`MajorityLoss::successor`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed on all replicas | its own copy. With `refound_after`, none if no copy is left | [`MajorityLoss::successor`] |
 //!
 //! - Without an operator, a founding begins only if all listed replicas answer.
 //! - Without an operator, no new group begins while a session of the old one can still run, as far

@@ -16,12 +16,12 @@
 //!
 //! | new state | when | see |
 //! |---|---|---|
-//! | `Joined` | the leader needs no further member, and remote members have served a linearizable read | |
+//! | `Joined` | the replica has no member, because the leader needs none or its disk has failed, and remote members have served it a linearizable read | `Following::Connect` |
 //! | `Joined` | the own member has caught up, and the leader does not keep it waiting for a vote | [`is_awaiting_vote`], [`may_use_member`], [`of_member`] |
 //! | `Released` | without a list: the record has missed a renewal, no leader answers, and the backup has all saved writes | [`by_record`] |
-//! | `Released` | without a list: the store cannot be read, and the member has used it before | [`by_record`] |
+//! | `Released` | without a list: this process has never read the record, and its member serves the client and has used this store before | [`by_record`] |
 //! | `Holds` | without a list: a group renews the record | [`by_record`] |
-//! | `Released` | with a list: for 25 heartbeats, each other address has refused connections, or answered without a member of a working group | [`PortChecks`] |
+//! | `Released` | with a list: for 25 heartbeats, the list has had this replica and at least `expect` addresses. Each other one has answered without a member of a working group, refuses connections, or is silent after a replica has seen it refuse | [`PortChecks`] |
 //! | `Holds` | with a list: for 25 heartbeats, a group has had a leader | [`PortChecks`] |
 //!
 //! Invariant: no rule for founding tells `Released` from `Holds`. A firewall can make the port of a

@@ -1,7 +1,16 @@
 //! Opens the data of released versions: every key, revision, event and lease has to be there.
 //!
-//! `tests/released/README.md` says what the archives contain, and how to add one. The upgrade of running members is
-//! tested by `make upgrade`.
+//! `tests/released/README.md` says how to add an archive. `make upgrade` tests running members.
+//!
+//! | path in an archive | since | what it has |
+//! |---|---|---|
+//! | `solo` | 0.1.0 | a group of one that was shut down |
+//! | `three/*` | 0.1.0 | a group of three that was killed. `three.backup` lacks its last write |
+//! | `replicas/*` | 0.1.2 | three replicas. The third was shut down, and the others were killed |
+//! | `anchor-closed` | 0.1.3 | an anchor after a shutdown |
+//! | `anchor-crashed` | 0.1.3 | an anchor that lacks the last write, and the killed replica |
+//! | `anchor-with-notes` | 0.1.4 | a closed anchor with a permit of 36 s, whose record has notes |
+//! | `recovered.backup` | 0.1.4 | format 2, from a leader whose last write no follower had |
 
 #[path = "../released/member/src/anchor.rs"]
 mod anchor;

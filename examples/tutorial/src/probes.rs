@@ -14,7 +14,7 @@ async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()>
 }
 
 /// Runs in each process.
-async fn service(app: App) -> Result<()> {
+async fn service(app: App) -> anyhow::Result<()> {
     let batch = app.config("batch", 100).await?; // reloads everywhere
     app.spawn_leader("relay", batch, relay);
     serve(app).await?;

@@ -31,6 +31,7 @@ fn the_tutorial_has_this_program() {
 fn the_page_on_production_adds_these_probes() {
     let (imports, serve) = rust_blocks(PRODUCTION)[0].split_once("\n\n").unwrap();
     let (before, after) = first_program().split_once("app.stopping().await;").unwrap();
+    let before = before.replace("(app: App) -> Result<()>", "(app: App) -> anyhow::Result<()>");
     let after = after.split_once('\n').unwrap().1;
     let main = rust_blocks(TUTORIAL)[0];
     let program = format!("{imports}\n{before}serve(app).await?;\n{after}{serve}\n{main}");

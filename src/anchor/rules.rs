@@ -53,8 +53,9 @@ pub(crate) struct AnchorRules {
     held: Option<HeldPermit>,
     /// Rule 13: the latest time at which the permit of the replica's leader can end.
     leaders_permit_ends: Option<Instant>,
-    /// Whether the replica also has a list of peers. It then counts only time in which all peers
-    /// answer, and so shares no watch with other replicas.
+    /// Whether the replica *adopts* the anchor: it also has a list of peers, and these may still
+    /// serve without a permit. An unrenewed record then proves nothing while a peer is silent, so
+    /// the replica does not trust the time for which other replicas have watched the record.
     is_adopting: bool,
     nonces: Vec<u64>,
     joiners: Joiners,
@@ -294,9 +295,9 @@ impl AnchorRules {
 
     /// Rule 10 for a copy of `group`.
     ///
-    /// A clone of the store founds successors too, so a related group that is later than the
-    /// record's needs proof: this replica has held its permit, or has a list of peers, which
-    /// may have refounded the group without the anchor.
+    /// A successor that the record does not know may have been founded on a clone of the store, and
+    /// then belongs to another environment. It counts only if this replica has held its permit, or
+    /// adopts the anchor: the peers may then have founded it without any store.
     pub(crate) fn origin(&self, group: RecordedGroup) -> CopyOrigin {
         let Some(SeenRecord { record, backup, .. }) = &self.seen else {
             return CopyOrigin::Unknown;
@@ -429,8 +430,9 @@ impl AnchorRules {
         RecordSwap { version: old.version.clone(), record }
     }
 
-    /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. The group
-    /// of an adopting replica has run without an anchor, and a list of peers shows it to be unique.
+    /// Rules 2, 8 and 10: the write that would give `group` a permit, right after a read. An adopting
+    /// replica needs no earlier permit to put its group into the record. The rules for founding by
+    /// a list of peers have already made that group the only one.
     pub(crate) fn renewal(
         &self,
         now: Instant,

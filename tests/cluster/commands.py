@@ -14,7 +14,7 @@ def run(*command, stdin=""):
     words = [str(word) for word in command]
     done = subprocess.run(words, input=stdin, capture_output=True, text=True)
     if done.returncode != 0:
-        raise Failure(f"`{' '.join(words)}` has failed: {' '.join(done.stderr.split())[-300:]}")
+        raise Failure(f"`{' '.join(words)}` has failed: {' '.join(done.stderr.split())[-1000:]}")
     return done.stdout
 
 

@@ -333,8 +333,13 @@ coproc { read; }
 sleep() { read -t $1 -u $COPROC; }  # the image lacks that program
 "$@" &
 trap 'kill $!; wait $!; exit' TERM
+# A service reads its value also without a group, and the command does not. So keep the last one.
+is_harmful() {
+    value=$(quorate get mode --serializable 2> /dev/null) && echo "$value" > /data/mode
+    [[ -e /data/mode && $(< /data/mode) == *harmful* ]]
+}
 sleep 2
-until [[ $(quorate get mode --serializable 2>&1) == *harmful* ]]; do sleep 1; done
+until is_harmful; do sleep 1; done
 kill -KILL $!
 exit 1
 """

@@ -121,8 +121,9 @@ async fn watches_leave_an_endpoint_that_hangs() {
     proxy.set(Line::Dead);
     group.client(0).put("k", "v").await.unwrap();
     lock.release().await.unwrap();
-    // No other call helps to detect the failure, and a waiting call takes longer than this.
-    let seen = timeout(Duration::from_secs(18), watch.recv())
+    // Only the router's check detects the failure. That takes up to 18 s: two pauses of 11 s and
+    // 1 s, and three timeouts of 2 s. The waiting call itself fails after 20 to 30 s.
+    let seen = timeout(Duration::from_secs(20), watch.recv())
         .await
         .expect("the watch stays with the member that hangs");
     assert_eq!(seen.unwrap().events.len(), 1);

@@ -267,9 +267,9 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 exits:2000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 slow:5000 settings:3000
-# The 18,000 seeds of `release-check`.
+# The 18,500 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 exits:300 versions:500 auth:400 transact:200 \
-	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 slow:3000
+	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 slow:3000 settings:500
 ## Simulate thousands of seeds of each scenario
 sim-long:
 	set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done

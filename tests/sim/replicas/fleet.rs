@@ -38,6 +38,8 @@ struct Pod {
     is_leaving: bool,
     /// Whether its folder is the copy of a running member's folder.
     is_copy: bool,
+    /// Whether both objects of the anchor were deleted since its process began.
+    was_anchor_wiped: bool,
 }
 
 pub struct Fleet {
@@ -183,7 +185,15 @@ impl Fleet {
                 self.leave_within,
             )),
         };
-        let pod = Pod { host, folder, seen, resumes: None, is_leaving: false, is_copy: false };
+        let pod = Pod {
+            host,
+            folder,
+            seen,
+            resumes: None,
+            is_leaving: false,
+            is_copy: false,
+            was_anchor_wiped: false,
+        };
         self.pods.insert(id, pod);
     }
 
@@ -225,6 +235,12 @@ impl Fleet {
     pub fn restart(&mut self, host: HostId, beats: u64) {
         self.end(host, End::Kill);
         self.pod(host).resumes = Some(self.now + HEARTBEAT * beats as u32);
+    }
+
+    /// A replica that starts may have read the record before both objects were deleted. It then
+    /// misses the backup, and rightly refuses to start. Its next start has to succeed.
+    pub fn note_wipe(&mut self) {
+        self.pods.values_mut().for_each(|pod| pod.was_anchor_wiped = true);
     }
 
     pub fn pause(&mut self, host: HostId, beats: u64) {
@@ -395,11 +411,15 @@ impl Fleet {
         let failure = pod.with(|it| (!it.health().is_alive).then(|| format!("{:?}", it.health())));
         let (ended, is_copy) = (pod.seen.lock().unwrap().ended.take(), pod.is_copy);
         match ended {
-            None => {
-                if let Some(health) = failure.flatten() {
-                    self.book.violation(format!("failure: h{host} has failed: {health}"));
+            None => match failure.flatten() {
+                Some(health) if pod.was_anchor_wiped && health.contains("backup is missing") => {
+                    self.restart(host, 0)
                 }
-            }
+                Some(health) => {
+                    self.book.violation(format!("failure: h{host} has failed: {health}"))
+                }
+                None => {}
+            },
             Some(Ok(())) => self.remove(host, End::Kill),
             Some(Err(error)) => match error.reason() {
                 Reason::BadMembers { .. } if is_copy => self.remove(host, End::Kill),

@@ -7,7 +7,7 @@ use crate::output::{Output, Table, or_dash, rounded};
 use crate::{replicas, scan, typed};
 use futures::future::try_join;
 use quorate::recipes::config::ConfigUse;
-use quorate::{Alarm, Client, ErrorKind, KeyRange, Revision, Status};
+use quorate::{Client, ErrorKind, KeyRange, Member, Revision};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(500);
+/// With the default heartbeat, the leader replaces a voter that is silent for this long.
+const LOST_AFTER: Duration = Duration::from_secs(2);
 /// How many processes an error names.
 const NAMED_MAX: usize = 10;
 const NO_PROCESS: &str = "check the spelling, and that a service of version 0.1.4 or newer runs, \
@@ -92,17 +94,16 @@ struct MemberAddresses {
 
 impl MemberAddresses {
     async fn read(client: &Client) -> quorate::Result<Self> {
-        let Status { members, voters, alarms, .. } = client.status().await?;
-        let is_lost =
-            |member| alarms.contains(&Alarm::Unreachable { member }) && !voters.contains(&member);
+        // The leader answers this. A follower raises `Alarm::Unreachable` only seconds later.
+        let members = client.members().await?;
         // A member with a fixed address returns, so none takes its place.
-        let has_lost_replicas = members.iter().any(|(id, _)| is_lost(*id))
-            && replicas::autopilot(client).await.is_some();
+        let has_lost_replicas =
+            members.iter().any(is_lost) && replicas::autopilot(client).await.is_some();
         let mut addresses = Self::default();
-        for (id, address) in members {
-            match has_lost_replicas && is_lost(id) {
-                true => addresses.lost.push(address),
-                false => addresses.present.push(address),
+        for member in members {
+            match has_lost_replicas && is_lost(&member) {
+                true => addresses.lost.push(member.address),
+                false => addresses.present.push(member.address),
             }
         }
         Ok(addresses)
@@ -117,6 +118,12 @@ impl MemberAddresses {
         !self.present.is_empty()
             && report.member.as_ref().is_some_and(|member| !self.present.contains(member))
     }
+}
+
+/// With a long heartbeat, a learner that works is silent for long too. But it has all entries.
+fn is_lost(member: &Member) -> bool {
+    let is_silent = member.silent_for.is_none_or(|silent_for| silent_for >= LOST_AFTER);
+    !member.is_voter && is_silent && member.behind != Some(0)
 }
 
 #[derive(serde::Serialize)]
@@ -344,4 +351,30 @@ pub(crate) async fn blocking(client: &Client) -> Result<Vec<String>, Failure> {
         }
     }
     Ok(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(is_voter: bool, behind: Option<u64>, silent_ms: Option<u64>) -> Member {
+        let member = json!({
+            "id": 1,
+            "address": "a:1",
+            "is_voter": is_voter,
+            "is_leader": false,
+            "behind": behind,
+            "silent_for": silent_ms.map(Duration::from_millis),
+        });
+        serde_json::from_value(member).unwrap()
+    }
+
+    #[test]
+    fn only_a_silent_learner_that_lacks_entries_is_lost() {
+        assert!(is_lost(&member(false, Some(3), Some(2000))));
+        assert!(is_lost(&member(false, None, None)), "it has died before the latest election");
+        assert!(!is_lost(&member(true, Some(3), Some(60_000))), "no learner has replaced it");
+        assert!(!is_lost(&member(false, Some(5000), Some(100))), "it catches up");
+        assert!(!is_lost(&member(false, Some(0), Some(9000))), "the heartbeat is long");
+    }
 }

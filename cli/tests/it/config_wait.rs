@@ -100,10 +100,16 @@ fn a_wait_skips_a_dead_replica_only_after_another_has_replaced_it() {
     set(&group, "--timeout=3s").exits(13, &format!("the member {} is silent", addresses[dead]));
 
     group.kill(dead);
-    wait_for("the replacement", || {
-        let status = group.run(&["config", "status"]).stdout;
+    let survivors = Vec::from_iter(addresses.iter().filter(|it| **it != addresses[dead]));
+    let is_replaced = |endpoint: &String| {
+        let status = group.run(&["config", "status", "--endpoints", endpoint]).stdout;
         status.contains("PROCESS") && !status.contains("silent")
-    });
+    };
+    wait_for("the replacement", || survivors.iter().any(|endpoint| is_replaced(endpoint)));
+    // The result does not depend on the member that the command happens to use.
+    for endpoint in survivors {
+        assert!(is_replaced(endpoint), "{endpoint} still counts the dead replica");
+    }
     assert!(set(&group, "--timeout=60s").ok().stdout.contains("taken by 3 processes"));
     report(&group, dead, Some(&addresses[dead]), false);
     set(&group, "--timeout=5s").exits(0, &format!("p{dead} does not count"));

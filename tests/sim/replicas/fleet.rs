@@ -40,6 +40,7 @@ struct Pod {
     is_copy: bool,
     /// Whether both objects of the anchor were deleted since its process began.
     was_anchor_wiped: bool,
+    has_been_ready: bool,
 }
 
 pub struct Fleet {
@@ -193,6 +194,7 @@ impl Fleet {
             is_leaving: false,
             is_copy: false,
             was_anchor_wiped: false,
+            has_been_ready: false,
         };
         self.pods.insert(id, pod);
     }
@@ -408,11 +410,14 @@ impl Fleet {
                 return self.start(host, folder);
             }
         }
-        let failure = pod.with(|it| (!it.health().is_alive).then(|| format!("{:?}", it.health())));
+        let health = pod.with(Replica::health);
+        pod.has_been_ready |= health.as_ref().is_some_and(|it| it.is_ready);
+        let may_miss_backup = pod.was_anchor_wiped && !pod.has_been_ready;
+        let failure = health.filter(|it| !it.is_alive).map(|it| format!("{it:?}"));
         let (ended, is_copy) = (pod.seen.lock().unwrap().ended.take(), pod.is_copy);
         match ended {
-            None => match failure.flatten() {
-                Some(health) if pod.was_anchor_wiped && health.contains("backup is missing") => {
+            None => match failure {
+                Some(health) if may_miss_backup && health.contains("backup is missing") => {
                     self.restart(host, 0)
                 }
                 Some(health) => {

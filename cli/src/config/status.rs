@@ -9,13 +9,13 @@ use futures::future::try_join;
 use quorate::recipes::config::ConfigUse;
 use quorate::{Client, ErrorKind, KeyRange, Member, Revision};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(500);
-/// With the default heartbeat, the leader replaces a voter that is silent for this long.
+/// How long a replica without a vote has for an answer to the leader.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// How many processes an error names.
 const NAMED_MAX: usize = 10;
@@ -57,6 +57,23 @@ impl KeyStatus {
         let silent = silent.cloned().collect();
         let revision = stored.map_or(0.into(), |entry| entry.mod_revision);
         Ok(Self { revision, uses, silent, members })
+    }
+
+    /// Counts a lost replica as present until it has looked lost in all reads for [`LOST_AFTER`].
+    /// A learner that works looks lost too, from a write or an election until its next answer.
+    fn confirm_losses(&mut self, lost_since: &mut BTreeMap<String, Instant>, now: Instant) {
+        lost_since.retain(|address, _| self.members.lost.contains(address));
+        for address in std::mem::take(&mut self.members.lost) {
+            let since = *lost_since.entry(address.clone()).or_insert(now);
+            if now - since >= LOST_AFTER {
+                self.members.lost.push(address);
+                continue;
+            }
+            if !self.uses.iter().any(|report| report.member.as_ref() == Some(&address)) {
+                self.silent.push(address.clone());
+            }
+            self.members.present.push(address);
+        }
     }
 
     /// Those that lack the stored value come first.
@@ -120,7 +137,7 @@ impl MemberAddresses {
     }
 }
 
-/// With a long heartbeat, a learner that works is silent for long too. But it has all entries.
+/// In an idle group with a long heartbeat, a learner that works is silent too, but lacks no entry.
 fn is_lost(member: &Member) -> bool {
     let is_silent = member.silent_for.is_none_or(|silent_for| silent_for >= LOST_AFTER);
     !member.is_voter && is_silent && member.behind != Some(0)
@@ -202,6 +219,7 @@ impl Waiting {
         let fail = |why: String| not_taken(revision, &why);
         let unreadable = |error| fail(format!("the reports cannot be read: {error}"));
         let mut known = before.clone();
+        let mut lost_since = BTreeMap::new();
         loop {
             let mut status = KeyStatus::read(client, key).await.map_err(unreadable)?;
             if status.revision != revision
@@ -209,6 +227,7 @@ impl Waiting {
             {
                 return Err(fail("another write has replaced it".to_owned()));
             }
+            status.confirm_losses(&mut lost_since, Instant::now());
             status.silent.retain(|_| self.processes.is_none());
             let vanished = vanished(&known, &status.uses);
             known = [&status.uses[..], &vanished].concat();
@@ -372,9 +391,31 @@ mod tests {
     #[test]
     fn only_a_silent_learner_that_lacks_entries_is_lost() {
         assert!(is_lost(&member(false, Some(3), Some(2000))));
-        assert!(is_lost(&member(false, None, None)), "it has died before the latest election");
+        assert!(is_lost(&member(false, None, None)), "it has never answered this leader");
         assert!(!is_lost(&member(true, Some(3), Some(60_000))), "no learner has replaced it");
         assert!(!is_lost(&member(false, Some(5000), Some(100))), "it catches up");
         assert!(!is_lost(&member(false, Some(0), Some(9000))), "the heartbeat is long");
+    }
+
+    #[test]
+    fn a_wait_counts_a_replica_until_it_has_looked_lost_without_a_break() {
+        let began = Instant::now();
+        let mut lost_since = BTreeMap::new();
+        for (millis, looks_lost, is_awaited) in [
+            (0, true, true),
+            (1900, true, true),
+            (1950, false, false),
+            (2100, true, true),
+            (4000, true, true),
+            (4100, true, false),
+        ] {
+            let lost = Vec::from_iter(looks_lost.then(|| "a:1".to_owned()));
+            let members = MemberAddresses { present: Vec::new(), lost };
+            let mut status =
+                KeyStatus { revision: 1.into(), uses: Vec::new(), silent: Vec::new(), members };
+            status.confirm_losses(&mut lost_since, began + Duration::from_millis(millis));
+            assert_eq!(status.silent == ["a:1"], is_awaited, "after {millis} ms");
+            assert_eq!(status.members.lost == ["a:1"], looks_lost && !is_awaited);
+        }
     }
 }

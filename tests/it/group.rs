@@ -372,8 +372,7 @@ async fn the_leader_keeps_its_leadership_when_thousands_of_leases_expire_at_once
     assert_eq!(client.range(all.clone()).count_only().await.unwrap().count, count as u64);
 
     let mut ends = client.watch(all.clone()).deletes_only().await.unwrap();
-    let applied = || group.node(leader).status().applied_index.unwrap();
-    let before = applied();
+    let before = group.node(leader).status().applied_index.unwrap();
     let mut gone = ends.recv().await.unwrap().events.len();
     client.put("others", "v").await.unwrap();
     while gone < count {
@@ -384,9 +383,11 @@ async fn the_leader_keeps_its_leadership_when_thousands_of_leases_expire_at_once
             put = client.put("others", "v").into_future() => drop(put.unwrap()),
         }
     }
-    // Writes whose futures were dropped are counted too.
-    let writes = client.get("others").await.unwrap().expect("no other write was applied").version;
-    let entries = applied() - before - writes;
+    // Writes whose futures were dropped are still being applied, so both counts are of one moment.
+    let after = group.node(leader).status();
+    let others = client.get("others").at(after.revision).await.unwrap();
+    let writes = others.expect("no other write was applied").version;
+    let entries = after.applied_index.unwrap() - before - writes;
     assert!(entries < 100, "the leases took {entries} log entries");
     assert_eq!(client.range(all).count_only().await.unwrap().count, 0);
     let status = group.node(leader).status();

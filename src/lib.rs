@@ -147,6 +147,8 @@ pub mod sim;
 mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
+#[doc(hidden)]
+pub mod text;
 mod types;
 mod vec_map;
 mod wire;

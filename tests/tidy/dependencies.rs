@@ -18,6 +18,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
         &["node", "replica", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"],
     ),
     ("croner", &["recipes"]),
+    ("encoding_rs", &["text"]),
     (
         "futures",
         &[

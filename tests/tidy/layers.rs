@@ -12,6 +12,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("vec_map", &[]), // likewise
     ("world", &[]),   // likewise
     ("meters", &[]),  // likewise
+    ("text", &[]),    // likewise
     ("types", &[]),
     ("backoff", &[]),
     ("fault", &["sim"]), // with its feature only
@@ -127,7 +128,7 @@ fn modules_import_only_from_lower_layers() {
                 // Unit tests may start a test group or a replica, as applications do.
                 if named != source.module
                     && !(source.is_test && ["testing", "replica"].contains(&named.as_str()))
-                    && !["poison", "erased", "vec_map", "world", "meters"]
+                    && !["poison", "erased", "vec_map", "world", "meters", "text"]
                         .iter()
                         .chain(*allowed)
                         .any(|it| *it == named)

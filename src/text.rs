@@ -1,0 +1,59 @@
+//! Turns the bytes of a file into text, for this crate and for the other crates of quorate.
+//!
+//! It is no part of the API, and can change with any version.
+
+use std::borrow::Cow;
+use std::io;
+use std::path::Path;
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Line ends stay.
+///
+/// The error contains none of the bytes, which may be secret.
+pub fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // No text has a zero byte. UTF-16 without its mark has many, and would be a wrong password.
+    if is_malformed || text.contains('\0') {
+        let cause = "it is not UTF-8, or UTF-16 with a byte order mark: save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
+    }
+    Ok(text)
+}
+
+/// Reads a whole file, and [decodes](decode) it. The error does not name the file.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(decode(&std::fs::read(path)?)?.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decode;
+
+    const TEXT: &str = "pässword 🔑\r\n";
+
+    fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(order).collect()
+    }
+
+    #[test]
+    fn each_encoding_with_a_byte_order_mark_gives_the_same_text() {
+        let marked = format!("\u{feff}{TEXT}");
+        let little = utf16(&marked, u16::to_le_bytes);
+        let big = utf16(&marked, u16::to_be_bytes);
+        for bytes in [TEXT.as_bytes(), marked.as_bytes(), &little, &big] {
+            assert_eq!(decode(bytes).unwrap(), TEXT);
+        }
+    }
+
+    #[test]
+    fn other_bytes_are_refused_and_never_replaced() {
+        let latin1 = b"p\xe4ssword";
+        let cut_off = b"\xff\xfep\0a";
+        let lone_surrogate = b"\xff\xfe\x3d\xd8";
+        let utf32 = b"\xff\xfe\0\0p\0\0\0";
+        let unmarked = utf16("password", u16::to_le_bytes);
+        for bytes in [&latin1[..], cut_off, lone_surrogate, utf32, &unmarked] {
+            let error = decode(bytes).unwrap_err().to_string();
+            assert!(error.ends_with("save it as UTF-8"), "{bytes:?}: {error}");
+        }
+    }
+}

@@ -45,9 +45,11 @@ pub(crate) struct Connection {
     /// The names in the certificates of members [default: member.quorate.internal]
     #[arg(long, global = true, env = "QUORATE_MEMBER_NAMES", value_name = "NAMES")]
     member_names: Vec<String>,
-    /// Take no wildcard certificate for a member's. With `serve`, refuse all loose identities
-    #[arg(long, global = true, env = "QUORATE_STRICT_IDENTITIES", value_parser = typed::switch)]
-    strict_identities: bool,
+    /// Identities are always strict, so this only refuses the value `false`
+    #[arg(id = "strict_identities", long = "strict-identities", global = true, hide = true)]
+    #[arg(env = "QUORATE_STRICT_IDENTITIES", value_parser = only_strict)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    _strict_identities: Option<bool>,
     /// Allow unencrypted connections to addresses that are not loopback
     #[arg(long, global = true, env = "QUORATE_PLAINTEXT", value_parser = typed::switch)]
     plaintext: bool,
@@ -154,9 +156,6 @@ impl Connection {
                 "--cacert (QUORATE_CACERT) and --plaintext (QUORATE_PLAINTEXT) exclude each other: \
                  leave one of them out",
             )),
-            (Some(tls), false) if self.strict_identities => {
-                Ok(builder.tls(tls.exact_member_names()))
-            }
             (Some(tls), false) => Ok(builder.tls(tls)),
             (None, true) => Ok(builder.plaintext()),
             (None, false) => Ok(builder),
@@ -240,6 +239,13 @@ impl Connection {
         let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
         Ok(Some(if names.is_empty() { tls } else { tls.member_names(names) }))
     }
+}
+
+fn only_strict(text: &str) -> Result<bool, String> {
+    if text.trim().is_empty() || typed::switch(text)? {
+        return Ok(true);
+    }
+    Err("identities are always strict: remove the flag, or QUORATE_STRICT_IDENTITIES".to_owned())
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {

@@ -109,23 +109,15 @@ impl Callers {
                 }
                 authenticator.log_in(&token).await
             }
-            (None, Some(certificate)) => {
+            // As in etcd, a certificate names a user only with `--client-cert-auth`.
+            (None, Some(certificate)) if self.anonymous.shared.has_client_cert_auth => {
                 match authenticator.log_in_with_certificate(certificate).await {
                     Err(_) if !authenticator.is_enabled() => Ok(Login::anonymous()),
-                    login if self.ignores_certificate(&login) => Ok(Login::anonymous()),
                     login => login,
                 }
             }
-            (None, None) => Ok(Login::anonymous()),
+            (None, _) => Ok(Login::anonymous()),
         }
-    }
-
-    fn ignores_certificate(&self, login: &quorate::Result<Login>) -> bool {
-        const CAUSE: &str = "a certificate names a user of etcd's API without --client-cert-auth";
-        let shared = &self.anonymous.shared;
-        !shared.has_client_cert_auth
-            && login.as_ref().is_ok_and(|it| *it != Login::anonymous())
-            && !shared.authenticator.tolerates(CAUSE)
     }
 
     fn connection_of(&self, login: Login) -> Arc<Connection> {

@@ -221,10 +221,7 @@ impl<'a> Server<'a> {
         self
     }
 
-    /// Whether the certificates of clients are meant to name users, as with etcd's flag. They
-    /// are by
-    /// default. If not, they name none on a member with `strict_identities`. Any other member still
-    /// takes them for users, and raises an alarm.
+    /// Whether the certificates of clients name users, as with etcd's flag. They do by default.
     pub fn client_cert_auth(mut self, names_users: bool) -> Self {
         self.has_client_cert_auth = names_users;
         self

@@ -243,7 +243,6 @@ impl Monitor {
                 context.present_closure().is_some()
                     && context.leader.changed_at().elapsed() > PROTECTING_TIME,
             ),
-            (Alarm::LooseIdentity, context.auth.strictness.has_tolerated()),
             (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
             (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
             (Alarm::AnchorFails, context.anchor().is_some_and(AnchorLink::keeps_failing)),

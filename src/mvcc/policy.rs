@@ -243,12 +243,10 @@ impl PolicyState {
 
     /// The caller that has shown a verified certificate: the user with one of its alternative names, which are in their
     /// canonical form, or else the user that its common name names. Any other certificate is anonymous.
-    /// If the policy does not clearly allow that user, `tolerates` gets the cause, and decides.
     pub(crate) fn caller_of_certificate(
         &self,
         common_name: Option<&str>,
         names: &[String],
-        tolerates: &dyn Fn(&str) -> bool,
     ) -> Result<Caller, Reason> {
         let refuse = |detail| Err(LoginRefusal::BadCertificate { detail }.into());
         let mut bound = names.iter().filter_map(|name| self.by_certificate_name.get(name));
@@ -261,8 +259,8 @@ impl PolicyState {
         }
         match first.map(|at| &self.row.users[*at]).or_else(|| self.user(common_name?)) {
             Some(user) => match user.doubt_about_certificate(first.is_some(), names) {
-                Some(cause) if !tolerates(&cause) => refuse(cause),
-                _ => Ok(user.by_name()),
+                Some(cause) => refuse(cause),
+                None => Ok(user.by_name()),
             },
             None if self.row.anonymous_role.is_some() || !self.row.is_enabled => {
                 Ok(Caller::Anonymous { is_local: false })

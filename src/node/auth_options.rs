@@ -31,20 +31,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Refuses the [identities](crate::_docs::auth#strict-identities) that the policy or the names
-    /// of members do not clearly allow, such as the common name of a replaced certificate. Without
-    /// this, the member accepts them, and raises [`LooseIdentity`](crate::Alarm::LooseIdentity).
-    pub fn strict_identities(mut self) -> Self {
-        self.auth.is_strict = true;
-        self
-    }
-
-    /// Checks these options, and passes them on to TLS.
-    pub(super) fn check_auth(&mut self) -> Result<()> {
-        #[cfg(feature = "tls")]
-        if let (true, crate::wire::Security::Tls(tls)) = (self.auth.is_strict, &mut self.security) {
-            *tls = tls.clone().exact_member_names();
-        }
+    /// Checks these options.
+    pub(super) fn check_auth(&self) -> Result<()> {
         let Some(policy) = self.auth.initial_policy.clone() else { return Ok(()) };
         let change = PolicyChange::Apply(policy);
         let checked = check_keys(&change).and(check_command(&Command::Policy(Box::new(change))));

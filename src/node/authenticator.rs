@@ -84,14 +84,6 @@ impl Authenticator {
             || self.context.state.version().is_ok_and(|version| version.policy().is_enabled())
     }
 
-    /// Whether this member accepts an identity that an old rule of the calling server allows.
-    /// Returns `false` with [`strict_identities`](crate::NodeBuilder::strict_identities). Otherwise
-    /// the member logs `cause`, and raises [`LooseIdentity`](crate::Alarm::LooseIdentity).
-    #[must_use]
-    pub fn tolerates(&self, cause: &str) -> bool {
-        self.context.auth.strictness.tolerates(cause)
-    }
-
     /// Checks a password or a token. A token of the group is cheap to check, and counts as used.
     pub async fn log_in(&self, credentials: &Credentials) -> Result<Login> {
         self.inside(async |deadline| {
@@ -106,7 +98,7 @@ impl Authenticator {
     #[cfg(feature = "tls")]
     pub async fn log_in_with_certificate(&self, verified: &[u8]) -> Result<Login> {
         let names = crate::wire::CertificateNames::read(verified);
-        let proof = CallerProof::Certificate(names, Arc::clone(&self.context.auth.strictness));
+        let proof = CallerProof::Certificate(names);
         let gateway = Gateway::as_caller(Arc::clone(&self.context), proof);
         let caller = self.inside(async |deadline| gateway.identify(deadline).await).await?;
         Ok(Login(Verified::of(caller)))

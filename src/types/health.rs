@@ -146,9 +146,8 @@ pub enum Alarm {
     NotSaved,
     /// This member serves no client, because it requires authentication, which is off.
     AuthIsOff,
-    /// Since its start, this member has accepted a caller that
-    /// [`strict_identities`](crate::_docs::auth#strict-identities) would refuse. The log has
-    /// the cause.
+    /// A member of version 0.1.5 has accepted a caller that this version
+    /// [refuses](crate::_docs::auth#strict-identities). That member's log has the cause.
     LooseIdentity,
     /// The data takes three quarters of what the anchor keeps. The leader's log and
     /// [`AnchorStatus::usage`](super::AnchorStatus::usage) name the largest prefixes.
@@ -263,7 +262,7 @@ impl fmt::Display for Alarm {
             Self::AnchorFails => f.write_str("the anchor's record cannot be used: the log says why"),
             Self::AuthIsOff => f.write_str("authentication is required and off, so clients are refused"),
             Self::LooseIdentity => {
-                f.write_str("a caller was accepted that strict_identities would refuse: the log says why")
+                f.write_str("a caller was accepted that quorate 0.2 refuses: the log says why")
             }
             Self::NotSaved => f.write_str("the anchor has no current backup: `quorate status` says why"),
             Self::AnchorNearlyFull => {

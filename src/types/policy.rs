@@ -38,8 +38,8 @@ pub struct Policy {
 
 /// A user, and the ways in which a caller proves to be that user.
 ///
-/// A certificate whose common name is the name of the user does, unless
-/// [`strict_identities`](crate::_docs::auth#strict-identities) refuses it.
+/// A certificate whose common name is the name of the user does, unless the user
+/// [has certificate names](crate::_docs::auth#strict-identities).
 ///
 /// ```
 /// let user = quorate::auth::User::new("billing").role("billing").certificate_name("spiffe://example.org/billing");

@@ -10,8 +10,6 @@ pub(crate) enum Shown {
     Nothing,
     /// The certificate of a member, or the group's secret.
     MemberCertificate,
-    /// A certificate that has a name of members only through a wildcard.
-    WildcardCertificate,
     ClientCertificate(CertificateNames),
 }
 
@@ -27,6 +25,6 @@ pub(crate) struct CertificateNames {
 impl Shown {
     /// Whether the caller may act as a member. Without TLS, every caller may.
     pub(crate) fn may_be_member(&self) -> bool {
-        matches!(self, Self::Plain | Self::MemberCertificate | Self::WildcardCertificate)
+        matches!(self, Self::Plain | Self::MemberCertificate)
     }
 }

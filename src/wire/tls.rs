@@ -192,7 +192,6 @@ impl Tls {
     fn trusting(trust: Trust) -> Self {
         let settings = TlsSettings {
             trust,
-            refuses_wildcards: false,
             identity: None,
             member_names: vec![MEMBER_NAME.to_owned()],
             further_names: FurtherNames::default(),
@@ -222,7 +221,7 @@ impl Tls {
 
     /// Sets the names that identify members: a certificate that is valid for any of them counts as a member's. They are
     /// domain names or IP addresses; the default is `member.quorate.internal`. All members and clients of a group must
-    /// set the same names.
+    /// set the same names. A wildcard in a certificate, such as `*.shop.svc`, does not count.
     ///
     /// If each member's certificate names only its own host, pass the names of all these hosts, including the hosts
     /// that will join later.
@@ -237,13 +236,6 @@ impl Tls {
     pub fn member_names<N: Into<String>>(self, names: impl IntoIterator<Item = N>) -> Self {
         let member_names = names.into_iter().map(Into::into).collect();
         self.with(|settings| settings.member_names = member_names)
-    }
-
-    /// Takes no certificate for a member's because of a wildcard, such as `*.shop.svc`.
-    /// On a member, `NodeBuilder::strict_identities` includes this.
-    #[must_use]
-    pub fn exact_member_names(self) -> Self {
-        self.with(|settings| settings.refuses_wildcards = true)
     }
 
     /// Sets names that identify members in addition to the [fixed ones](Self::member_names), and replaces those of the
@@ -385,8 +377,7 @@ impl Tls {
         let shown = match (shown, members) {
             (None, _) => Shown::Nothing,
             (Some(_), None) => Shown::MemberCertificate,
-            (Some(it), Some(members)) if members.has_name(it, true) => Shown::MemberCertificate,
-            (Some(it), Some(members)) if members.has(it) => Shown::WildcardCertificate,
+            (Some(it), Some(members)) if members.has(it) => Shown::MemberCertificate,
             (Some(it), Some(_)) => Shown::ClientCertificate(CertificateNames::read(it)),
         };
         Ok((Socket::Tls(Box::new(TlsStream::from(stream))), shown))

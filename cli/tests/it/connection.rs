@@ -37,6 +37,17 @@ fn variables_are_read_as_files_deliver_them_and_flags_win() {
 }
 
 #[test]
+fn strict_identities_cannot_be_switched_off() {
+    let group = Group::start(1);
+    let put =
+        |value| run(group.command(&["put", "a", "1"]).env("QUORATE_STRICT_IDENTITIES", value));
+    put("true").ok();
+    put("").ok();
+    put("false").exits(2, "identities are always strict");
+    group.run(&["--strict-identities", "get", "a"]).ok();
+}
+
+#[test]
 fn certificates_come_from_flags_or_variables() {
     let group = Group::start_with(2, true, |_| {});
     group.run(&["put", "a", "1"]).ok();

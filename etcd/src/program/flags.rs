@@ -55,7 +55,7 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("peer-secret-file", Text, "encrypts an http:// peer URL with the secret in this file, which all members share"),
     ("peer-secret-optional", Switch, "also uses plain text with members, while the group moves to a secret"),
     ("require-auth", Switch, "serves no client while authentication is off"),
-    ("strict-identities", Switch, "refuses identities that the policy does not clearly allow"),
+    ("strict-identities", Switch, "always on, and cannot be switched off"),
     ("answer-memory-bytes", Text, "the memory for the large answers of all clients [544 MiB]"),
     ("reported-version", Text, "the version of etcd that clients are told"),
 ];

@@ -108,8 +108,10 @@ impl NodeSettings {
         if flags.switch("require-auth")? {
             builder = builder.require_auth();
         }
-        if flags.switch("strict-identities")? {
-            builder = builder.strict_identities();
+        if flags.text("strict-identities").is_some() && !flags.switch("strict-identities")? {
+            return Err(Failure::Usage(
+                "identities are always strict: remove --strict-identities".to_owned(),
+            ));
         }
         if let Some(file) = flags.text("peer-secret-file") {
             if listen.is_tls {
@@ -276,6 +278,7 @@ mod tests {
             ("--initial-cluster=a=http://a:1", "no member \"default\": check --name"),
             ("--initial-cluster=http://a:1", "write name=http://host:port"),
             ("--initial-cluster=default=https://a:1", "must be http://, or all https://"),
+            ("--strict-identities=false", "identities are always strict"),
             ("--listen-peer-urls=https://a:1", "needs --peer-trusted-ca-file"),
             ("--auto-compaction-retention=1M", "30m or 30d"),
             ("--auto-compaction-retention=off", "0 to keep all history"),

@@ -3,7 +3,6 @@
 //! The kind of the issuer's key limits the algorithms, so a token cannot choose `none` or a shared secret. Keys in the
 //! header of a token are ignored. Only a login reads the wall clock; the state machine never does.
 
-use super::strictness::Strictness;
 use crate::api::auth::Caller;
 use crate::api::key_set::{self, IssuerKey, KeyNumbers};
 use crate::mvcc::PolicyState;
@@ -19,11 +18,7 @@ const CLOCK_SKEW: f64 = 30.0;
 
 /// Returns the caller for which a token stands. The error says what is wrong. It goes to the audit log, so of an
 /// unverified token it quotes at most 100 characters of the issuer's name.
-pub(crate) fn verify(
-    policy: &PolicyState,
-    Secret(token): &Secret,
-    strictness: &Strictness,
-) -> Result<Caller, String> {
+pub(crate) fn verify(policy: &PolicyState, Secret(token): &Secret) -> Result<Caller, String> {
     let malformed = || "it is not a signed JSON Web Token".to_owned();
     let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
     let (header, claims) = signed.split_once('.').ok_or_else(malformed)?;
@@ -65,12 +60,11 @@ pub(crate) fn verify(
     let caller = policy
         .caller_of_subject(&known)
         .ok_or_else(|| format!("no user has the subject {subject:?} of issuer {name:?}: add it"))?;
-    let is_verified = || match claims.get("email_verified") {
-        Some(verified) => verified == true,
-        None => strictness.tolerates(&format!("a token of {name:?} has no claim email_verified")),
-    };
-    if claim == "email" && !is_verified() {
-        return Err("its issuer has not verified the email address".to_owned());
+    // Some issuers let an account choose any address.
+    if claim == "email" && claims["email_verified"] != true {
+        return Err("its issuer has not verified the email address: the claim email_verified has \
+                    to be true, or the issuer needs another user_claim"
+            .to_owned());
     }
     Ok(caller)
 }

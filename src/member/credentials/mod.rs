@@ -5,7 +5,6 @@
 //! | `passwords`, `jwt` | verify passwords and JSON Web Tokens. They need the feature `auth` |
 //! | [`tokens`] | the group's own tokens |
 //! | [`proof`] | how a gateway knows its caller |
-//! | [`strictness`] | the identities that only `strict_identities` refuses |
 
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../tooling/fuzz/credentials.rs"]
@@ -15,28 +14,23 @@ pub(super) mod jwt;
 #[cfg(feature = "auth")]
 mod passwords;
 pub(crate) mod proof;
-pub(crate) mod strictness;
 pub(crate) mod tokens;
 
 use crate::telemetry::audit::AuditLog;
 use crate::types::Policy;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use strictness::Strictness;
 
 /// `NodeBuilder` explains these options.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuthOptions {
     pub(crate) initial_policy: Option<Policy>,
     pub(crate) is_required: bool,
-    pub(crate) is_strict: bool,
 }
 
 /// The state of a member for recognizing callers.
 #[derive(Debug, Default)]
 pub(crate) struct AuthContext {
     pub(crate) options: AuthOptions,
-    pub(crate) strictness: Arc<Strictness>,
     /// Whether this member has seen authentication on since its start.
     pub(super) was_on: AtomicBool,
     /// Whether this member listens, and accepts connections without TLS. Any caller can then pose as a member.
@@ -49,7 +43,6 @@ pub(crate) struct AuthContext {
 
 impl AuthContext {
     pub(crate) fn new(options: AuthOptions, accepts_plain: bool) -> Self {
-        let strictness = Arc::new(Strictness::new(options.is_strict));
-        Self { options, strictness, accepts_plain, ..Self::default() }
+        Self { options, accepts_plain, ..Self::default() }
     }
 }

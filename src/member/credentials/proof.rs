@@ -1,6 +1,5 @@
 //! How a gateway knows its caller.
 
-use super::strictness::Strictness;
 use crate::api::auth::{Caller, TokenDigest};
 use crate::error::Reason;
 use crate::mvcc::PolicyState;
@@ -9,8 +8,6 @@ use crate::types::Access;
 use crate::wire::{CertificateNames, Shown};
 use arc_swap::ArcSwap;
 use std::sync::Arc;
-
-const WILDCARD: &str = "a certificate counts as a member's only by a wildcard";
 
 /// A caller whose credentials were checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +22,7 @@ pub(crate) struct Verified {
 pub(crate) enum CallerProof {
     Login(Verified),
     /// The user is looked up for each call, so a change of the policy needs no new connection.
-    Certificate(CertificateNames, Arc<Strictness>),
+    Certificate(CertificateNames),
 }
 
 impl Verified {
@@ -36,26 +33,20 @@ impl Verified {
 
 impl CallerProof {
     /// The caller of a new connection. `from` is the member id in its preamble, or 0.
-    pub(crate) fn of_connection(shown: &Shown, from: u64, strictness: &Arc<Strictness>) -> Self {
+    pub(crate) fn of_connection(shown: &Shown, from: u64) -> Self {
         Self::Login(Verified::of(match shown {
-            Shown::ClientCertificate(names) => {
-                return Self::Certificate(names.clone(), Arc::clone(strictness));
-            }
+            Shown::ClientCertificate(names) => return Self::Certificate(names.clone()),
             Shown::MemberCertificate => Caller::Member,
-            Shown::WildcardCertificate if strictness.tolerates(WILDCARD) => Caller::Member,
             Shown::Plain if from != 0 => Caller::Member,
-            Shown::Plain | Shown::Nothing | Shown::WildcardCertificate => {
-                Caller::Anonymous { is_local: false }
-            }
+            Shown::Plain | Shown::Nothing => Caller::Anonymous { is_local: false },
         }))
     }
 
     pub(crate) fn caller(&self, policy: &PolicyState) -> Result<Caller, Reason> {
         match self {
             Self::Login(verified) => Ok(verified.caller),
-            Self::Certificate(CertificateNames { common_name, alternative }, strictness) => {
-                let tolerates = |cause: &str| strictness.tolerates(cause);
-                policy.caller_of_certificate(common_name.as_deref(), alternative, &tolerates)
+            Self::Certificate(CertificateNames { common_name, alternative }) => {
+                policy.caller_of_certificate(common_name.as_deref(), alternative)
             }
         }
     }

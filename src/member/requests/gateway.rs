@@ -179,7 +179,7 @@ impl Gateway {
         end: SilentEnd,
     ) -> Self {
         let connection = Some(Arc::new(context.client_exits.connected(end)));
-        let proof = CallerProof::of_connection(shown, from, &context.auth.strictness);
+        let proof = CallerProof::of_connection(shown, from);
         Self { connection, is_of_member: from != 0, ..Self::as_caller(context, proof) }
     }
 

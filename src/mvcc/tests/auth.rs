@@ -295,8 +295,7 @@ fn a_change_of_the_policy_ends_only_the_logins_and_tokens_that_it_concerns() {
     let named = || User::new("ann").role("ann").certificate_name("Ann.Example.org");
     lab.change(PolicyChange::UpdateUser(named())).unwrap();
     let names = ["ann.example.org".to_owned()];
-    let by_name =
-        lab.view().policy().caller_of_certificate(Some("bob"), &names, &|_| true).unwrap();
+    let by_name = lab.view().policy().caller_of_certificate(Some("bob"), &names).unwrap();
     lab.by(Caller::Member, add_token(1, ann)).unwrap();
     lab.by(Caller::Member, add_token(2, bob)).unwrap();
     let valid = |lab: &Lab| [ann, by_name, bob].map(|it| lab.view().policy().rights(it).is_ok());

@@ -132,9 +132,6 @@ fn with_security(builder: ClientBuilder, options: &NodeOptions) -> Result<Client
         if !options.member_names.is_empty() {
             tls = tls.member_names(&options.member_names);
         }
-        if options.strict_identities {
-            tls = tls.exact_member_names();
-        }
         return Ok(builder.tls(tls));
     }
     Ok(if options.plaintext { builder.plaintext() } else { builder })

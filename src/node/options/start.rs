@@ -41,7 +41,6 @@ impl NodeOptions {
             .with_if(self.plaintext, NodeBuilder::plaintext)
             .with(self.read_policy()?, NodeBuilder::initial_policy)
             .with_if(self.require_auth, NodeBuilder::require_auth)
-            .with_if(self.strict_identities, NodeBuilder::strict_identities)
             .with(self.heartbeat, NodeBuilder::heartbeat)
             .with(self.patience, NodeBuilder::patience)
             .with(self.slow_request, NodeBuilder::slow_request)

@@ -1,6 +1,5 @@
 //! Fuzz targets for tokens, and for the keys of their issuers.
 
-use super::strictness::Strictness;
 use super::{jwt, tokens};
 use crate::api::key_set;
 use crate::mvcc::{self, PolicyState};
@@ -28,7 +27,7 @@ fn policy(keys: &str) -> PolicyState {
 }
 
 fn accepts(policy: &PolicyState, token: String) -> bool {
-    jwt::verify(policy, &Secret(token), &Strictness::new(true)).is_ok()
+    jwt::verify(policy, &Secret(token)).is_ok()
 }
 
 /// An input of one line is a token. With more lines, the issuer signs the first as the header, and

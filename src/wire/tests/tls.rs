@@ -222,6 +222,19 @@ async fn certificates_can_be_replaced_while_they_are_in_use() {
 
 /// The errors are reported before any connection is opened.
 #[tokio::test]
+async fn a_wildcard_does_not_make_a_certificate_that_of_a_member() {
+    let authority = Authority::new();
+    let wildcard = authority.as_new("web", &["*.quorate.internal"]);
+    let error = wildcard.clone().of_member().check().unwrap_err().to_string();
+    assert!(error.contains("web.pem") && error.contains("a wildcard does not count"), "{error}");
+
+    let kit = server(&wildcard).await;
+    let caller = client(&kit, &authority.as_new("client", &["client"]));
+    let error = refusal(send_text(&caller, "hello").await);
+    assert!(error.contains("a wildcard does not count"), "{error}");
+}
+
+#[tokio::test]
 async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() {
     let authority = Authority::new();
     authority.issue("member", &[MEMBER_NAME]);

@@ -55,7 +55,6 @@ pub(super) struct TlsSettings {
     pub(super) member_names: Vec<String>,
     pub(super) further_names: FurtherNames,
     pub(super) allows_anonymous: bool,
-    pub(super) refuses_wildcards: bool,
     /// Whether plain text is used with peers that have no TLS.
     pub(super) is_optional: bool,
     /// Whether the certificate in `identity` must be a member's certificate.
@@ -121,7 +120,6 @@ impl TlsSettings {
             Arc::clone(&provider),
             &self.member_names,
             self.further_names.clone(),
-            self.refuses_wildcards,
         )?;
         let members = Arc::new(members);
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -192,7 +190,9 @@ impl TlsSettings {
         }
         if self.requires_member && !members.has(own) {
             let names = self.member_names.join(", ");
-            return Err(bad_option(format!("{file} has none of the names of members: {names}")));
+            return Err(bad_option(format!(
+                "{file} has none of the names of members: {names} (a wildcard does not count)"
+            )));
         }
         if self.requires_member
             && !self.is_unchecked()

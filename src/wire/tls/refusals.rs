@@ -83,6 +83,9 @@ pub(super) fn describe(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::BadSignature) => {
             "another authority of the same name has signed it, or an RSA key of its chain does not have 2048 to 8192 bits"
         }
+        Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            "it needs a name of members itself, and a wildcard does not count"
+        }
         Error::NoCertificatesPresented => {
             "it has none, or none with a key for P-256, P-384, Ed25519 or RSA"
         }

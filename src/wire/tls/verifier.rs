@@ -51,7 +51,6 @@ pub(super) struct MemberVerifier {
     /// The names that mark a certificate as that of a member. Never empty.
     names: Vec<ServerName<'static>>,
     further: FurtherNames,
-    refuses_wildcards: bool,
 }
 
 impl MemberVerifier {
@@ -61,7 +60,6 @@ impl MemberVerifier {
         provider: Arc<CryptoProvider>,
         names: &[String],
         further: FurtherNames,
-        refuses_wildcards: bool,
     ) -> Result<Self> {
         let names = parse_names(names)?;
         if names.is_empty() {
@@ -70,12 +68,7 @@ impl MemberVerifier {
             ));
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-        Ok(Self {
-            chain: chain.map_err(|error| bad_option(error.to_string()))?,
-            names,
-            further,
-            refuses_wildcards,
-        })
+        Ok(Self { chain: chain.map_err(|error| bad_option(error.to_string()))?, names, further })
     }
 
     /// The server name (SNI) that a client sends in the handshake. Any of `names` would work, because a member shows
@@ -86,20 +79,15 @@ impl MemberVerifier {
 
     /// Whether `certificate` is valid for one of the member names. The caller must already have verified its chain.
     pub(super) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.has_name(certificate, self.refuses_wildcards)
-    }
-
-    /// Like `has`. With `is_exact`, a wildcard in the certificate does not count.
-    pub(super) fn has_name(&self, certificate: &CertificateDer<'_>, is_exact: bool) -> bool {
         let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
+        // rustls also accepts a wildcard, which would make each web server of a domain a member.
         let is_listed = |name: &ServerName<'_>| {
             let ServerName::DnsName(name) = name else { return true };
             let name = name.as_ref().trim_end_matches('.').to_ascii_lowercase();
             CertificateNames::read(certificate).alternative.contains(&name)
         };
-        let is_valid = |name: &ServerName<'_>| {
-            verify_server_name(&parsed, name).is_ok() && (!is_exact || is_listed(name))
-        };
+        let is_valid =
+            |name: &ServerName<'_>| verify_server_name(&parsed, name).is_ok() && is_listed(name);
         self.names.iter().chain(&self.further.get()).any(is_valid)
     }
 
@@ -119,7 +107,7 @@ impl MemberVerifier {
                 break;
             }
         }
-        if verified.is_ok() && self.refuses_wildcards && !self.has(shown) {
+        if verified.is_ok() && !self.has(shown) {
             return Err(CertificateError::NotValidForName.into());
         }
         verified

@@ -86,17 +86,13 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
 }
 
 #[tokio::test]
-async fn without_client_cert_auth_a_certificate_names_no_user_of_a_strict_member() {
+async fn without_client_cert_auth_a_certificate_names_no_user() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     authority(folder, "ca")("server");
     std::fs::write(folder.join("secret"), "7".repeat(32)).unwrap();
-    for (flags, is_user, warns) in [
-        ("--client-cert-auth=false", true, true),
-        ("--strict-identities", false, false),
-        ("--strict-identities --client-cert-auth", true, false),
-    ] {
-        let (member, url) =
+    for (flags, is_user) in [("--strict-identities", false), ("--client-cert-auth", true)] {
+        let (_member, url) =
             start(folder, &format!("--trusted-ca-file=ca.pem --peer-secret-file=secret {flags}"))
                 .await;
         let call = async |path: &str, body: &str| {
@@ -114,6 +110,5 @@ async fn without_client_cert_auth_a_certificate_names_no_user_of_a_strict_member
         call("auth/enable", "{}").await;
         let put = call("kv/put", r#"{"key":"aw=="}"#).await;
         assert!(put.contains(if is_user { "revision" } else { NO_USER }), "{flags}: {put}");
-        assert_eq!(member.log().contains("without --client-cert-auth"), warns, "{flags}");
     }
 }

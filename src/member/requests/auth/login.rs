@@ -86,11 +86,8 @@ async fn attempt(
         }
         // A JSON Web Token has three parts. The group's own tokens have one.
         LoginRequest::Token(token) if token.0.contains('.') => {
-            let caller = crate::member::credentials::jwt::verify(
-                context.version()?.policy(),
-                token,
-                &context.auth.strictness,
-            );
+            let caller =
+                crate::member::credentials::jwt::verify(context.version()?.policy(), token);
             Ok(Verified::of(
                 caller.map_err(|detail| Reason::from(LoginRefusal::BadToken { detail }))?,
             ))

@@ -2,12 +2,12 @@
 
 mod each_call;
 mod group_secret;
+mod identities;
 mod logins;
 mod protecting;
 mod rotation;
 mod running;
 mod secrets;
-mod strictness;
 
 use super::*;
 use crate::client::ClientBuilder;

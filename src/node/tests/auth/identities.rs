@@ -1,12 +1,11 @@
-//! Tests of loose identities, and of the keys and tokens of issuers.
+//! Tests of identities that the policy does not clearly allow, and of the keys and tokens of issuers.
 
 use super::logins::{ISSUER, claims, issuer_key};
 use super::*;
-use crate::types::Alarm;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_loose_identity_raises_an_alarm_and_a_strict_member_refuses_it() {
+async fn a_member_refuses_an_identity_that_the_policy_does_not_clearly_allow() {
     let (keys, sign) = issuer_key();
     let mail = User::new("mail").role("ann").subject(ISSUER, "a@b");
     let policy = policy().issuer(Issuer::new(ISSUER, "quorate", keys).user_claim("email"));
@@ -31,17 +30,6 @@ async fn a_loose_identity_raises_an_alarm_and_a_strict_member_refuses_it() {
     ];
     let write =
         async |it: &Protected, (tls, login)| it.connect(0, tls, login).await?.put("a/1", "").await;
-    for caller in clear.clone() {
-        write(&it, caller).await.unwrap();
-    }
-    for caller in loose.clone() {
-        assert!(!it.group.node(0).shared().auth.strictness.has_tolerated());
-        write(&it, caller).await.unwrap();
-        until("the alarm", || it.group.node(0).status().alarms.contains(&Alarm::LooseIdentity))
-            .await;
-        it.restart_with(|it| it).await;
-    }
-    it.restart_with(NodeBuilder::strict_identities).await;
     for caller in loose {
         refusal(write(&it, caller).await);
     }
@@ -49,21 +37,6 @@ async fn a_loose_identity_raises_an_alarm_and_a_strict_member_refuses_it() {
         write(&it, caller).await.unwrap();
     }
     it.group.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_strict_client_takes_no_wildcard_for_a_member() {
-    let authority = Authority::new();
-    let wildcard = authority.as_new("web", &["*.quorate.internal"]);
-    let mut group = Group::start_with(1, move |_, it| it.tls(wildcard.clone())).await;
-    let connect = |tls| Client::builder().endpoints(&group.addresses).tls(tls).connect();
-    let tls = authority.as_new("client", &["client"]);
-    connect(tls.clone()).await.unwrap();
-    assert_eq!(
-        connect(tls.exact_member_names()).await.unwrap_err().kind(),
-        ErrorKind::Unauthenticated
-    );
-    group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

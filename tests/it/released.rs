@@ -18,8 +18,10 @@ mod anchor;
 mod anchor_data;
 #[path = "../released/member/src/data.rs"]
 mod data;
+mod forms;
 #[path = "../released/member/src/replica_data.rs"]
 mod replica_data;
+mod stored;
 
 use crate::kit::{PATIENCE, wait_for};
 use anchor_data::{AnchorNotes, CLOSED, CRASHED, PERMIT, WITH_NOTES, next_token, start_anchored};

@@ -1,10 +1,10 @@
 //! Data that programs have stored as JSON: later versions read it, and write what the released one reads.
 
 use quorate::{
-    Changes, Consistency, Event, FencingToken, KeyRange, KeyValue, LeaseId, LeaseStatus, Member,
-    NodeId, OpResult, Page, Revision, SortBy, Status, TxnOutcome,
+    Changes, Codec, Consistency, Event, FencingToken, KeyRange, KeyValue, LeaseId, LeaseStatus,
+    Member, Node, NodeId, OpResult, Page, Revision, SortBy, Status, TxnOutcome, limits,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const UNLEASED: &str = r#"
     {"key":[107],"value":[],"create_revision":2,"mod_revision":2,"version":1,"lease":null}"#;
 
 /// An entry as the released version has written it.
-pub(super) fn key_value() -> KeyValue {
+fn key_value() -> KeyValue {
     read(KEY_VALUE)
 }
 
@@ -126,4 +126,62 @@ fn released_json_of_ranges_options_and_ids_still_round_trips() {
     assert_eq!(orders, expected);
     let numbers: (Revision, NodeId, LeaseId, FencingToken) = read("[1,2,3,4]");
     assert_eq!(numbers, (1.into(), 2.into(), 3.into(), 4.into()));
+}
+
+/// A program may have stored pages without field names. A further field would make them unreadable.
+#[tokio::test]
+async fn a_page_is_serialized_with_exactly_the_released_fields() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let page = node.client().range(..).await.unwrap();
+    let revision = page.revision;
+    let expected = format!(r#"{{"entries":[],"more":false,"count":0,"revision":{revision}}}"#);
+    assert_eq!(serde_json::to_string(&page).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn a_map_reads_and_writes_the_released_bytes_of_a_value() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Limit {
+        name: String,
+        per_second: u32,
+    }
+    let limit = Limit { name: "api".to_owned(), per_second: 300 };
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let client = node.client();
+    for (codec, bytes) in [
+        (Codec::Json, &br#"{"name":"api","per_second":300}"#[..]),
+        (Codec::Bincode, b"\x03api\xfb\x2c\x01"),
+    ] {
+        let map = client.map::<Limit>("map/").codec(codec);
+        client.put("map/old", bytes).await.unwrap();
+        assert_eq!(map.get("old").await.unwrap().as_ref(), Some(&limit));
+        map.put("new", &limit).await.unwrap();
+        assert_eq!(client.get("map/new").await.unwrap().unwrap().value, bytes);
+    }
+}
+
+/// A member that replays an old log would refuse writes that the group has acknowledged.
+#[test]
+fn no_limit_of_a_write_is_lower_than_in_a_release() {
+    let sizes = [
+        (limits::KEY_BYTES_MAX, 1024),
+        (limits::ESCAPED_KEY_BYTES_MAX, 1900),
+        (limits::REQUEST_BYTES_MAX, 3 << 19),
+        (limits::TXN_OPERATIONS_MAX, 128),
+        (limits::TXN_OPERATIONS_ALL_MAX, 4096),
+        (limits::TXN_DEPTH_MAX, 8),
+        (limits::ANSWER_BYTES_MAX, 12 << 20),
+        (limits::CLIENTS_MAX, 100_000),
+        (limits::OUTSTANDING_MAX, 4096),
+    ];
+    assert!(sizes.iter().all(|(now, released)| now >= released), "{sizes:?}");
+    let counts = [
+        (limits::LEASE_KEYS_MAX, 100_000),
+        (limits::DELETED_KEYS_MAX, 100_000),
+        (limits::READ_KEYS_MAX, 1_000_000),
+        (limits::TTL_MAX.as_secs(), 100 * 365 * 24 * 3600),
+    ];
+    assert!(counts.iter().all(|(now, released)| now >= released), "{counts:?}");
 }

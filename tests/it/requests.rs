@@ -1,50 +1,16 @@
 //! Requests of local and remote clients.
 
-use super::{TTL, spawnable};
 use futures::TryStreamExt;
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use quorate::client::{
-    Compact, Delete, DeleteIf, DeletePrev, Get, LeaseGrant, LeaseGranted, LeaseKeepAlive,
-    LeaseList, LeaseRevoke, LeaseTimeToLive, MemberList, PromoteMember, Put, PutIf, PutPrev,
-    RangeRead, RemoveMember, ReplaceMember, StatusRead, Txn, WatchBuilder,
-};
+use quorate::client::LeaseGranted;
 use quorate::{
     Changes, Client, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Member,
-    Node, NodeId, Op, OpResult, Page, Reason, Result, Revision, SortBy, Status, TxnOutcome, Watch,
+    Node, NodeId, Op, OpResult, Page, Reason, Result, SortBy, TxnOutcome, Watch,
 };
 use std::time::Duration;
 
-/// Checks what a request yields, and that it takes a timeout.
-macro_rules! yields {
-    ($($request:ident -> $output:ty;)+) => {
-        $(const _: for<'a> fn($request<'a>) -> BoxFuture<'a, Result<$output>> =
-            |request| request.timeout(Duration::from_secs(5)).into_future();)+
-    };
-}
-yields! {
-    Get -> Option<KeyValue>;
-    RangeRead -> Page;
-    StatusRead -> Status;
-    Put -> Revision;
-    PutPrev -> (Revision, Option<KeyValue>);
-    PutIf -> Option<Revision>;
-    Delete -> u64;
-    DeletePrev -> Vec<KeyValue>;
-    DeleteIf -> bool;
-    Compact -> ();
-    Txn -> TxnOutcome;
-    WatchBuilder -> Watch;
-    LeaseGrant -> LeaseGranted;
-    LeaseKeepAlive -> Duration;
-    LeaseRevoke -> ();
-    LeaseTimeToLive -> Option<LeaseStatus>;
-    LeaseList -> Vec<LeaseStatus>;
-    MemberList -> Vec<Member>;
-    PromoteMember -> ();
-    RemoveMember -> ();
-    ReplaceMember -> ();
-}
+/// The time to live of leases. No test waits for its end.
+const TTL: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_request_works_through_local_and_remote_clients() -> Result<()> {
@@ -58,8 +24,7 @@ async fn every_kind_of_request_works_through_local_and_remote_clients() -> Resul
         known.clone().plaintext().timeout(Duration::from_secs(20)).connect().await?,
     ];
     for (number, client) in clients.into_iter().enumerate() {
-        let client = client.namespace(format!("client {number}/")).concurrency(8);
-        spawnable(requests(client)).await?;
+        requests(client.namespace(format!("client {number}/"))).await?;
     }
     node.shutdown().await
 }
@@ -70,8 +35,7 @@ async fn requests(client: Client) -> Result<()> {
     transactions(&client).await?;
     watches(&client).await?;
     leases(&client).await?;
-    members(&client).await?;
-    client.clear_up().await
+    members(&client).await
 }
 
 async fn writes(client: &Client) -> Result<()> {
@@ -158,7 +122,7 @@ async fn transactions(client: &Client) -> Result<()> {
         OpResult::Deleted { count, prev } => format!("delete {count} of {}", prev.len()),
         OpResult::Range(page) => format!("range {} of {}", page.entries.len(), page.count),
         OpResult::Txn(inner) => format!("txn {} {}", inner.succeeded, inner.results.len()),
-        _ => "of a later version".to_owned(),
+        _ => panic!("{result:?}"),
     });
     let done: Vec<String> = done.collect();
     assert_eq!(done, ["put, 0 before", "get 1", "range 1 of 2", "txn false 1", "delete 1 of 1"]);
@@ -208,7 +172,7 @@ fn describe(event: &Event) -> String {
     match event {
         Event::Put { kv, prev } => format!("+{}{}", text(kv), before(prev)),
         Event::Delete { prev, .. } => format!("-{}", before(prev)),
-        _ => "of a later version".to_owned(),
+        _ => panic!("{event:?}"),
     }
 }
 

@@ -68,20 +68,3 @@ documents! {
     upgrading: "docs/upgrading.md",
     uses: "docs/uses.md",
 }
-
-// Released versions have these modules, so the documentation of other crates may link to them.
-
-/// See `etcd/MANUAL.md` in the repository.
-pub mod etcd {}
-/// See `etcd/MODEL.md` in the repository.
-pub mod etcd_model {}
-/// See [the tutorial](crate::_docs::tutorial).
-pub mod getting_started {}
-/// See [Monitoring](crate::_docs::health) and [Messages](crate::_docs::messages).
-pub mod logging {}
-/// See [Backup and recovery](crate::_docs::backup).
-pub mod recovery {}
-/// See `tests/README.md` in the repository.
-pub mod testing {}
-/// See [The command line](crate::_docs::cli).
-pub mod ui {}

@@ -72,7 +72,7 @@ async fn replica(name: &str, folder: &Path, address: &str) -> Result {
     }
     let election = client.session(TTL).await?.election("scheduler");
     println!("has a vote, and campaigns");
-    let leading = election.lead(name, |leadership| async move {
+    let leading = election.run_as_leader(name, async |leadership| {
         println!("leads with fencing token {}", leadership.token());
         std::future::pending().await // dropped when the leadership is lost
     });

@@ -91,7 +91,7 @@ async fn campaign(client: Client, name: String) {
         }
     };
     let election = session.election("scheduler");
-    let leading = election.lead(name, |leadership| async move {
+    let leading = election.run_as_leader(name, async |leadership| {
         loop {
             // Read the clock first. Otherwise a pause of this process would extend its leadership in the report.
             let at = now();
@@ -101,7 +101,8 @@ async fn campaign(client: Client, name: String) {
             sleep(TICK).await;
         }
     });
-    if let Err(error) = leading.await {
+    let ended: quorate::Result<()> = leading.await;
+    if let Err(error) = ended {
         report(format!("withdrawn {error}"));
     }
 }

@@ -271,7 +271,7 @@ async fn cancelled_lock_and_campaign_calls_remove_their_keys_from_the_wait_queue
         drop(at_each_point(|_| session.lock("free")).await.unwrap());
         drop(at_each_point(|_| session.try_lock("free")).await.unwrap());
         drop(at_each_point(|_| election.campaign("me")).await.unwrap());
-        at_each_point(|_| election.lead("me", async |_| Ok(()))).await.unwrap();
+        at_each_point(|_| election.run_as_leader("me", async |_| Ok(()))).await.unwrap();
         at_each_point(|_| session.register("free", &"here")).await.unwrap().leave().await.unwrap();
         until_empty(client, "quorate/").await;
 
@@ -279,7 +279,7 @@ async fn cancelled_lock_and_campaign_calls_remove_their_keys_from_the_wait_queue
         let leadership = election.campaign("the first").await.unwrap();
         check_never_completes(|| session.lock("held")).await;
         check_never_completes(|| election.campaign("me")).await;
-        check_never_completes(|| election.lead("me", async |_| Ok(()))).await;
+        check_never_completes(|| election.run_as_leader("me", async |_| Ok(()))).await;
         check_never_completes(|| held.lost()).await;
         check_never_completes(|| leadership.run(std::future::pending::<()>())).await;
         check_never_completes(|| session.lost()).await;

@@ -74,7 +74,7 @@ fn a_node_works_on_a_runtime_without_timers() {
         let mut found: Mirror<String> = client.discover("s").await.unwrap();
         registration.update(&"b").await.unwrap();
         found.changed().await.unwrap();
-        let led = session.election("e").lead("me", async |_| Ok(())).await;
+        let led = session.election("e").run_as_leader("me", async |_| Ok(())).await;
         led.unwrap();
         session.lock("l").await.unwrap().run(async {}).await.unwrap();
         let config = client.config("c", 7).await.unwrap();

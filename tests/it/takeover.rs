@@ -124,15 +124,12 @@ async fn when_main_returns_or_panics_a_remote_client_drops_its_work_and_then_res
             let _lock = own.unwrap().lock("job").await.unwrap();
             let (leads, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
             tokio::spawn(async move {
-                let lead = |_| {
-                    let work = work.take();
+                let lead = async move |_| {
+                    let _work = work.take();
                     leads.send(()).unwrap();
-                    async move {
-                        let _work = work;
-                        pending().await
-                    }
+                    pending::<quorate::Result<()>>().await
                 };
-                spawned.election("scheduler").lead("remote", lead).await
+                spawned.election("scheduler").run_as_leader("remote", lead).await
             });
             has_begun.recv().await;
             assert!(!panics, "this panic is part of the test");

@@ -100,7 +100,8 @@ async fn many_candidates_in_a_full_group_say_why_once_a_minute() {
     group.on(0, async |client| fill(&client).await).await;
     for number in 0..5 {
         let election = session.election(format!("in-full-group-{number}"));
-        begin(&group, 0, async move { election.lead("me", |_| pending()).await }).await;
+        let work = async |_| pending::<quorate::Result<()>>().await;
+        begin(&group, 0, async move { election.run_as_leader("me", work).await }).await;
     }
     for minutes in [1, 2] {
         group.run_for(40 * SECOND).await;

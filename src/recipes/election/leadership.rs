@@ -302,8 +302,8 @@ impl Leadership {
     }
 
     /// Completes when the leadership is lost: its session is lost, another client has deleted its key, the time
-    /// [to stop](super::Election::stop_within) has passed, or the work of the [`run_as_leader`](super::Election::run_as_leader) or
-    /// `lead` that created the leadership has ended.
+    /// [to stop](super::Election::stop_within) has passed, or the work of the [`run_as_leader`](super::Election::run_as_leader)
+    /// that created the leadership has ended.
     ///
     /// If the leader can reach the group, it learns of a revoked lease or a deleted key within half a second.
     ///

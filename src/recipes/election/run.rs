@@ -16,47 +16,9 @@ use crate::recipes::AnyError;
 use crate::recipes::lost_session::{Recovery, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
-use std::convert::identity;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
-
-/// The future of the loop in the head of this file. Its result is `None` only after `shutdown`.
-///
-/// A function would need one bound for `work`. With `AsyncFnMut`, the compiler could not prove that
-/// the future of `lead` is `Send` if the closure borrows.
-macro_rules! run_terms {
-    ($election:ident, $name:ident, $shutdown:expr, $work:ident, $to_error:path, $finish:path) => {{
-        let name: String = $name.into();
-        let mut election = $election.clone();
-        unless_closed(&$election.session, async move {
-            let mut shutdown = pin!(async { _ = $shutdown.await }.fuse());
-            let mut recovery = Recovery::new(&$election.session, &$election.name);
-            while !shutdown.is_terminated() {
-                let held = select_biased! {
-                    () = shutdown => break,
-                    held = election.campaign_until_elected(&name, &mut recovery).fuse() => held?,
-                };
-                let working = async { $work(held.0.clone()).await.map_err($to_error) };
-                let mut running = pin!(held.0.run_and_resign(working).fuse());
-                let end = loop {
-                    select_biased! {
-                        () = shutdown => held.0.request_stop(),
-                        end = running => break end,
-                    }
-                };
-                match end {
-                    WorkEnd::Finished(result) => return $finish(result.map(Some)),
-                    WorkEnd::Stopped(value) if shutdown.is_terminated() => {
-                        return $finish(Ok(Some(value)));
-                    }
-                    WorkEnd::Stopped(_) | WorkEnd::Dropped => {}
-                }
-            }
-            $finish(Ok(None))
-        })
-    }};
-}
 
 impl Election {
     /// Campaigns in a loop, and runs `work` each time this candidate becomes leader.
@@ -113,9 +75,9 @@ impl Election {
     pub fn run_as_leader<T, E: Into<AnyError>>(
         &self,
         name: impl Into<String>,
-        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+        work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
-        Work::new(run_terms!(self, name, pending::<()>(), work, Error::of_work, finished))
+        Work::new(self.run_terms(name.into(), pending::<()>(), work).map(finished))
     }
 
     /// A process that is told to end, for example by SIGTERM, should finish its current job and then hand over. This is
@@ -158,29 +120,43 @@ impl Election {
         &self,
         name: impl Into<String>,
         shutdown: impl Future,
-        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+        work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
-        Work::new(run_terms!(self, name, shutdown, work, Error::of_work, identity))
+        Work::new(self.run_terms(name.into(), shutdown, work))
     }
 
-    /// Like [`run_as_leader`](Self::run_as_leader), for a closure that returns a future. That future cannot borrow from
-    /// the closure, and has to return this crate's `Result<()>`.
-    ///
-    /// # Cancel safety
-    ///
-    /// As for `run_as_leader`.
-    ///
-    /// ```
-    /// # async fn f(election: quorate::recipes::Election) -> quorate::Result<()> {
-    /// election.lead("node-1", |leadership| async move { leadership.proclaim("ready").await }).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn lead<F, Fut>(&self, name: impl Into<String>, mut work: F) -> Result<()>
-    where
-        F: FnMut(Arc<Leadership>) -> Fut,
-        Fut: Future<Output = Result<()>>,
-    {
-        run_terms!(self, name, pending::<()>(), work, identity, finished).await
+    /// The loop in the head of this file. Its result is `None` only after `shutdown`.
+    fn run_terms<T, E: Into<AnyError>>(
+        &self,
+        name: String,
+        shutdown: impl Future,
+        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+    ) -> impl Future<Output = Result<Option<T>>> {
+        let mut election = self.clone();
+        unless_closed(&self.session, async move {
+            let mut shutdown = pin!(async { _ = shutdown.await }.fuse());
+            let mut recovery = Recovery::new(&self.session, &self.name);
+            while !shutdown.is_terminated() {
+                let held = select_biased! {
+                    () = shutdown => break,
+                    held = election.campaign_until_elected(&name, &mut recovery).fuse() => held?,
+                };
+                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
+                let mut running = pin!(held.0.run_and_resign(working).fuse());
+                let end = loop {
+                    select_biased! {
+                        () = shutdown => held.0.request_stop(),
+                        end = running => break end,
+                    }
+                };
+                match end {
+                    WorkEnd::Finished(result) => return result.map(Some),
+                    WorkEnd::Stopped(value) if shutdown.is_terminated() => return Ok(Some(value)),
+                    WorkEnd::Stopped(_) | WorkEnd::Dropped => {}
+                }
+            }
+            Ok(None)
+        })
     }
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.

@@ -103,10 +103,10 @@ async fn dropping_a_campaign_withdraws_the_candidate() {
     assert!(fake.keys().is_empty());
 }
 
-/// Each outage ends the session and the leadership. `lead` must drop the running work before it starts the work again
+/// Each outage ends the session and the leadership. The loop must drop the running work before it starts the work again
 /// under a new session.
 #[tokio::test(start_paused = true)]
-async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_again() {
+async fn after_a_lost_session_run_as_leader_drops_its_work_before_it_starts_the_work_again() {
     let (fake, [session]) = group_with_sessions().await;
     let (running, terms) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     struct Running(Arc<AtomicUsize>);
@@ -121,19 +121,16 @@ async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_agai
         let mut last = FencingToken::from(0);
         session
             .election("e")
-            .lead("me", move |leadership| {
+            .run_as_leader("me", async move |leadership| {
                 assert_eq!(counts.0.fetch_add(1, Ordering::Relaxed), 0, "one at a time");
-                let (alive, led) = (Running(counts.0.clone()), &counts.1);
-                let number = led.fetch_add(1, Ordering::Relaxed) + 1;
+                let _alive = Running(counts.0.clone());
+                let number = counts.1.fetch_add(1, Ordering::Relaxed) + 1;
                 assert!(leadership.token() > last);
                 last = leadership.token();
-                async move {
-                    let _alive = alive;
-                    if number == 3 {
-                        return Err(Error::new(Reason::KeyNotFound));
-                    }
-                    std::future::pending().await
+                if number < 3 {
+                    std::future::pending::<()>().await;
                 }
+                Err::<(), _>(Error::new(Reason::KeyNotFound))
             })
             .await
     });
@@ -152,16 +149,16 @@ async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_agai
 }
 
 /// The session is lost during an outage, but the group still has its lease. Dropping the `Session` would revoke the
-/// lease, but the test keeps the `Session`, as an application may. So `lead` must revoke the lease itself, or the
+/// lease, but the test keeps the `Session`, as an application may. So the loop must revoke the lease itself, or the
 /// candidate's new key would wait behind its old key until the lease expires.
 #[tokio::test(start_paused = true)]
-async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
+async fn after_a_lost_session_run_as_leader_does_not_wait_for_its_old_key_to_expire() {
     let (fake, [session]) = group_with_sessions().await;
     let terms = AtomicUsize::new(0);
     let election = session.election("e");
-    let mut lead = Box::pin(election.lead("me", async |_| {
+    let mut lead = Box::pin(election.run_as_leader("me", async |_| {
         terms.fetch_add(1, Ordering::Relaxed);
-        std::future::pending().await
+        std::future::pending::<crate::Result<()>>().await
     }));
     assert!(timeout(TTL, lead.as_mut()).await.is_err());
     fake.down();
@@ -175,49 +172,51 @@ async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
 
 /// A lack of space is transient, and must not end the campaign.
 #[tokio::test(start_paused = true)]
-async fn lead_retries_its_campaign_while_the_group_is_out_of_space() {
+async fn run_as_leader_retries_its_campaign_while_the_group_is_out_of_space() {
     let (fake, [session]) = group_with_sessions().await;
     for _ in 0..5 {
         fake.next(Kind::Propose, Fault::Refuse(Reason::NoSpace));
     }
-    session.election("e").lead("me", async |_| Ok(())).await.unwrap();
+    session.election("e").run_as_leader("me", async |_| Ok(())).await.unwrap();
 }
 
-/// After the first session is lost, `lead` opens a new session. The test delays the answer to its lease grant by a
+/// After the first session is lost, the loop opens a new session. The test delays the answer to its lease grant by a
 /// whole time to live, as an outage might, so the new session is lost before it is used.
 #[tokio::test(start_paused = true)]
-async fn lead_opens_another_session_if_the_new_one_is_lost_at_once() {
+async fn run_as_leader_opens_another_session_if_the_new_one_is_lost_at_once() {
     let fake = Fake::new();
     let ttl = Duration::from_secs(2);
     let session = fake.client().session(ttl).await.unwrap();
     fake.expire(session.lease_id());
     session.lost().await;
     fake.next(Kind::Propose, Fault::DelayAnswer(ttl));
-    session.election("e").lead("me", async |_| Ok(())).await.unwrap();
+    session.election("e").run_as_leader("me", async |_| Ok(())).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn lead_returns_when_its_work_ends_or_its_session_is_closed() {
+async fn run_as_leader_returns_when_its_work_ends_or_its_session_is_closed() {
     let (fake, [session]) = group_with_sessions().await;
-    session.election("e").lead("me", async |_| Ok(())).await.unwrap();
+    session.election("e").run_as_leader("me", async |_| Ok(())).await.unwrap();
     assert!(fake.keys().is_empty());
     let election = session.election("e");
-    let mut lead = Box::pin(election.lead("me", async |_| std::future::pending().await));
+    let mut lead = Box::pin(
+        election.run_as_leader("me", async |_| std::future::pending::<crate::Result<()>>().await),
+    );
     assert!(timeout(Duration::from_secs(1), lead.as_mut()).await.is_err());
     session.clone().close().await.unwrap();
     assert_eq!(lead.await.unwrap_err().reason(), &Reason::SessionLost);
 }
 
-/// The work may spawn a task that outlives the call of `lead` and still holds the `Leadership`.
+/// The work may spawn a task that outlives the call and still holds the `Leadership`.
 #[tokio::test(start_paused = true)]
-async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
+async fn a_leadership_counts_as_lost_after_run_as_leader_was_dropped_or_has_returned() {
     let (fake, [session]) = group_with_sessions().await;
     let election = session.election("e");
     for is_dropped in [true, false] {
         let mut kept = None;
-        let lead = election.lead("me", |leadership| {
+        let lead = election.run_as_leader("me", async |leadership| {
             kept = Some(leadership);
-            async move { if is_dropped { std::future::pending().await } else { Ok(()) } }
+            if is_dropped { std::future::pending().await } else { Ok(()) }
         });
         assert_eq!(timeout(Duration::from_secs(1), lead).await.is_err(), is_dropped);
         let kept = kept.unwrap();
@@ -229,13 +228,15 @@ async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
     assert!(session.is_alive());
 }
 
-/// Closing the original session ends `lead`, even after that session was lost and `lead` has opened a new one.
+/// Closing the original session ends the loop, even after that session was lost and the loop has opened a new one.
 #[tokio::test(start_paused = true)]
-async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
+async fn run_as_leader_with_a_new_session_returns_when_the_first_session_is_closed() {
     let (fake, [session]) = group_with_sessions().await;
     let first = session.lease_id();
     let election = session.election("e");
-    let mut lead = Box::pin(election.lead("me", async |_| std::future::pending().await));
+    let mut lead = Box::pin(
+        election.run_as_leader("me", async |_| std::future::pending::<crate::Result<()>>().await),
+    );
     assert!(timeout(Duration::from_secs(1), lead.as_mut()).await.is_err());
     fake.expire(first);
     assert!(timeout(TTL, lead.as_mut()).await.is_err());
@@ -254,11 +255,11 @@ async fn work_that_ends_after_the_leadership_was_lost_returns_session_lost() {
     let done = leadership.run(async { Fake::block_thread(TTL) }).await;
     assert_eq!(done.unwrap_err().reason(), &Reason::SessionLost);
     drop(leadership);
-    // If the work finishes after the session was lost, `lead` must return and not run the work a second time.
+    // If the work finishes after the session was lost, the loop must return and not run the work a second time.
     let runs = AtomicUsize::new(0);
     for result in [Ok(()), Err(Error::new(Reason::EmptyKey))] {
         let election = open(&client).await.election("e");
-        let lead = election.lead("me", async |_| {
+        let lead = election.run_as_leader("me", async |_| {
             runs.fetch_add(1, Ordering::Relaxed);
             Fake::block_thread(TTL);
             result.clone()
@@ -367,16 +368,6 @@ async fn each_way_to_end_a_term_but_the_shutdown_leads_to_another_campaign() {
     assert_eq!(running.await.unwrap(), Some(4));
     assert!(!view.is_leader() && fake.keys().is_empty());
     drop(health);
-    let error = election.lead("me", async |_| Ok(())).await.unwrap_err();
+    let error = election.run_as_leader("me", async |_| Ok(())).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");
-}
-
-/// Compiles only if a task may call `lead` with a closure that borrows.
-fn _lead_is_send(election: super::Election, name: String) -> impl Future + Send {
-    async move {
-        let name = &name;
-        election
-            .lead(name, |leadership| async move { leadership.proclaim(name.clone()).await })
-            .await
-    }
 }

@@ -32,9 +32,10 @@ pub async fn serve(client: Client, name: String, election: &str, (ttl, sessions)
                 session => break session?,
             }
         };
+        let (client, election) = (client.clone(), election.to_owned());
         session
-            .election(election)
-            .lead(name, |leadership| work(&client, election, leadership))
+            .election(&election)
+            .run_as_leader(name, async move |leadership| work(&client, &election, leadership).await)
             .await
     };
     let done = tokio::select! {
@@ -76,7 +77,7 @@ async fn work(client: &Client, election: &str, leadership: Arc<Leadership>) -> R
     tokio::select! { () = act => Ok(()), () = write => Ok(()) }
 }
 
-/// Keeps a further session. It shows the losses of processes that do not lead, which `lead` hides.
+/// Keeps a further session. It shows the losses of processes that do not lead, which the election hides.
 async fn canary(client: Client, ttl: Duration) {
     loop {
         if let Ok(session) = client.session(ttl).await {

@@ -91,14 +91,12 @@ fn names(instances: &Mirror<String>) -> String {
 }
 
 pub(crate) async fn stand(election: Election, name: String, shared: PathBuf) {
-    let work = |leadership: Arc<Leadership>| {
-        let (name, shared) = (name.clone(), shared.clone());
-        async move {
-            let _leading = Leading::begin(&shared, &name, &leadership);
-            std::future::pending().await
-        }
+    let candidate = name.clone();
+    let work = async move |leadership: Arc<Leadership>| {
+        let _leading = Leading::begin(&shared, &name, &leadership);
+        std::future::pending::<quorate::Result<()>>().await
     };
-    let ended = election.lead(name.clone(), work).await;
+    let ended = election.run_as_leader(candidate, work).await;
     say(&format!("failed {ended:?}"));
 }
 

@@ -1,6 +1,6 @@
 //! A large configuration changes many times, and then its only replica is lost. Both stores run it.
 
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::{Autopilot, Node};
 use std::io;
 use std::path::Path;
@@ -18,7 +18,12 @@ impl Anchor for Mortal {
         self.anchor.read(slot)
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+    fn swap(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
         match self.lives.upgrade() {
             Some(_) => self.anchor.swap(slot, old, new),
             None => Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),

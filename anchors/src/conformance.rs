@@ -85,8 +85,8 @@ impl Object<'_> {
     }
 
     async fn write(&self, old: Option<&String>, bytes: Vec<u8>) -> io::Result<String> {
-        let is_written = self.anchor.swap(self.slot, old.cloned(), bytes.clone()).await?;
-        self.ensure(is_written, "a swap of the present version succeeds")?;
+        let outcome = self.anchor.swap(self.slot, old.cloned(), bytes.clone()).await?;
+        self.ensure(outcome.is_written(), "a swap of the present version succeeds")?;
         self.version_of(&bytes).await
     }
 
@@ -94,10 +94,8 @@ impl Object<'_> {
     async fn write_twice(&self, old: String) -> io::Result<String> {
         let mut version = old;
         for number in [2, 3] {
-            let swap =
-                self.anchor.swap_with_version(self.slot, Some(version), self.content(number));
-            let outcome = swap.await?;
-            self.ensure(outcome != SwapOutcome::Refused, "a swap of a told version succeeds")?;
+            let outcome = self.anchor.swap(self.slot, Some(version), self.content(number)).await?;
+            self.ensure(outcome.is_written(), "a swap of a told version succeeds")?;
             version = match outcome {
                 SwapOutcome::Written(Some(told)) => told,
                 _ => self.version_of(&self.content(number)).await?,
@@ -110,14 +108,16 @@ impl Object<'_> {
 
     async fn refuses(&self, old: Option<&String>, rule: &str) -> io::Result<()> {
         let before = self.anchor.read(self.slot).await?;
-        let is_written = self.anchor.swap(self.slot, old.cloned(), self.content(0)).await?;
+        let is_written =
+            self.anchor.swap(self.slot, old.cloned(), self.content(0)).await?.is_written();
         self.ensure(!is_written && self.anchor.read(self.slot).await? == before, rule)
     }
 
     async fn race(&self, old: Option<&String>, first: usize) -> io::Result<String> {
         let swap = |rival| self.anchor.swap(self.slot, old.cloned(), self.content(first + rival));
         let results = try_join_all((0..RIVALS).map(swap)).await?;
-        let winners: Vec<usize> = (0..RIVALS).filter(|it| results[*it]).collect();
+        let winners: Vec<usize> =
+            (0..RIVALS).filter(|rival| results[*rival].is_written()).collect();
         self.ensure(winners.len() == 1, "exactly one of several concurrent swaps succeeds")?;
         self.version_of(&self.content(first + winners[0])).await
     }

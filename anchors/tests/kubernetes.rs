@@ -128,7 +128,7 @@ async fn retry_after_pauses_all_requests_but_a_renewal_near_the_end_of_the_permi
     let follower = anchor();
     let old = leader.read(Record).await.unwrap().unwrap().version;
     let renewed = Instant::now();
-    assert!(leader.swap(Record, Some(old), record(2).into()).await.unwrap());
+    assert!(leader.swap(Record, Some(old), record(2).into()).await.unwrap().is_written());
     server.take_requests();
     server.refuse(THROTTLED, 2);
     for slot in [Record, Record, Backup] {
@@ -210,9 +210,9 @@ async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_rep
 async fn a_write_tells_the_version_so_that_the_next_one_needs_no_read() {
     let Some(server) = enter_pod() else { return };
     let anchor = anchor();
-    let outcome = anchor.swap_with_version(Backup, None, vec![1]).await.unwrap();
+    let outcome = anchor.swap(Backup, None, vec![1]).await.unwrap();
     assert_eq!(outcome, SwapOutcome::Written(Some("a/1".to_owned())));
     server.take_requests();
-    assert!(anchor.swap(Backup, Some("a/1".to_owned()), vec![2]).await.unwrap());
+    assert!(anchor.swap(Backup, Some("a/1".to_owned()), vec![2]).await.unwrap().is_written());
     assert_eq!(server.take_requests(), 1);
 }

@@ -363,7 +363,8 @@ impl AnchorLink {
 
     async fn call_swap(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
         let bytes = swap.record.encode();
-        self.call(self.store.swap(AnchorSlot::Record, swap.version.clone(), bytes)).await
+        let swap = self.store.swap(AnchorSlot::Record, swap.version.clone(), bytes);
+        Ok(self.call(swap).await?.is_written())
     }
 
     /// Rule 6. Returns `true` if the record no longer lets the group of `position` serve.
@@ -410,7 +411,7 @@ impl AnchorLink {
         version: Option<String>,
         new: &AnchorBackup,
     ) -> Result<SwapOutcome, AnchorError> {
-        self.call(self.store.swap_with_version(AnchorSlot::Backup, version, new.encode())).await
+        self.call(self.store.swap(AnchorSlot::Backup, version, new.encode())).await
     }
 
     /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last

@@ -25,24 +25,14 @@ pub trait Anchor: Send + Sync + 'static {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>>;
 
     /// Writes an object durably if it has the version `old`, or if it is missing and `old` is
-    /// `None`. Otherwise returns `false`. A call that fails may have written the object. If a
-    /// later read of this adapter shows such a write of the record, it counts as durable.
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool>;
-
-    /// Like [`swap`](Self::swap), but also tells the version that this very write has made. The
-    /// leader then saves without reading the backup first. Do not look the version up in a second
-    /// call, which could find that of another writer. By default the version is unknown.
-    fn swap_with_version(
+    /// `None`. A call that fails may have written the object. If a later read of this adapter
+    /// shows such a write of the record, it counts as durable.
+    fn swap(
         &self,
         slot: AnchorSlot,
         old: Option<String>,
         new: Vec<u8>,
-    ) -> AnchorFuture<'_, SwapOutcome> {
-        Box::pin(async move {
-            let is_written = self.swap(slot, old, new).await?;
-            Ok(if is_written { SwapOutcome::Written(None) } else { SwapOutcome::Refused })
-        })
-    }
+    ) -> AnchorFuture<'_, SwapOutcome>;
 
     /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
     /// at least three times in a permit. By default this reads the whole object.
@@ -80,13 +70,23 @@ pub struct StoredObject {
     pub version: String,
 }
 
-/// The result of [`Anchor::swap_with_version`].
+/// The result of [`Anchor::swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SwapOutcome {
-    /// The object is written. Has its new version, if the store tells that.
+    /// The object is written. Has the version that this very write has made, if the store tells
+    /// that: the leader then saves without reading the backup first. Do not look the version up
+    /// in a second call, which could find that of another writer.
     Written(Option<String>),
     /// The object did not have the expected version, and is unchanged.
     Refused,
+}
+
+impl SwapOutcome {
+    /// Whether the object is written.
+    #[must_use]
+    pub fn is_written(&self) -> bool {
+        matches!(self, Self::Written(_))
+    }
 }
 
 impl<A: Anchor + ?Sized> Anchor for Arc<A> {
@@ -94,17 +94,13 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
         (**self).read(slot)
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
-        (**self).swap(slot, old, new)
-    }
-
-    fn swap_with_version(
+    fn swap(
         &self,
         slot: AnchorSlot,
         old: Option<String>,
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
-        (**self).swap_with_version(slot, old, new)
+        (**self).swap(slot, old, new)
     }
 
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {

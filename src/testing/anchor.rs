@@ -115,12 +115,7 @@ impl Anchor for MemoryAnchor {
         Box::pin(self.call(move |store| Ok(store.objects.get(&slot).map(|it| it.version.clone()))))
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
-        let swap = self.swap_with_version(slot, old, new);
-        Box::pin(async move { Ok(swap.await? != SwapOutcome::Refused) })
-    }
-
-    fn swap_with_version(
+    fn swap(
         &self,
         slot: AnchorSlot,
         old: Option<String>,

@@ -3,7 +3,7 @@
 use crate::anchor::{alarms, serve};
 use crate::kit::{SECOND, session};
 use quorate::StoredGroup;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::recipes::Schedule;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
 use std::sync::Arc;
@@ -110,8 +110,8 @@ impl Anchor for SteppingStore {
         })
     }
 
-    fn swap(&self, _: AnchorSlot, _: Option<String>, _: Vec<u8>) -> AnchorFuture<'_, bool> {
-        Box::pin(async { Ok(false) })
+    fn swap(&self, _: AnchorSlot, _: Option<String>, _: Vec<u8>) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(async { Ok(SwapOutcome::Refused) })
     }
 }
 

@@ -8,7 +8,7 @@ mod slow;
 mod stalls;
 mod tables;
 
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate_anchors::{check, open};
 use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port};
 use std::io::{self, ErrorKind};
@@ -26,7 +26,7 @@ async fn read(url: &str) -> io::Result<Option<StoredObject>> {
 }
 
 async fn create(url: &str, record: &str) -> io::Result<bool> {
-    open(url, "billing")?.swap(AnchorSlot::Record, None, record.into()).await
+    Ok(open(url, "billing")?.swap(AnchorSlot::Record, None, record.into()).await?.is_written())
 }
 
 #[tokio::test]
@@ -79,7 +79,12 @@ impl Anchor for CreatesAtUpdate {
         self.0.read(slot)
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+    fn swap(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move { self.0.swap(slot, self.read(slot).await?.and(old), new).await })
     }
 }

@@ -33,7 +33,7 @@ async fn after_refused_connections_only_the_renewals_of_the_leader_go_on_at_once
     let mut server = server_with_user().await;
     let leader = anchor_of(&server);
     let follower = anchor_of(&server);
-    assert!(leader.swap(Record, None, b"record".into()).await.unwrap());
+    assert!(leader.swap(Record, None, b"record".into()).await.unwrap().is_written());
     server.execute("ALTER USER shop CONNECTION LIMIT 0");
     server.execute(&format!("SELECT pg_terminate_backend(pid) {BACKENDS}"));
     await_backends(&server, 0).await;
@@ -99,7 +99,7 @@ async fn only_a_replica_that_writes_keeps_one_of_the_last_connections() {
         }
         let old = anchors[0].read(Record).await.unwrap().map(|record| record.version);
         let swap = async || anchors[7].swap(Record, old.clone(), b"record".into()).await;
-        assert!(eventually("the last replica writes", swap).await);
+        assert!(eventually("the last replica writes", swap).await.is_written());
         await_backends(&server, 4).await;
         server.execute(undo);
     }

@@ -134,7 +134,7 @@ async fn a_new_schema_in_the_address_of_an_existing_service_makes_no_second_anch
         server.execute("CREATE SCHEMA quorate");
         is_refused("quorate").await;
         let other_service = open(&url("quorate"), "other").unwrap();
-        assert!(other_service.swap(Record, None, b"other".into()).await.unwrap());
+        assert!(other_service.swap(Record, None, b"other".into()).await.unwrap().is_written());
         is_refused("quorate").await;
 
         server.execute("DROP TABLE quorate.quorate_anchor");
@@ -188,6 +188,6 @@ async fn a_write_tells_its_version() {
     use quorate::anchor::{AnchorSlot::Backup, SwapOutcome};
     let server = quorate_test_kit::Postgres::new().await;
     let anchor = quorate_anchors::open(&server.url(), "billing").unwrap();
-    let outcome = anchor.swap_with_version(Backup, None, vec![1]).await.unwrap();
+    let outcome = anchor.swap(Backup, None, vec![1]).await.unwrap();
     assert_eq!(outcome, SwapOutcome::Written(anchor.read_version(Backup).await.unwrap()));
 }

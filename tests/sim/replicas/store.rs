@@ -82,7 +82,7 @@ impl Store {
 
     fn apply(&mut self, Swap { slot, old, new }: Swap) -> io::Result<bool> {
         let sealed = serde_json::from_slice::<serde_json::Value>(&new);
-        let is_written = self.objects.swap(slot, old, new).now_or_never().unwrap()?;
+        let is_written = self.objects.swap(slot, old, new).now_or_never().unwrap()?.is_written();
         if let Some(record) = sealed.as_ref().ok().filter(|_| is_written).map(|it| &it["record"]) {
             self.book.say(|| format!("record: {record}"));
             *self.phases.entry(format!("records: {}", record["phase"])).or_default() += 1;
@@ -155,12 +155,8 @@ impl Anchor for StoreClient {
         self.store.lock().unwrap().bytes_max
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
-        Box::pin(self.call(move |store| self.try_swap(store, Swap { slot, old, new })))
-    }
-
     /// An adapter need not tell the version, so a fifth of the answers lack it.
-    fn swap_with_version(
+    fn swap(
         &self,
         slot: AnchorSlot,
         old: Option<String>,
@@ -196,9 +192,12 @@ impl StoreClient {
             Some(StoreFault::RefusesBackups) if slot == AnchorSlot::Backup => {
                 Err(io::ErrorKind::StorageFull.into())
             }
-            Some(StoreFault::UsesStandby) => {
-                store.standby.swap(slot, swap.old, swap.new).now_or_never().unwrap()
-            }
+            Some(StoreFault::UsesStandby) => Ok(store
+                .standby
+                .swap(slot, swap.old, swap.new)
+                .now_or_never()
+                .unwrap()?
+                .is_written()),
             Some(StoreFault::LastAnswerIsSlow) if slot == AnchorSlot::Record => {
                 store.faults.insert(self.host, StoreFault::AnswersSlowly);
                 store.apply(swap)

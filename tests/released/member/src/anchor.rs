@@ -1,10 +1,28 @@
 //! An anchor in a folder that the processes of a test share.
 
+#![cfg_attr(test, allow(unexpected_cfgs, reason = "tests/it includes this file"))]
+
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::path::PathBuf;
+
+use outcome::{REFUSED, Swapped, WRITTEN};
+
+#[cfg(any(test, feature = "since-0-2"))]
+mod outcome {
+    pub(super) type Swapped = quorate::anchor::SwapOutcome;
+    pub(super) const WRITTEN: Swapped = Swapped::Written(None);
+    pub(super) const REFUSED: Swapped = Swapped::Refused;
+}
+
+#[cfg(not(any(test, feature = "since-0-2")))]
+mod outcome {
+    pub(super) type Swapped = bool;
+    pub(super) const WRITTEN: Swapped = true;
+    pub(super) const REFUSED: Swapped = false;
+}
 
 pub(crate) struct FolderAnchor(pub(crate) PathBuf);
 
@@ -31,16 +49,21 @@ impl Anchor for FolderAnchor {
         Box::pin(async move { Ok(self.load(slot)?.1) })
     }
 
-    fn swap(&self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> AnchorFuture<'_, bool> {
+    fn swap(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, Swapped> {
         Box::pin(async move {
             let (_lock, found) = self.load(slot)?;
             if found.map(|it| it.version) != old {
-                return Ok(false);
+                return Ok(REFUSED);
             }
             // The rename keeps a crash from leaving half of an object.
             let draft = self.0.join("anchor.new");
             fs::write(&draft, new)?;
-            fs::rename(draft, self.path(slot)).map(|()| true)
+            fs::rename(draft, self.path(slot)).map(|()| WRITTEN)
         })
     }
 }

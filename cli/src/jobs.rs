@@ -68,7 +68,6 @@ async fn show(client: &Client, name: &str, out: Output) -> Result<(), Failure> {
         return out.json(&object);
     }
     out.line(format!("schedule: {}", job.schedule))?;
-    job.warning.iter().try_for_each(|it| out.line(format!("warning: {it}")))?;
     out.line(format!("next run: {}", next_run(&job)))?;
     if let Some(lease) = job.lease {
         out.line(format!("runs now under lease {lease}"))?;
@@ -102,7 +101,6 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
         };
         let Some(job) = job else { continue };
         jobs.push(job_json(&name, &job));
-        job.warning.iter().for_each(|it| out.note(format!("the job {name:?}: {it}")));
         let last = job.runs.first();
         table.row([
             name,
@@ -120,7 +118,6 @@ fn job_json(name: &str, job: &JobStatus) -> Value {
     json!({
         "name": name,
         "schedule": job.schedule,
-        "warning": job.warning,
         "is_suspended": job.is_suspended,
         "is_requested": job.is_requested,
         "next_ms": job.next.map(unix_ms),

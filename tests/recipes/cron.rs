@@ -2,9 +2,12 @@
 
 use crate::kit::assert_refused;
 use quorate::recipes::Schedule;
+use quorate::testing::Group;
+use serde_json::json;
+use std::time::UNIX_EPOCH;
 
 #[test]
-fn other_spellings_are_stored_as_version_0_1_2_reads_them() {
+fn spellings_of_other_schedulers_are_translated() {
     for (typed, stored) in [
         ("0 0 0/8 * * ?", "0 0 */8 * * * (UTC)"),
         ("5/15 * * * *", "5-59/15 * * * * (UTC)"),
@@ -18,19 +21,29 @@ fn other_spellings_are_stored_as_version_0_1_2_reads_them() {
         ("@every 1h30m", "every 5400s"),
         ("CRON_TZ=Asia/Tokyo 0 6 * * 1-5", "0 6 * * 1-5 (Asia/Tokyo)"),
         ("\u{feff} TZ=Asia/Tokyo\u{a0}@daily\r\n", "@daily (Asia/Tokyo)"),
+        ("0 0 9 * * MON-FRI", "0 0 9 * * mon-fri (UTC)"),
+        ("0 0 9 * * 0", "0 0 9 * * 0 (UTC)"),
+        ("0 0 9 13 * +FRI", "0 0 9 13 * +fri (UTC)"),
+        ("0 9 1-31/2 * mon", "0 9 1-31/2 * mon (UTC)"),
         ("*/60 */24 1,15 * 1", "*/60 */24 1,15 * 1 (UTC)"),
     ] {
         let schedule = Schedule::cron(typed, "UTC").unwrap();
-        assert_eq!((&*schedule.to_string(), schedule.warning()), (stored, None));
+        assert_eq!(schedule.to_string(), stored);
     }
 }
 
 #[test]
-fn an_ambiguous_new_spelling_is_refused_with_the_one_to_use() {
+fn an_ambiguous_expression_is_refused_with_the_spelling_to_use() {
     for (typed, advice) in [
         ("0 0 9 ? * 2-6 *", "`mon-fri` if they are from Quartz"),
         ("0 0/5 9 ? * 6#3", "`fri#3`"),
         ("0 0 9 ? * MON/2", "a list"),
+        ("0 0 9 ? * 2-6", "`tue-sat` if they are from a crontab"),
+        ("0 0 9 * * 2-6", "`mon-fri` if they are from the Rust crate"),
+        ("0 0/5 9 * * 2", "`mon` if they are from the Rust crate"),
+        ("*/90 * * * *", "acts like a single value"),
+        ("0 0 9 13 * FRI", "`+fri`"),
+        ("0 9 */2 * mon", "`+mon`"),
         ("0/90 * * * *", "@every 90m"),
         ("0 0 9 * * ? 2027", "remove the year"),
         ("0 12 * * ? *", "put `0` in front"),
@@ -43,25 +56,29 @@ fn an_ambiguous_new_spelling_is_refused_with_the_one_to_use() {
     }
 }
 
-#[test]
-fn an_ambiguous_expression_of_version_0_1_2_keeps_its_slots_and_warns() {
-    let slots = |it: &Schedule| {
-        Vec::from_iter(
-            std::iter::successors(Some(std::time::UNIX_EPOCH), |at| it.next_after(*at)).take(30),
-        )
-    };
-    for (typed, same, words) in [
-        ("0 0 9 ? * 2-6", "0 9 * * tue-sat", "Tuesday"),
-        ("0 0 9 * * 2-6", "0 9 * * tue-sat", "`mon-fri` if they are from the Rust crate"),
-        ("0 0/5 9 * * 2", "*/5 9 * * tue", "`mon` if they are from the Rust crate"),
-        ("*/90 * * * *", "0 * * * *", "acts like a single value"),
-        ("0 0 9 13 * FRI", "0 9 13 * fri", "`+fri`"),
-        ("0 9 */2 * mon", "0 9 1-31/2 * mon", "`+mon`"),
+#[tokio::test]
+async fn an_ambiguous_expression_that_is_stored_keeps_its_slots() {
+    let group = Group::builder(1).start().await.unwrap();
+    for (stored, same) in [
+        ("0 0 9 ? * 2-6", "0 9 * * tue-sat"),
+        ("0 */5 9 * * 2", "*/5 9 * * tue"),
+        ("*/90 * * * *", "0 * * * *"),
+        ("0 0 9 13 * fri", "0 9 13 * fri"),
+        ("0 9 */2 * mon", "0 9 1-31/2 * mon"),
     ] {
-        let [typed, same] = [typed, same].map(|it| Schedule::cron(it, "UTC").unwrap());
-        assert_eq!((slots(&typed), same.warning()), (slots(&same), None));
-        let warning = typed.warning().unwrap();
-        println!("{warning}");
-        assert!(warning.contains(words) && !warning.contains("90 minutes"), "{warning}");
+        let same = Schedule::cron(same, "UTC").unwrap();
+        let mut done = UNIX_EPOCH;
+        for _ in 0..15 {
+            let state = json!({
+                "schedule": { "cron": { "expression": stored, "zone": "UTC" } },
+                "done_ms": done.duration_since(UNIX_EPOCH).unwrap().as_millis(),
+            });
+            let status = group.on(0, async move |client| {
+                client.put("quorate/job/bill/state", state.to_string()).await.unwrap();
+                client.job_status("bill").await.unwrap().unwrap()
+            });
+            done = same.next_after(done).unwrap();
+            assert_eq!(status.await.next, Some(done), "{stored}");
+        }
     }
 }

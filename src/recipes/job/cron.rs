@@ -1,9 +1,9 @@
 //! Reads the cron expressions of other schedulers. All texts here are in lower case.
 //!
 //! Invariants
-//! - An expression that version 0.1.2 accepts is not changed. A doubt about it is only a warning.
-//! - Any other expression is refused if there is a doubt. Otherwise it is translated into one that
-//!   0.1.2 accepts, because all processes follow the stored expression.
+//! - An ambiguous expression is refused. A stored one is not checked for that, because releases up
+//!   to 0.1.5 have stored some.
+//! - An expression is stored in a spelling that croner accepts, because all processes follow it.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
@@ -42,17 +42,32 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Also returns the expression to store.
-pub(super) fn parse(typed: &str) -> Result<(String, Cron), String> {
+/// Returns the expression to store.
+pub(super) fn normalize(typed: &str) -> Result<String, String> {
+    let expression = match parse(typed) {
+        Ok(_) => typed.to_owned(),
+        Err(_) => translate(typed)?,
+    };
+    // The translation has lost the signs of the scheduler that the expression comes from.
+    match doubt(typed) {
+        Some(doubt) => Err(format!("the cron expression {typed:?} is ambiguous: {doubt}")),
+        None => Ok(expression),
+    }
+}
+
+/// Parses an expression in its stored spelling.
+pub(super) fn parse(expression: &str) -> Result<Cron, String> {
     // With `NoWildcard` a list of hours counts as fixed times too, so that `30 2,14 * * *` does
     // not run twice in autumn.
     let parser = CronParser::builder()
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();
-    if let Ok(cron) = parser.parse(typed) {
-        return Ok((typed.to_owned(), cron));
-    }
+    parser.parse(expression).map_err(|error| error.to_string())
+}
+
+/// Rewrites the spellings of other schedulers that croner refuses.
+fn translate(typed: &str) -> Result<String, String> {
     let refuse =
         |why: &str| format!("{typed:?} is not a cron expression that a job can use: {why}");
     let mut fields: Vec<_> = typed.split(' ').collect();
@@ -73,25 +88,12 @@ pub(super) fn parse(typed: &str) -> Result<(String, Cron), String> {
         *text = text.split(',').map(item).collect::<Vec<_>>().join(",");
     }
     let translated = translated.join(" ");
-    let cron = parser.parse(&translated).map_err(|error| {
+    parse(&translated).map_err(|error| {
         refuse(&format!(
             "{error} Give minute, hour, day, month and weekday, as in \"30 2 * * MON-FRI\""
         ))
     })?;
-    doubt(typed).map_or(Ok((translated, cron)), |doubt| Err(refuse(&doubt)))
-}
-
-/// The meaning in words. croner would describe `*/90` as every 90th minute.
-pub(super) fn in_words(expression: &str) -> Option<String> {
-    let mut fields: Vec<_> = expression.split(' ').map(str::to_owned).collect();
-    for (text, field) in fields.iter_mut().rev().zip(&FIELDS) {
-        if let Some((range, step)) = text.split_once('/')
-            && step.parse().is_ok_and(|step: usize| step > field.count)
-        {
-            *text = range.rsplit_once('-').map_or(range, |it| it.0).replace('*', &field.spell(0));
-        }
-    }
-    Some(CronParser::new().parse(&fields.join(" ")).ok()?.describe())
+    Ok(translated)
 }
 
 /// Why a valid expression is probably meant otherwise, and what to write instead.
@@ -106,14 +108,13 @@ fn doubt(expression: &str) -> Option<String> {
         if let Some(step) = steps.find(|step: &usize| step > count) {
             return Some(format!(
                 "the step {step} exceeds the {count} values of the {name}, and acts like a single \
-                 value. For a period, write one like \"@every 90m\""
+                 value. Write that value, or a period like \"@every 90m\""
             ));
         }
     }
-    // Quartz demands a `?` for the day if a weekday is given.
-    if (has_year || (has_seconds && day == "?"))
-        && let Some(doubt) = doubt_about_numbers(weekday, "Quartz")
-    {
+    // Quartz demands a `?` for the day if a weekday is given. The crate `cron` demands the seconds.
+    let other = if has_year || day == "?" { "Quartz" } else { "the Rust crate `cron`" };
+    if has_seconds && let Some(doubt) = doubt_about_numbers(weekday, other) {
         return Some(doubt);
     }
     let has_open_step = |it: &str| it.contains('/') && !it.contains('-') && it != "*/1";
@@ -133,14 +134,6 @@ fn doubt(expression: &str) -> Option<String> {
              one, write five fields, with ranges in place of `*` in these two"
         )
     })
-}
-
-/// Like `doubt`, but also for numbered weekdays in any expression with seconds. `parse` must not
-/// refuse those, because version 0.1.3 accepts them.
-pub(super) fn warning(expression: &str) -> Option<String> {
-    // The crate `cron` demands the seconds, so its weekday is the sixth field.
-    let weekday = expression.split(' ').nth(5);
-    doubt(expression).or_else(|| doubt_about_numbers(weekday?, "the Rust crate `cron`"))
 }
 
 /// In the scheduler `other`, Sunday is 1.

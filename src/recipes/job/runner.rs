@@ -231,9 +231,6 @@ impl Job {
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
-            if let Some(warning) = self.schedule.warning() {
-                tracing::warn!(job = self.name, "{warning}");
-            }
             let meters = JobMeters::new(&self.session.client().metric_store(), &self.label);
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
             while let Some(run) = runner.next_run(shutdown.as_mut()).await? {

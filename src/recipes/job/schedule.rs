@@ -73,12 +73,13 @@ impl Schedule {
     ///
     /// Spellings of Kubernetes, Spring and Quartz keep their meaning: `0/8`, `22-2`, a year of `*`,
     /// `@every 90m`, and `CRON_TZ=`, which replaces `zone`. If day and weekday are both given, either
-    /// one suffices; `+MON` demands both. An ambiguous expression has a [warning](Self::warning).
+    /// one suffices; `+MON` demands both.
     ///
     /// # Errors
     ///
     /// [`BadOption`](crate::Reason::BadOption) if the expression does not parse or names no date that exists, or if the
-    /// zone is unknown.
+    /// zone is unknown. Also if schedulers differ in what the expression means, as for `*/90`, or
+    /// for numbered weekdays in six fields. The error then has the spelling of each meaning.
     #[cfg(feature = "cron")]
     pub fn cron(expression: &str, zone: &str) -> Result<Self> {
         use super::cron;
@@ -92,9 +93,17 @@ impl Schedule {
         if let Some(period) = typed.strip_prefix("@every") {
             return Self::every(cron::parse_period(period).map_err(bad_option)?);
         }
-        let (expression, cron) = cron::parse(typed).map_err(bad_option)?;
+        Self::stored_cron(cron::normalize(typed).map_err(bad_option)?, &zone)
+    }
+
+    /// Accepts an ambiguous expression, with the meaning that it had when it was stored.
+    #[cfg(feature = "cron")]
+    fn stored_cron(expression: String, zone: &str) -> Result<Self> {
+        let cron = super::cron::parse(&expression).map_err(|error| {
+            bad_option(format!("{expression:?} is not a cron expression: {error}"))
+        })?;
         // The rules are compiled in, so that identical replicas agree on them, also in an image without zone files.
-        let rules = jiff::tz::TimeZoneDatabase::bundled().get(&zone).ok();
+        let rules = jiff::tz::TimeZoneDatabase::bundled().get(zone).ok();
         let Some((zone, rules)) = rules.and_then(|it| Some((it.iana_name()?.to_owned(), it)))
         else {
             return Err(bad_option(format!(
@@ -111,19 +120,6 @@ impl Schedule {
                 "the schedule {schedule} has no slot: correct its day or month"
             ))),
         }
-    }
-
-    /// If the cron expression is probably meant otherwise: its meaning in words, and how to spell
-    /// the other meaning. A job logs this when it starts.
-    #[must_use]
-    pub fn warning(&self) -> Option<String> {
-        #[cfg(feature = "cron")]
-        if let ScheduleText::Cron { expression, .. } = &self.text {
-            let doubt = super::cron::warning(expression)?;
-            let words = super::cron::in_words(expression)?;
-            return Some(format!("the schedule {expression:?} means {words:?}: {doubt}"));
-        }
-        None
     }
 
     /// The first slot after `time`.
@@ -194,7 +190,7 @@ impl ScheduleText {
         match self {
             Self::EveryMs(period) => Schedule::every(Duration::from_millis(*period)),
             #[cfg(feature = "cron")]
-            Self::Cron { expression, zone } => Schedule::cron(expression, zone),
+            Self::Cron { expression, zone } => Schedule::stored_cron(expression.clone(), zone),
             #[cfg(not(feature = "cron"))]
             Self::Cron { .. } => {
                 Err(bad_option(format!("the schedule {self} needs the feature `cron`")))

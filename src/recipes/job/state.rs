@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `state` | a [`JobState`] in JSON. Each start of a run compares and writes it |
 //! | `running/<suffix>` | the name of the process that runs the job now, under the lease of its session |
-//! | `running/suspended` | nothing. Version 0.1.2 takes it for a run, and so starts none either |
+//! | `running/suspended` | nothing. While it exists, only a requested run starts |
 //! | `requested` | nothing. An operator asks for a run, whose start deletes the key |
 //! | `run/<0 to 19>` | a [`StoredRun`] in JSON. A new run replaces the oldest |
 
@@ -67,8 +67,6 @@ pub struct JobStatus {
     pub is_suspended: bool,
     /// Whether a [requested run](Client::run_job_now) has yet to start.
     pub is_requested: bool,
-    /// The [warning](super::Schedule::warning) of the schedule.
-    pub warning: Option<String>,
 }
 
 /// One run in a [`JobStatus`].
@@ -175,7 +173,6 @@ impl Client {
             next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),
             is_suspended,
             is_requested: entries.iter().any(|kv| kv.key == keys.requested),
-            warning: schedule.parse().ok().and_then(|it| it.warning()),
             lease: running.and_then(|kv| kv.lease),
             runs,
         }))

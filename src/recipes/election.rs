@@ -168,9 +168,9 @@ impl Election {
     /// does not lead. That takes one write to leave and one to join, and observers can see it as the leader meanwhile.
     /// A leader keeps its leadership when a higher priority arrives, unless it has [`yield_after`](Self::yield_after).
     ///
-    /// A priority is only a preference: one leader and rising tokens do not depend on it. Two kinds of candidates do not
-    /// see priorities, and lead when it is their turn: those of versions 0.1.0 and 0.1.1, and those whose user may not
-    /// read `quorate/election-priority/<name>/`. A priority above 0 needs the right to write there.
+    /// A priority is only a preference: one leader and rising tokens do not depend on it. A candidate whose
+    /// user may not read `quorate/election-priority/<name>/` sees no priorities, and leads when it
+    /// is its turn. A priority above 0 needs the right to write there.
     #[must_use]
     pub fn priority(mut self, priority: u32) -> Self {
         self.queue.priority = priority;

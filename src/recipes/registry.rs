@@ -164,8 +164,8 @@ impl Session {
     ///
     /// # Guarantees
     ///
-    /// - [`Client::discover`] lists the instance only while the group stores it as serving, also in versions before
-    ///   0.1.2. An instance whose signal begins as `false` is not listed before the signal has been `true`.
+    /// - [`Client::discover`] lists the instance only while the group stores it as serving.
+    ///   An instance whose signal begins as `false` is not listed before the signal has been `true`.
     /// - The registration writes a change at once, and then at most one a second. The last state is always written,
     ///   after an outage as soon as the group accepts writes again.
     /// - The instance keeps its id, its latest description and its health when it is registered again after a loss.

@@ -93,8 +93,8 @@ impl WorkKind {
 
 impl Client {
     /// Lists what the processes of an `App` report about the work with this name, or about all
-    /// work. A report is up to a second late. A process is missing while it has no session, if it
-    /// has version 0.1.4 or older, and if it may not write below `quorate/work-report/`.
+    /// work. A report is up to a second late. A process is missing while it has no session, and if it
+    /// may not write below `quorate/work-report/`.
     ///
     /// # Errors
     ///

@@ -21,7 +21,7 @@ pub struct AnchorStatus {
     pub lost: Option<LostWrites>,
     /// Why the leader's latest use of the anchor has failed, with the next step.
     pub error: Option<String>,
-    /// `None` from a member before version 0.1.4. The field is never serialized.
+    /// The field is never serialized, so it is `None` in a status that serde has read.
     #[serde(skip)]
     pub usage: Option<AnchorUsage>,
     /// The [`location_checksum`] of the store's address, as the answering member has it.
@@ -32,8 +32,8 @@ pub struct AnchorStatus {
 impl AnchorStatus {
     /// Whether `address` names another server or database than the option `anchor` of the member
     /// that the client has asked. Credentials and parameters do not count, and names are not
-    /// resolved. `false` if that is unknown: the member has got its anchor as an object, is older
-    /// than 0.1.4, or one of the addresses names no server or namespace.
+    /// resolved. `false` if that is unknown: the member has got its anchor as an object, or one
+    /// of the addresses names no server or namespace.
     #[must_use]
     pub fn has_other_address(&self, address: &str) -> bool {
         self.location.zip(location_checksum(address)).is_some_and(|(own, given)| own != given)

@@ -134,11 +134,10 @@ impl Compare {
     ///
     /// # Errors
     ///
-    /// The transaction fails, and changes nothing, with
-    /// - [`VersionsDiffer`](crate::Reason::VersionsDiffer) if it can write and the group is below format
-    ///   [level](crate::Status::format_level) 3, or if the member that receives it runs a version before 0.1.2;
-    /// - [`TooManyKeysRead`](crate::Reason::TooManyKeysRead) if it can write and examines more than
-    ///   [`limits::READ_KEYS_MAX`](crate::limits::READ_KEYS_MAX) keys. A comparison with `n` examines at most `n + 1`.
+    /// The transaction fails with [`TooManyKeysRead`](crate::Reason::TooManyKeysRead), and changes
+    /// nothing, if it can write and examines more than
+    /// [`limits::READ_KEYS_MAX`](crate::limits::READ_KEYS_MAX) keys. A comparison with `n` examines
+    /// at most `n + 1`.
     pub fn count(keys: impl Into<KeyRange>) -> Comparand<u64> {
         Comparand { range: keys.into(), operand: Operand::Count }
     }

@@ -27,7 +27,6 @@ pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 pub const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 /// The most items in each of the three lists of a transaction: its comparisons and its two
 /// branches.
-/// While a group has members before 0.1.3, a nested transaction shares the limit with its parents.
 pub const TXN_OPERATIONS_MAX: usize = 128;
 /// The most comparisons and operations of a transaction in total, in all branches and nested transactions.
 pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;

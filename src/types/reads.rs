@@ -84,7 +84,7 @@ pub struct Page {
     /// Whether requested entries are missing, because the page reached its maximum size before the read's `limit`.
     /// `more` is then set too. [`stream`](crate::client::RangeRead::stream) reads a range of any size.
     ///
-    /// serde leaves this field out, so that a page has the same serialized form as in version 0.1.0.
+    /// serde leaves this field out, so that a page that version 0.1.0 has stored can be read.
     #[serde(skip)]
     pub is_cut_off: bool,
     /// The number of keys in the range. The limit and the revision filters do not change it. It is 0

@@ -19,8 +19,7 @@ const READ_PAUSE: Duration = Duration::from_millis(600);
 /// Whether another process has accepted a value after that of the revision `earlier`.
 ///
 /// `derived` is the type of a derived value. Only a process that derives that type can accept a
-/// value for it, so the history does not count. Of the reports only the last ones count, because
-/// version 0.1.4 does not name its derived values, and reports before it has built them.
+/// value for it, so the history does not count.
 pub(super) async fn is_outdated(
     history: &ValueHistory,
     earlier: Revision,
@@ -30,17 +29,11 @@ pub(super) async fn is_outdated(
     let is_derived = derived.is_some();
     let (rewritten, _) = answered(client, || history.last_rewrite(earlier)).await;
     let has_later = |report: &ConfigUse| {
-        let has_judged = match (derived, &report.derived) {
-            (Some(own), Some(reported)) => reported.iter().any(|name| name == own),
-            _ => true,
-        };
+        let has_judged = derived.is_none_or(|own| report.derived.iter().any(|name| name == own));
         has_judged && report.revision > earlier.max(rewritten)
     };
-    for reads_left in (0..READS).rev() {
+    for _ in 0..READS {
         client.sleep(READ_PAUSE).await;
-        if is_derived && reads_left > 0 {
-            continue;
-        }
         if answered(client, || client.config_uses(key)).await.iter().any(has_later)
             || (!is_derived && answered(client, || history.has_copy_after(earlier)).await)
         {

@@ -330,7 +330,7 @@ impl ValueHistory {
         let (entries, _) = self.client.range(self.all_keys()).read_all().await?;
         let copy = |entry: KeyValue| Some((self.revision_of(&entry)?, entry.value));
         let mut copies: Vec<_> = entries.into_iter().filter_map(copy).collect();
-        // Version 0.1.2 also copies a value that has not changed.
+        // A history that version 0.1.2 has stored also has copies of unchanged values.
         copies.dedup_by(|one, other| one.1 == other.1);
         copies.reverse();
         Ok(copies)

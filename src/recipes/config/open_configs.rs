@@ -217,7 +217,7 @@ impl ConfigTable {
             refused: refusals.max_by_key(|refusal| refusal.revision),
             is_blocked: self.blocking.contains_key(key),
             unknown_fields: statuses().find_map(|status| status.unknown_fields.clone()),
-            derived: Some(Vec::from_iter(derived)),
+            derived: Vec::from_iter(derived),
             ..ConfigUse::default()
         })
     }

@@ -61,7 +61,7 @@ impl SeenWrites {
             return false;
         }
         let begins_later = copies.iter().any(|copy| earlier < *copy && *copy <= self.first);
-        // Version 0.1.4 and clients outside of a service add copies without updating this record.
+        // Clients outside of a service add copies without updating this record.
         // Each such copy counts as one more write that was seen.
         let added =
             copies.iter().filter(|copy| self.last < **copy && **copy < refused.mod_revision);

@@ -28,8 +28,7 @@ pub struct ConfigUse {
     /// The fields of the value in use that have no effect, because the type lacks them.
     pub unknown_fields: Option<String>,
     /// The types of the process's [derived values](super::Config::map), without their modules.
-    /// `None` if the process has version 0.1.4.
-    pub derived: Option<Vec<String>>,
+    pub derived: Vec<String>,
 }
 
 /// A stored value that a process refuses.
@@ -52,7 +51,7 @@ impl ConfigUse {
 
 impl Client {
     /// Lists the processes that have opened this key with `App::config`, in the order of their
-    /// names. A process is missing while it has no session, if it has version 0.1.3, and if it
+    /// names. A process is missing while it has no session, and if it
     /// [may not write](crate::_docs::configuration#permissions) its report. After its start, a
     /// process reports a key only if it keeps that open for a second, or refuses its value.
     ///

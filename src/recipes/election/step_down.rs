@@ -1,8 +1,8 @@
 //! Lets an operator ask the leader of an election to hand over.
 //!
 //! The request is the empty key `quorate/election-priority/<name>/step-down-<token>`, under a lease
-//! of the operator. The permission for an election covers that prefix. Older versions ignore the
-//! key, because its value is no number.
+//! of the operator. The permission for an election covers that prefix. The key counts as no
+//! priority, because its value is no number.
 
 use super::observer::Leader;
 use super::priority::PRIORITY_KIND;
@@ -30,8 +30,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The error of the group, or [`DeadlinePassed`](Reason::DeadlinePassed) after 30 s. Leaders
-    /// before version 0.1.4 ignore the request. [`force_out`](Self::force_out) ends any leader.
+    /// The error of the group, or [`DeadlinePassed`](Reason::DeadlinePassed) after 30 s.
+    /// [`force_out`](Self::force_out) ends any leader.
     ///
     /// # Cancel safety
     ///

@@ -10,9 +10,8 @@ impl Client {
     /// suspended. Returns `false` if no process has ever used the name.
     ///
     /// The run starts when a process offers the job and no other run lasts. Requests until then
-    /// count as one. Its [slot](super::JobRun::slot) is the time of its start. Processes of version
-    /// 0.1.2 leave the request to newer ones. An interrupted run that
-    /// [may start again](super::Job::retry_interrupted) comes first.
+    /// count as one. Its [slot](super::JobRun::slot) is the time of its start. An interrupted run
+    /// that [may start again](super::Job::retry_interrupted) comes first.
     ///
     /// # Errors
     ///

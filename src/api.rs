@@ -51,12 +51,11 @@ pub(crate) use rules::{check, check_outgoing};
 use crate::error::{Error, Reason};
 use crate::types::{
     AnchorStatus, AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId,
-    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision,
-    RevisionMark, Status, TxnOp, TxnOutcome,
+    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, RecentEvent, Revision, RevisionMark,
+    Status, TxnOp, TxnOutcome,
 };
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
-use level::Level;
 #[cfg(feature = "node")]
 use locate::{Locate, Located};
 use std::sync::Arc;
@@ -94,13 +93,6 @@ pub(crate) enum Request {
     Watch(WatchRequest),
     /// Renew leases. The leader answers from memory, after a quorum has confirmed that it leads.
     KeepAlive { leases: Vec<LeaseId>, forwarded: bool },
-    /// Renew the leases of a remote client's sessions (a session is a lease that a client renews in the background).
-    /// Also *bind* the sessions to the connection that carries this request: the leader ends them soon after that
-    /// connection closes.
-    RenewSessions(SessionRenewal),
-    /// Report that these client connections have closed, and end the sessions that are bound to them. The leader
-    /// answers.
-    EndSessions { connections: Vec<u64>, forwarded: bool },
     /// Read the status of leases; `None` asks for all leases. The leader answers.
     Leases { only: Option<Vec<LeaseId>>, keys: bool, forwarded: bool },
     /// Ask for the log index that a member must have applied before it answers a linearizable read. Only the leader
@@ -125,7 +117,7 @@ pub(crate) enum Request {
     Backup { transfer: u64, offset: u64 },
     /// A member sends its profile (id, name and client addresses) to another member. The answer is `Profiles`.
     Introduce(Arc<MemberProfile>),
-    /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
+    /// Ask for the name of the group.
     GroupName,
     /// Two nodes tell each other their addresses and their groups.
     #[cfg(feature = "node")]
@@ -136,14 +128,13 @@ pub(crate) enum Request {
     Refound,
     /// Log in, read the policy, or handle a password or a token.
     Auth(Arc<AuthRequest>),
-    /// Ask how many clients the receiving member has. Members before version 0.1.2 refuse this request as unknown.
+    /// Ask how many clients the receiving member has.
     Load,
     /// Ask for the status of the group's anchor. With `save`, wait instead until the anchor has that
     /// revision and all earlier changes. Revision 0 fails, and makes the leader renew the record.
     /// The leader answers.
     Anchor { save: Option<Revision>, forwarded: bool },
-    /// Ask when the receiving member has applied which revision. Members before version 0.1.5
-    /// refuse this request as unknown.
+    /// Ask when the receiving member has applied which revision.
     RevisionMarks,
 }
 
@@ -195,32 +186,6 @@ pub(crate) enum Response {
     /// `None` if the group has no anchor, or the request had `save`.
     Anchor(Option<Arc<AnchorStatus>>),
     RevisionMarks(Vec<RevisionMark>),
-    EndSessions,
-    RenewSessions {
-        renewed: Vec<Result<Duration, Reason>>,
-        /// The leader's term. The client must send this term in its next `SessionRenewal`, or the leader does not bind
-        /// the sessions to the connection. It is 0 if the answering member knows no leader, or if binding is turned off
-        /// or not yet supported by the group.
-        term: u64,
-    },
-}
-
-/// A remote client's renewal of its sessions. The leader binds the sessions to the connection that carries the renewal,
-/// and ends them soon after that connection closes. After such a close the client must treat the sessions as lost,
-/// unless a later renewal succeeds.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct SessionRenewal {
-    /// If this is empty, the request is a ping, which the member answers without the leader.
-    pub(crate) leases: Vec<LeaseId>,
-    /// The client's sequence number of this renewal. It lets the leader detect renewals that arrive out of order.
-    pub(crate) number: u64,
-    /// The latest term that the client knows, or 0. A leader binds the sessions only if this is its own term. Without
-    /// that rule, a new leader could bind them to an old connection: it has not seen the renewals that went to the
-    /// previous leader, so it could mistake a delayed renewal for the newest one.
-    pub(crate) term: u64,
-    /// The id of the connection on which a member has received this renewal from the client. That member sets the id
-    /// when it forwards the renewal to the leader.
-    pub(crate) connection: Option<u64>,
 }
 
 /// A transaction without writes, and how fresh its result must be.
@@ -249,7 +214,7 @@ pub(crate) struct CursorId(pub(crate) u64);
 /// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call, because its `after` is
 ///   outdated. Otherwise the node would assume that its latest answer was lost, and reuse that answer's number for
 ///   different events.
-/// - From level 3 on, the node may *push* steps to a call that changes no cursors, and keep the call waiting. They are
+/// - The node may *push* steps to a call that changes no cursors, and keep the call waiting. They are
 ///   numbered and resent like answers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
@@ -300,113 +265,6 @@ pub(crate) enum CursorUpdate {
     Ended(Reason),
 }
 
-impl Response {
-    /// Converts the response to a form that a caller with this format level (protocol version) can decode.
-    pub(crate) fn at_level(mut self, level: Level) -> Self {
-        #[cfg(feature = "node")]
-        if let Self::Located(located) = &mut self
-            && level < Level::REPLICA_FAULTS
-        {
-            Arc::make_mut(located).callee.remove_details(level);
-        }
-        match &mut self {
-            _ if level >= Level::ANCHOR_USAGE => return self,
-            Self::Events(events) => events.retain(status_layout::is_event_of_level_4),
-            Self::Status(it) => status_layout::status_at_level_4(Arc::make_mut(it)),
-            Self::Anchor(Some(status)) => {
-                let status = Arc::make_mut(status);
-                status.usage = None;
-                status.location = None;
-            }
-            Self::Propose(_) => self.convert_errors(level),
-            _ => {}
-        }
-        match &mut self {
-            _ if level >= Level::ANCHOR => {}
-            Self::Events(events) => events.retain(status_layout::is_event_of_level_3),
-            Self::Status(status) => status_layout::status_at_level_3(Arc::make_mut(status)),
-            _ => {}
-        }
-        if level > Level::new(2) {
-            return self;
-        }
-        self.convert_errors(level);
-        match self {
-            Self::Events(mut events) => {
-                events.retain(status_layout::is_event_of_level_2);
-                Self::Events(events)
-            }
-            Self::Status(mut status) if level > Level::FIRST => {
-                status_layout::status_at_level_2(Arc::make_mut(&mut status));
-                Self::Status(status)
-            }
-            _ if level > Level::FIRST => self,
-            Self::Status(mut status) => {
-                // The encoding of a status without `health` omits all fields after `format_level`.
-                let old = Arc::make_mut(&mut status);
-                (old.format_level, old.health) = (Level::FIRST.get(), None);
-                Self::Status(status)
-            }
-            Self::StaleWatch(response) => Self::Watch(response),
-            _ => self,
-        }
-    }
-
-    /// Converts the errors in the response with [`Error::at_level`].
-    fn convert_errors(&mut self, level: Level) {
-        fn convert<T>(outcomes: &mut [Result<T, Error>], level: Level) {
-            for error in outcomes.iter_mut().filter_map(|it| it.as_mut().err()) {
-                *error = error.clone().at_level(level);
-            }
-        }
-        match self {
-            Self::Propose(outcomes) => convert(outcomes, level),
-            Self::Queries(outcomes) => convert(outcomes, level),
-            Self::KeepAlive(renewed) | Self::RenewSessions { renewed, .. } => {
-                renewed.iter_mut().filter_map(|it| it.as_mut().err()).for_each(to_level_2);
-            }
-            Self::Watch(WatchResponse::Step { updates, .. })
-            | Self::StaleWatch(WatchResponse::Step { updates, .. }) => {
-                for (_, update) in updates {
-                    if let CursorUpdate::Ended(reason) = update {
-                        to_level_2(reason);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-}
-
-impl Error {
-    /// Converts the error to one that a caller with this format level handles correctly.
-    pub(crate) fn at_level(self, level: Level) -> Self {
-        if level < Level::ANCHOR_USAGE
-            && let Reason::NotSaved { is_too_large, .. } = *self.reason()
-        {
-            // A client puts its own timeout into the error.
-            let late = Reason::DeadlinePassed { waited: Duration::ZERO };
-            return self.for_reason(if is_too_large { Reason::TooLargeToSave } else { late });
-        }
-        if level > Level::new(2) {
-            return self;
-        }
-        let mut reason = self.reason().clone();
-        to_level_2(&mut reason);
-        self.for_reason(reason)
-    }
-}
-
-/// Replaces a reason that level 3 has added. An older client would take a denial for an outage, and retry until its
-/// timeout.
-fn to_level_2(reason: &mut Reason) {
-    if reason.is_denial() {
-        *reason = Reason::BadOption { detail: reason.to_string() };
-    } else if *reason == Reason::CallerMissing {
-        *reason = Reason::LeaderChanged;
-    }
-}
-
 impl Position {
     /// The position of the first change of a revision.
     pub(crate) const fn start_of(revision: Revision) -> Self {
@@ -415,39 +273,12 @@ impl Position {
 }
 
 impl Request {
-    /// The request to send instead, if a callee with this format level cannot decode this one.
-    pub(crate) fn at_level(&self, level: Level) -> Option<Self> {
-        match self {
-            _ if level >= Level::REPLICA_FAULTS => None,
-            // Such a member has no anchor. Its refusal would make the client leave it.
-            Self::Anchor { .. } if level < Level::ANCHOR => Some(Self::Status),
-            #[cfg(feature = "node")]
-            Self::Locate(locate) => {
-                let mut locate = Locate::clone(locate);
-                locate.caller.remove_details(level);
-                Some(Self::Locate(Arc::new(locate)))
-            }
-            _ => None,
-        }
-    }
-
     /// Whether the request may change the replicated state. Such a request may have taken effect even if it returns an
     /// error.
     pub(crate) fn is_write(&self) -> bool {
         match self {
             Self::Auth(request) => matches!(**request, AuthRequest::ChangePassword { .. }),
             _ => matches!(self, Self::Propose { .. } | Self::ChangeMembers { .. }),
-        }
-    }
-
-    /// Whether the request compares the number of keys in a range, which members before version 0.1.2 cannot decode.
-    pub(crate) fn compares_counts(&self) -> bool {
-        match self {
-            Self::Propose { proposals, .. } => {
-                proposals.iter().any(|it| it.summary.compares_counts)
-            }
-            Self::Query(query) => query.txn.compares_counts(),
-            _ => false,
         }
     }
 
@@ -485,8 +316,6 @@ impl Request {
             Self::Queries(_) => "queries",
             Self::Watch(_) => "watch",
             Self::KeepAlive { .. } => "keep alive",
-            Self::RenewSessions(_) => "renew sessions",
-            Self::EndSessions { .. } => "end sessions",
             Self::Leases { .. } => "leases",
             Self::ReadIndex => "read index",
             Self::Status => "status",
@@ -529,8 +358,6 @@ impl Request {
             Self::Bootstrap(_)
                 | Self::Join { .. }
                 | Self::ReadIndex
-                | Self::RenewSessions(SessionRenewal { connection: Some(_), .. })
-                | Self::EndSessions { .. }
                 | Self::Introduce(_)
                 | Self::Locate(_)
         )
@@ -558,22 +385,6 @@ impl TxnOp {
             OpKind::Get(_) | OpKind::Range(_) => true,
             OpKind::Txn(txn) => txn.is_read_only(),
         })
-    }
-
-    /// Whether the transaction or a nested one compares the number of keys in a range.
-    pub(crate) fn compares_counts(&self) -> bool {
-        self.when.iter().any(|compare| matches!(compare.operand, Operand::Count(_)))
-            || self.operations().any(|op| matches!(&op.0, OpKind::Txn(it) if it.compares_counts()))
-    }
-
-    /// The size in bytes of the largest value that the transaction can put.
-    pub(crate) fn largest_value(&self) -> usize {
-        let each = self.operations().map(|op| match &op.0 {
-            OpKind::Put(put) => put.value.len(),
-            OpKind::Txn(nested) => nested.largest_value(),
-            OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => 0,
-        });
-        each.max().unwrap_or(0)
     }
 
     /// The operations of both branches, without those of nested transactions.

@@ -7,7 +7,6 @@
 
 mod auth;
 mod fault;
-pub(crate) mod phrases;
 mod reason;
 mod text;
 mod work;

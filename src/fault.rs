@@ -70,8 +70,8 @@ named! {
         StartLocked, StartLogOpen, StartStateOpen, StartFounded, StartServes,
         // The group switches to newer log, storage and message formats.
         LevelRaised,
-        // A member reacts to the end of another member's process, or to the closed connection of a client.
-        LeaderEnded, SessionsEnd,
+        // A member reacts to the end of another member's process.
+        LeaderEnded,
         // Leadership transfer.
         HandOverBegins, HandOverArrives,
         // Replicas found a group, change its members, and found it again.
@@ -110,12 +110,8 @@ named! {
         LevelRaisedTooEarly,
         // Users and roles.
         PlainPutUnchecked, CallerLostInBatch, ClientIdWithoutOwner, StalePolicyAfterSnapshot,
-        // Detecting that the process of a member has ended.
-        ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
-        LeaderGivesNoSignOfLife, ExitsDetectedByDefault,
-        // Ending the sessions of a remote client after its connection has closed.
-        ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
-        LateRenewalBinds,
+        // Sessions after a restart, and after an election.
+        StartEndsOtherSessions, EarlierRenewalsIgnored,
         // Members that change their addresses.
         OldAddressIsKept, CopiedFolderIsAccepted,
         // Replicas that found a group and replace its members.

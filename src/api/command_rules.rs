@@ -1,9 +1,7 @@
 //! Validates commands and transactions. No rule reads the stored data, so all members come to the same result.
 
-use super::auth::PolicyChange;
 use super::command::Command;
 use super::key::check_key;
-use super::level::Level;
 use crate::erased::sort_by;
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
@@ -102,22 +100,6 @@ fn longest_list(txn: &TxnOp) -> usize {
     txn.when.len().max(txn.then.len()).max(txn.otherwise.len())
 }
 
-pub(super) fn needs_level_4(command: &Command) -> bool {
-    /// Below level 4, a nested transaction shares the limit of its lists with its parents.
-    fn shared_length(txn: &TxnOp, depth: usize) -> usize {
-        let nested = txn.operations().map(|op| match &op.0 {
-            OpKind::Txn(nested) if depth > 0 => shared_length(nested, depth - 1),
-            _ => 0,
-        });
-        longest_list(txn) + nested.max().unwrap_or(0)
-    }
-    match command {
-        Command::Txn(txn) => shared_length(txn, limits::TXN_DEPTH_MAX) > limits::TXN_OPERATIONS_MAX,
-        Command::Policy(change) => matches!(**change, PolicyChange::Protect { .. }),
-        _ => false,
-    }
-}
-
 fn check_put(put: &PutOp) -> Result<usize, Reason> {
     check_key(&put.key)?;
     if put.ignore_value && !put.value.is_empty() {
@@ -126,8 +108,9 @@ fn check_put(put: &PutOp) -> Result<usize, Reason> {
     if put.ignore_lease && put.lease.is_some() {
         return Err(Reason::LeaseProvided);
     }
-    within(put.value.len(), Level::NEWEST.value_bytes_max(), |actual, limit| {
-        Reason::ValueTooLarge { actual, limit }
+    within(put.value.len(), limits::REQUEST_BYTES_MAX, |actual, limit| Reason::ValueTooLarge {
+        actual,
+        limit,
     })?;
     Ok(put.key.len() + put.value.len())
 }
@@ -313,16 +296,11 @@ mod tests {
     }
 
     #[test]
-    fn a_nested_list_of_full_length_is_valid_and_needs_level_4() {
-        for (length, is_valid, is_new) in
-            [(127, true, false), (128, true, true), (129, false, true)]
-        {
+    fn a_nested_list_of_full_length_is_valid() {
+        for (length, is_valid) in [(128, true), (129, false)] {
             let then = [Op::txn([], vec![Op::get("a"); length], [])].into_iter().collect();
             let command = Command::Txn(TxnOp { then, ..TxnOp::default() });
-            assert_eq!(
-                (check_command(&command).is_ok(), needs_level_4(&command)),
-                (is_valid, is_new)
-            );
+            assert_eq!(check_command(&command).is_ok(), is_valid);
         }
     }
 

@@ -20,7 +20,7 @@
 
 use super::auth::Caller;
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
-use super::command_rules::{check_command, needs_level_4};
+use super::command_rules::check_command;
 use super::key::check_key;
 use super::level::Level;
 use crate::codec::buffers::with_scratch;
@@ -69,13 +69,9 @@ pub(crate) struct Summary {
     pub(crate) names_leases: bool,
     /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
     pub(crate) is_wide: bool,
-    /// Whether the command compares the number of keys in a range, and so needs [`Level::COUNTS`].
-    pub(crate) compares_counts: bool,
-    /// Whether a member below [`Level::FOURTH`] would not apply the command.
-    pub(crate) needs_level_4: bool,
-    /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must not be batched with
-    /// the commands of other callers: its answer can be large, the group's level may not allow it, or it is a compaction
-    /// or a leader-only command.
+    /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must
+    /// not be batched with the commands of other callers: its answer can be large, or it is a
+    /// compaction or a leader-only command.
     answer_kib: Option<u8>,
 }
 
@@ -105,8 +101,6 @@ impl Summary {
         needs_space: true,
         names_leases: false,
         is_wide: false,
-        compares_counts: false,
-        needs_level_4: false,
         answer_kib: Some(0),
     };
 
@@ -126,10 +120,7 @@ impl Summary {
             | Command::SpaceAlarm { .. }
             | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
         };
-        let compares_counts = matches!(command, Command::Txn(txn) if txn.compares_counts());
-        let needs_level_4 = needs_level_4(command);
-        let answer =
-            answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX && !compares_counts && !needs_level_4);
+        let answer = answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX);
         let mut names_leases = false;
         command.each_named_lease(&mut |_| names_leases = true);
         Self {
@@ -138,8 +129,6 @@ impl Summary {
             needs_space: command.needs_space(),
             names_leases,
             is_wide,
-            compares_counts,
-            needs_level_4,
             answer_kib: answer.map(|bytes| bytes.div_ceil(1024) as u8),
         }
     }
@@ -232,15 +221,6 @@ impl EncodedProposal {
             command.each_named_lease(&mut |lease| leases.push(lease));
         }
         leases
-    }
-
-    /// The size of the largest value that the command can put, if that is above [`limits::VALUE_BYTES_MAX`].
-    pub(crate) fn large_value(&self) -> Option<usize> {
-        match (self.bytes.len() > limits::VALUE_BYTES_MAX).then(|| self.command())? {
-            Ok(Command::Txn(txn)) => Some(txn.largest_value()),
-            _ => None,
-        }
-        .filter(|bytes| *bytes > limits::VALUE_BYTES_MAX)
     }
 
     /// Whether the answer has a known small size, so that it fits into a response with the answers to other callers.

@@ -9,8 +9,7 @@
 use super::command::PROPOSAL_VERSION;
 use super::{
     Command, Cursor, CursorId, CursorUpdate, Join, LeaseTick, MembershipChange, Position, Proposal,
-    QUERIES_MAX, Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest,
-    WatchResponse,
+    QUERIES_MAX, Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
 };
 use crate::codec::layout::{Input, Layout, Malformed, layout, read_list};
 use crate::error::{Error, Reason};
@@ -192,8 +191,6 @@ impl Request {
             Self::Members { .. } => 10,
             Self::ChangeMembers { .. } => 11,
             Self::Queries(_) => 12,
-            Self::RenewSessions(_) => 13,
-            Self::EndSessions { .. } => 14,
             Self::MoveLeader { .. } => 15,
             Self::Events => 16,
             Self::Backup { .. } => 17,
@@ -232,16 +229,6 @@ impl Request {
             Self::Watch(follow) => follow.write(out),
             Self::KeepAlive { leases, forwarded } => {
                 leases.write(out);
-                forwarded.write(out);
-            }
-            Self::RenewSessions(SessionRenewal { leases, number, term, connection }) => {
-                leases.write(out);
-                number.write(out);
-                term.write(out);
-                connection.write(out);
-            }
-            Self::EndSessions { connections, forwarded } => {
-                connections.write(out);
                 forwarded.write(out);
             }
             Self::Leases { only, keys, forwarded } => {
@@ -305,16 +292,15 @@ impl Request {
                 change: MembershipChange::read(input)?,
                 forwarded: bool::read(input)?,
             },
-            13 => Self::RenewSessions(SessionRenewal {
-                leases: read_list(input, limits::BATCH_MAX)?,
-                number: u64::read(input)?,
-                term: u64::read(input)?,
-                connection: Layout::read(input)?,
-            }),
-            14 => Self::EndSessions {
-                connections: read_list(input, limits::BATCH_MAX)?,
-                forwarded: bool::read(input)?,
-            },
+            // A process of version 0.1.5 renews in this form if it wants its sessions to end with
+            // their connection. It accepts the plain answer, and its sessions keep their TTL.
+            13 => {
+                let leases = read_list(input, limits::BATCH_MAX)?;
+                let (_number, _term) = (u64::read(input)?, u64::read(input)?);
+                let connection = Option::<u64>::read(input)?;
+                Self::KeepAlive { leases, forwarded: connection.is_some() }
+            }
+            // The method 14 is retired.
             15 => Self::MoveLeader { to: NodeId::read(input)?, forwarded: bool::read(input)? },
             16 => Self::Events,
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
@@ -338,7 +324,7 @@ layout!(enum Response {
     1 => Propose(outcomes), 2 => Query(outcome), 3 => Watch(response), 4 => KeepAlive(leases),
     5 => Leases { leases, revision }, 6 => ReadIndex(index), 7 => Status(status), 8 => Bootstrap(message),
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
-    12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
+    12 => Queries(outcomes), // 13 and 14 are retired
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
     #[cfg(feature = "node")] 22 => Located(located),
@@ -444,7 +430,7 @@ reasons! {
     34 => IncarnationRefused { node },
     35 => FoundersDiffer { detail },
     36 => TimingDiffers,
-    37 => NoCommonVersion,
+    // 37 is retired.
     38 => Malformed { what },
     39 => WrongType { detail },
     40 => DiskFailed { detail },
@@ -492,8 +478,6 @@ reasons! {
 pub(super) mod tests {
     use super::*;
     use crate::api::level::Level;
-    use crate::types::Status;
-    use std::sync::Arc;
     use std::time::Duration;
 
     /// Checks that `request` is encoded as `method` and `golden`, and that decoding returns `request`.
@@ -568,51 +552,15 @@ pub(super) mod tests {
         assert_eq!(Command::LeaseTick(tick).to_bytes(), golden);
     }
 
-    /// These encodings must not change, not even by an appended field: other versions of quorate refuse a request with
-    /// trailing bytes.
     #[test]
-    fn session_requests_keep_their_byte_encoding() {
+    fn a_renewal_that_asks_for_a_binding_to_its_connection_is_read_as_a_plain_one() {
         let number = u64::to_be_bytes;
-        let one: &[u8] = &[0, 0, 0, 1];
-        let renewal = SessionRenewal {
-            leases: vec![LeaseId::from(9)],
-            number: 3,
-            term: 2,
-            connection: Some(7),
-        };
-        let renew = Request::RenewSessions(renewal);
-        let golden = [one, &number(9), &number(3), &number(2), &[1], &number(7)].concat();
-        assert_encoding(&renew, 13, &golden);
-        let end = Request::EndSessions { connections: vec![7], forwarded: true };
-        assert_encoding(&end, 14, &[one, &number(7), &[1]].concat());
-        assert!(renew.is_members_only() && end.is_members_only());
-        assert!(!Request::RenewSessions(SessionRenewal::default()).is_members_only());
-        let answer = Response::RenewSessions { renewed: Vec::new(), term: 2 };
-        assert_eq!(answer.to_bytes()[..], [14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
-    }
-
-    #[test]
-    fn a_status_for_a_caller_at_format_level_1_omits_the_format_level_field() {
-        let status = |format_level| {
-            let status = Status {
-                id: NodeId::from(1),
-                group: 2,
-                term: 3,
-                revision: Revision::from(4),
-                state_hash: 5,
-                bytes_in_use: 6,
-                bytes_on_disk: 7,
-                quota: 8,
-                format_level,
-                ..Status::of_first_version()
-            };
-            Response::Status(Arc::new(status))
-        };
-        let newer = status(2).to_bytes();
-        let older = status(2).at_level(Level::FIRST).to_bytes();
-        assert_eq!(newer[..], [&older[..], &[0, 2]].concat());
-        assert_eq!(older, status(1).to_bytes());
-        assert_eq!(Response::from_bytes(newer).unwrap().to_bytes(), status(2).to_bytes());
+        let head = [&[0, 0, 0, 1][..], &number(9), &number(3), &number(2)].concat();
+        let connection = [&[1][..], &number(7)].concat();
+        for (tail, forwarded) in [(vec![0], false), (connection, true)] {
+            let read = Request::read_body(13, [&head[..], &tail].concat().into());
+            assert_eq!(read, Ok(Request::KeepAlive { leases: vec![LeaseId::from(9)], forwarded }));
+        }
     }
 
     #[test]

@@ -4,30 +4,33 @@
 //! that they can be upgraded one at a time:
 //!
 //! ```text
-//! member 1   1─2  ─┐
-//! member 2   1─2  ─┼─▶ the group is at level 1, because member 3 supports no other
-//! member 3   1    ─┘       │ member 3 is started with a newer version
+//! member 1   5─6  ─┐
+//! member 2   5─6  ─┼─▶ the group is at level 5, because member 3 supports no other
+//! member 3   5    ─┘       │ member 3 is started with a newer version
 //!                          ▼
-//!                  the leader writes `RaiseLevel { 2 }` into the log. From this entry on, the group is at level 2
+//!                  the leader writes `RaiseLevel { 6 }` into the log. From this entry on, the group is at level 6
 //! ```
 //!
 //! The two sides of a connection exchange their supported levels in the preamble, the first message of the handshake. A
 //! member refuses the connection if the other side is a member that does not support the group's level.
 //!
-//! | level | first version | adds |
+//! A connection has at least [`Level::SERVED_MIN`]. A state can have any level, because each log
+//! begins at level 1, and snapshots, backups and anchors keep the level at which they were written.
+//!
+//! | level | first version | adds to the log and the state |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
-//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
-//! | 4 | 0.1.3 | `ReplicaDetails` in `Locate` and its answer, addresses in a goodbye frame, `Anchor` with its errors, alarms and problem, `PolicyChange::Protect`, two alarms about authentication, nested transactions with 128 items in each list |
-//! | 5 | 0.1.4 | the error `NotSaved`, the usage and location of an anchor, `ReplicaFaults`, the alarms `AnchorNearlyFull`, `NoCopy`, `ReplicaLost` and `StoresDiffer`, the problem `CutOff` |
+//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, values above 1 MiB |
+//! | 3 | 0.1.2 | comparisons of counts, `LeaseTick` with the clock and the deadlines of leases, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
+//! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
+//! | 5 | 0.1.4 | only messages |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
-//! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
-//!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
-//!   in the handshake. The exceptions are `Locate`, a client's comparison of a count, and an operator's requests, such
-//!   as `Events` or `GroupName`, which an older member refuses as unknown.
+//! - Only a log entry changes the level of a state. Members stop at different indexes, so a
+//!   conversion at the start would make them apply the same entry in different ways.
+//! - A format of a new level appears in the log only after the `RaiseLevel` entry for that level.
+//!   It is sent over a connection only if both sides have agreed on that level in the handshake.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;
@@ -38,31 +41,10 @@ use std::fmt;
 pub(crate) struct Level(u16);
 
 impl Level {
-    /// The level of a new group, and of every group of version 0.1.0.
-    pub(crate) const FIRST: Self = Self(1);
+    /// The lowest level that this version accepts on a connection: that of the release before.
+    pub(crate) const SERVED_MIN: Self = Self(5);
     /// The newest level that this version supports.
     pub(crate) const NEWEST: Self = Self(5);
-    /// The first level with users and roles.
-    pub(crate) const AUTH: Self = Self(3);
-    /// The first level at which a write may compare the number of keys in a range.
-    pub(crate) const COUNTS: Self = Self(3);
-    /// The first level at which the leader logs the deadlines of long leases.
-    pub(crate) const LEASE_TICKS: Self = Self(3);
-    /// The first level at which a client accepts pushed steps of its watch stream.
-    pub(crate) const PUSHES: Self = Self(3);
-    /// The first level at which `Locate` and its answer can end with `ReplicaDetails`.
-    #[cfg(feature = "node")]
-    pub(crate) const REPLICA_DETAILS: Self = Self(4);
-    /// The first level at which a goodbye frame can list the addresses of other members.
-    pub(crate) const GOODBYE_ADDRESSES: Self = Self(4);
-    /// The first level whose members can have an anchor.
-    pub(crate) const ANCHOR: Self = Self(4);
-    /// The first level with `PolicyChange::Protect`, and with full-length nested transactions.
-    pub(crate) const FOURTH: Self = Self(4);
-    /// The first level whose callers know `Reason::NotSaved`, and the usage of an anchor.
-    pub(crate) const ANCHOR_USAGE: Self = Self(5);
-    /// The first level at which `Locate` and its answer can end with `ReplicaFaults`.
-    pub(crate) const REPLICA_FAULTS: Self = Self(5);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)
@@ -71,8 +53,19 @@ impl Level {
     pub(crate) const fn get(self) -> u16 {
         self.0
     }
+}
 
-    /// The size limit of one value, in bytes, in a group at this level.
+/// What replay depends on. Stored logs are applied again by each later version, and have to give
+/// the same state, so none of this may change.
+impl Level {
+    /// The level of the empty state, from which each log begins. Founding records store its hash.
+    pub(crate) const FIRST: Self = Self(1);
+    /// The first level that applies commands about users and roles.
+    pub(crate) const AUTH: Self = Self(3);
+    /// The first level that counts the grants of leases, and applies `LeaseTick`.
+    pub(crate) const LEASE_TICKS: Self = Self(3);
+
+    /// The size of the largest value, in bytes, that the budget of a transaction assumes.
     pub(crate) const fn value_bytes_max(self) -> usize {
         if self.0 > Self::FIRST.0 { limits::REQUEST_BYTES_MAX } else { limits::VALUE_BYTES_MAX }
     }
@@ -94,8 +87,8 @@ impl Layout for Level {
     }
 }
 
-/// Appends the level as the last field of a row or message. Writes nothing for level 1, so that version 0.1.0, which
-/// does not know the field, can decode the result.
+/// Appends the level as the last field of a row. Writes nothing for level 1, whose rows and hashes
+/// lack the field.
 pub(crate) fn write_last_level(level: Level, out: &mut Vec<u8>) {
     if level != Level::FIRST {
         level.write(out);
@@ -119,8 +112,8 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    /// All levels that this version supports.
-    pub(crate) const ALL: Self = Self { lowest: Level::FIRST, highest: Level::NEWEST };
+    /// All levels that this version accepts on a connection.
+    pub(crate) const ALL: Self = Self { lowest: Level::SERVED_MIN, highest: Level::NEWEST };
 
     /// Accepts `level` and no other level.
     pub(crate) const fn only(level: Level) -> Self {

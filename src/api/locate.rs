@@ -3,7 +3,6 @@
 //!
 //! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
 
-use super::level::Level;
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::Reason;
 use bytes::Bytes;
@@ -114,8 +113,8 @@ pub(crate) struct ReplicaPresence {
     pub(crate) details: ReplicaDetails,
 }
 
-/// What level 4 adds to a [`ReplicaPresence`]. It is encoded at the end of the whole message, and
-/// is left out if it has the default value. A node of level 3 can decode only such a message.
+/// More about a replica. It is encoded at the end of the whole message, and is left out if it has
+/// the default value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ReplicaDetails {
     /// The id of the replica's host. Empty if the application has given none.
@@ -134,7 +133,7 @@ pub(crate) struct ReplicaDetails {
     pub(crate) faults: ReplicaFaults,
 }
 
-/// What level 5 adds to [`ReplicaDetails`]. It follows them, unless it has the default value.
+/// The faults of a replica. This follows its [`ReplicaDetails`], unless it has the default value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaFaults {
     /// Whether the replica's disk has failed, stalls, or is nearly full.
@@ -162,6 +161,7 @@ pub(crate) struct ReplicaOptions {
     pub(crate) learners: u32,
     pub(crate) zone: String,
     pub(crate) leave_within: Duration,
+    /// Only a replica of version 0.1.5 sets this. It does not refound beside one that does not.
     pub(crate) refound_after: Option<Duration>,
 }
 
@@ -214,15 +214,6 @@ impl Presence {
 
     pub(crate) fn faults(&self) -> ReplicaFaults {
         self.replica.as_ref().map(|it| it.details.faults).unwrap_or_default()
-    }
-
-    /// Removes what a node of `level`, which is below 5, cannot decode.
-    pub(super) fn remove_details(&mut self, level: Level) {
-        let Some(replica) = &mut self.replica else { return };
-        match level < Level::REPLICA_DETAILS {
-            true => replica.details = ReplicaDetails::default(),
-            false => replica.details.faults = ReplicaFaults::default(),
-        }
     }
 
     fn write_details(&self, out: &mut Vec<u8>) {
@@ -316,10 +307,9 @@ layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Request, Response};
 
     #[test]
-    fn details_follow_the_bytes_of_level_3_and_are_not_sent_at_that_level() {
+    fn details_end_the_message_and_take_no_byte_by_default() {
         let node = |details| Presence {
             replica: Some(ReplicaPresence { details, ..Default::default() }),
             ..Default::default()
@@ -348,19 +338,15 @@ mod tests {
         let [old_request, request] = [&old, &new].map(|it| Locate::of(it.clone()));
         assert_eq!(request.to_bytes(), [&old_request.to_bytes()[..], &details].concat());
         assert_eq!(Locate::from_bytes(request.to_bytes()).as_ref(), Ok(&request));
-        let sent = Request::Locate(request.into()).at_level(Level::new(3));
-        assert_eq!(sent, Some(Request::Locate(old_request.into())));
 
         let [old_answer, answer] =
             [old, new].map(|callee| Located { callee, ..Default::default() });
         assert_eq!(answer.to_bytes(), [&old_answer.to_bytes()[..], &details].concat());
         assert_eq!(Located::from_bytes(answer.to_bytes()).as_ref(), Ok(&answer));
-        let sent = Response::Located(answer.into()).at_level(Level::new(3));
-        assert_eq!(sent.to_bytes(), Response::Located(old_answer.into()).to_bytes());
     }
 
     #[test]
-    fn faults_follow_the_bytes_of_level_4_and_are_not_sent_at_that_level() {
+    fn faults_follow_the_details_and_take_no_byte_by_default() {
         let [old, new] = [false, true].map(|lacks_disk| {
             let faults = ReplicaFaults { lacks_disk, ..Default::default() };
             let details = ReplicaDetails { is_protected: true, faults, ..Default::default() };
@@ -369,8 +355,6 @@ mod tests {
         });
         assert_eq!(new.to_bytes(), [&old.to_bytes()[..], &[1, 0, 0]].concat());
         assert_eq!(Locate::from_bytes(new.to_bytes()).as_ref(), Ok(&new));
-        let sent = Request::Locate(new.into()).at_level(Level::new(4));
-        assert_eq!(sent, Some(Request::Locate(old.into())));
     }
 
     #[test]

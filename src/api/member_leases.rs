@@ -8,16 +8,17 @@
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
-//! Each member has two such ranges, *watched* and *unwatched*. A process uses the watched range only if it has set
-//! `detect_exits(true)`. A leader that suspects that the process has exited ends only the leases of that range. So even
-//! a leader that has this option on, or runs 0.1.1, cannot end the sessions of a process that has it off.
+//! Each member has a second, *retired* range. Version 0.1.5 used it with the option `detect_exits`,
+//! and stored states can still have such leases. No process allocates from it: a leader of that
+//! version may end those leases on suspicion.
 //!
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.
 //!
-//! A plain lease is unlikely to be mistaken for a session lease. A client chooses ids between 2^52 and 2^53. For an
-//! older client the group counts up from 1. Both are far below the session ids, which begin at 2^62. If an application
-//! chooses a random id, that id falls into the ranges of a given member with a probability of 1 in 2^32.
+//! A plain lease is unlikely to be mistaken for a session lease. A client chooses ids between 2^52 and
+//! 2^53. For a grant without an id, the group counts up from 1. Both are far below the session ids,
+//! which begin at 2^62. If an application chooses a random id, that id falls into the ranges of a
+//! given member with a probability of 1 in 2^32.
 //!
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.
@@ -32,16 +33,14 @@ const NUMBERS: u64 = 1 << 31;
 /// range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberLeases {
-    watched: u64,
-    unwatched: u64,
+    current: u64,
+    retired: u64,
 }
 
 /// Allocates the ids of session leases for one process of a member, from its start to its exit.
 #[derive(Debug)]
 pub(crate) struct ProcessLeases {
     member: MemberLeases,
-    /// The first id of the range that this process uses.
-    range: u64,
     first: u64,
     count: AtomicU64,
 }
@@ -49,7 +48,7 @@ pub(crate) struct ProcessLeases {
 impl MemberLeases {
     pub(crate) fn new(group: u128, node: u64) -> Self {
         let group = (group >> 64) as u64 ^ group as u64;
-        Self { watched: range_of(group, node), unwatched: range_of(!group, node) }
+        Self { current: range_of(!group, node), retired: range_of(group, node) }
     }
 
     /// The ranges of ids for the session leases of remote clients.
@@ -58,12 +57,7 @@ impl MemberLeases {
     }
 
     pub(crate) fn contains(self, lease: LeaseId) -> bool {
-        self.is_watched(lease) || is_in(self.unwatched, lease)
-    }
-
-    /// Whether the lease is a session that was opened by a process of this member with `detect_exits(true)` set.
-    pub(crate) fn is_watched(self, lease: LeaseId) -> bool {
-        is_in(self.watched, lease)
+        is_in(self.current, lease) || is_in(self.retired, lease)
     }
 }
 
@@ -86,7 +80,7 @@ fn is_in(range: u64, lease: LeaseId) -> bool {
 
 impl Status {
     /// Tells from the id of a lease which process has opened it as a session. Returns `None` if the lease is not a
-    /// session. Also returns `None` if that process runs quorate 0.1.0, or 0.1.1 with `detect_exits(false)`.
+    /// session.
     ///
     /// ```
     /// # #[tokio::main]
@@ -111,20 +105,14 @@ impl Status {
 
 impl ProcessLeases {
     /// `random` chooses where in the member's range the ids of this process begin.
-    pub(crate) fn new(member: MemberLeases, is_watched: bool, random: u64) -> Self {
-        let range = if is_watched { member.watched } else { member.unwatched };
-        Self { member, range, first: random % NUMBERS, count: AtomicU64::new(0) }
-    }
-
-    /// Whether this process has set `detect_exits(true)`, and so takes its lease ids from the `watched` range.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.range == self.member.watched
+    pub(crate) fn new(member: MemberLeases, random: u64) -> Self {
+        Self { member, first: random % NUMBERS, count: AtomicU64::new(0) }
     }
 
     /// Allocates the lease id for a new session.
     pub(crate) fn next(&self) -> LeaseId {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
-        LeaseId::from(self.range | ((self.first + count) % NUMBERS))
+        LeaseId::from(self.member.current | ((self.first + count) % NUMBERS))
     }
 
     /// Whether the lease id is in this member's ranges but was not allocated by this process, so it predates a restart.
@@ -135,7 +123,7 @@ impl ProcessLeases {
     /// Whether [`next`](Self::next) has returned this lease id.
     pub(crate) fn has_allocated(&self, lease: LeaseId) -> bool {
         let since_first = (lease.get() % NUMBERS + NUMBERS - self.first) % NUMBERS;
-        is_in(self.range, lease) && since_first < self.count.load(Ordering::SeqCst)
+        is_in(self.member.current, lease) && since_first < self.count.load(Ordering::SeqCst)
     }
 }
 
@@ -146,8 +134,7 @@ mod tests {
     #[test]
     fn a_session_lease_id_matches_only_the_member_and_process_that_allocated_it() {
         let (one, other) = (MemberLeases::new(7, 1), MemberLeases::new(7, 2));
-        let (earlier, now) =
-            (ProcessLeases::new(one, false, 5), ProcessLeases::new(one, false, u64::MAX - 9));
+        let (earlier, now) = (ProcessLeases::new(one, 5), ProcessLeases::new(one, u64::MAX - 9));
         let leases: Vec<_> = (0..5000).map(|_| now.next()).collect();
         for lease in leases {
             assert!(one.contains(lease) && !other.contains(lease));
@@ -159,12 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_recognizes_its_earlier_leases_after_a_restart_that_toggles_detect_exits() {
-        let member = MemberLeases::new(7, 1);
-        let [watched, unwatched] = [true, false].map(|it| ProcessLeases::new(member, it, 5));
-        let (of_watched, of_unwatched) = (watched.next(), unwatched.next());
-        assert!(member.is_watched(of_watched) && !member.is_watched(of_unwatched));
-        assert!(watched.is_of_earlier_process(of_unwatched));
-        assert!(unwatched.is_of_earlier_process(of_watched));
+    fn a_member_recognizes_stored_leases_of_its_retired_range_and_allocates_none() {
+        let process = ProcessLeases::new(MemberLeases::new(7, 1), 5);
+        let retired = range_of(7, 1);
+        assert!(!is_in(retired, process.next()));
+        assert!(process.is_of_earlier_process(LeaseId::from(retired | 5)));
     }
 }

@@ -43,8 +43,6 @@ pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
             follow.added.iter().try_for_each(|(_, cursor)| check_range(&cursor.range))
         }
         Request::KeepAlive { leases, .. } => check_batch(leases.len()),
-        Request::RenewSessions(renewal) => check_batch(renewal.leases.len()),
-        Request::EndSessions { connections, .. } => check_batch(connections.len()),
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),
         Request::Auth(request) => super::auth_rules::check_request(request),
@@ -136,11 +134,6 @@ mod tests {
         assert!(matches!(join("d", 7), Err(Reason::BadAddress { .. })));
         assert!(matches!(join(":1", 7), Err(Reason::BadAddress { .. })));
         assert!(matches!(join("0.0.0.0:1", 7), Err(Reason::BadAddress { .. })));
-        assert_eq!(
-            join(" http://d:1/", 7),
-            Ok(()),
-            "an older version sends the address as it was typed"
-        );
         let long = format!("{}:1", "d".repeat(ADDRESS_BYTES_MAX));
         assert!(matches!(join(&long, 7), Err(Reason::BadMembers { .. })));
     }

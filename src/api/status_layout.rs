@@ -2,7 +2,6 @@
 //!
 //! Never change or reuse the number of a variant: other versions depend on it.
 
-use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
     Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss,
@@ -40,8 +39,7 @@ layout!(struct RecentEvent { number, age, event });
 layout!(struct RevisionMark { revision, age, is_exact });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
 
-/// Version 0.1.3 knows neither `usage` nor `location`. So they end the message, and take no byte if
-/// both are `None`.
+/// `usage` and `location` end the message, and take no byte if both are `None`.
 impl Layout for AnchorStatus {
     fn write(&self, out: &mut Vec<u8>) {
         self.permit.write(out);
@@ -68,78 +66,6 @@ impl Layout for AnchorStatus {
     }
 }
 
-/// Whether version 0.1.3 can decode the event.
-pub(super) fn is_event_of_level_4(recent: &RecentEvent) -> bool {
-    match &recent.event {
-        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
-            is_alarm_of_level_4(alarm)
-        }
-        _ => true,
-    }
-}
-
-fn is_alarm_of_level_4(alarm: &Alarm) -> bool {
-    !matches!(
-        alarm,
-        Alarm::AnchorNearlyFull | Alarm::NoCopy | Alarm::ReplicaLost | Alarm::StoresDiffer
-    )
-}
-
-/// Removes what level 5 has added to the status. `CutOff` is never the only problem.
-pub(super) fn status_at_level_4(status: &mut Status) {
-    status.alarms.retain(is_alarm_of_level_4);
-    status.health.iter_mut().for_each(|it| it.problems.retain(|it| *it != Problem::CutOff));
-}
-
-/// Replaces what level 4 has added to the status, for a caller of version 0.1.2.
-pub(super) fn status_at_level_3(status: &mut Status) {
-    status.alarms.retain(is_alarm_of_level_3);
-    let problems = status.health.iter_mut().flat_map(|it| &mut it.problems);
-    problems.filter(|it| **it == Problem::NoPermit).for_each(|it| *it = Problem::NoLeader);
-}
-
-/// Whether version 0.1.2 can decode the event.
-pub(super) fn is_event_of_level_3(recent: &RecentEvent) -> bool {
-    match &recent.event {
-        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
-            is_alarm_of_level_3(alarm)
-        }
-        event => !matches!(event, GroupEvent::WritesLost { .. }),
-    }
-}
-
-fn is_alarm_of_level_3(alarm: &Alarm) -> bool {
-    !matches!(alarm, Alarm::AnchorFails | Alarm::NotSaved | Alarm::AuthIsOff | Alarm::LooseIdentity)
-}
-
-/// Removes the alarms and problems that level 3 has added. Version 0.1.1 could not decode the status otherwise.
-pub(super) fn status_at_level_2(status: &mut Status) {
-    status.alarms.retain(is_alarm_of_level_2);
-    if let Some(health) = &mut status.health {
-        health.problems.retain(|problem| !matches!(problem, Problem::MajorityLost { .. }));
-    }
-}
-
-/// Whether version 0.1.1 can decode the event.
-pub(super) fn is_event_of_level_2(recent: &RecentEvent) -> bool {
-    match &recent.event {
-        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
-            is_alarm_of_level_2(alarm)
-        }
-        GroupEvent::MemberDemoted { .. }
-        | GroupEvent::MemberMoved { .. }
-        | GroupEvent::Decided { .. }
-        | GroupEvent::Refounded { .. } => false,
-        _ => true,
-    }
-}
-
-fn is_alarm_of_level_2(alarm: &Alarm) -> bool {
-    !matches!(alarm, Alarm::TwoGroups | Alarm::OptionsDiffer | Alarm::AuthWithoutTls)
-}
-
-/// Version 0.1.0 knows only the fields up to `states_differ_at`. So the encoding ends there if the status has no
-/// `health` and its `format_level` is 1.
 impl Layout for Status {
     fn write(&self, out: &mut Vec<u8>) {
         self.id.write(out);
@@ -155,9 +81,6 @@ impl Layout for Status {
         self.is_short_of_room.write(out);
         self.members.write(out);
         self.states_differ_at.write(out);
-        let Some(health) = &self.health else {
-            return write_last_level(Level::new(self.format_level), out);
-        };
         self.format_level.write(out);
         self.version.write(out);
         self.role.write(out);
@@ -168,12 +91,13 @@ impl Layout for Status {
         self.compact_revision.write(out);
         self.requests.write(out);
         self.alarms.write(out);
-        health.write(out);
+        // A member always has a health. Only a deserialized status can lack it.
+        self.health.iter().for_each(|health| health.write(out));
         self.profiles.write(out);
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
-        let mut status = Self {
+        Ok(Self {
             id: Layout::read(input)?,
             group: Layout::read(input)?,
             leader: Layout::read(input)?,
@@ -187,15 +111,7 @@ impl Layout for Status {
             is_short_of_room: Layout::read(input)?,
             members: Layout::read(input)?,
             states_differ_at: Layout::read(input)?,
-            ..Self::of_first_version()
-        };
-        if input.remaining() > 0 {
-            status.format_level = Layout::read(input)?;
-        }
-        if input.remaining() == 0 {
-            return Ok(status);
-        }
-        Ok(Self {
+            format_level: Layout::read(input)?,
             version: Layout::read(input)?,
             role: Layout::read(input)?,
             voters: Layout::read(input)?,
@@ -207,7 +123,6 @@ impl Layout for Status {
             alarms: Layout::read(input)?,
             health: Some(Layout::read(input)?),
             profiles: Layout::read(input)?,
-            ..status
         })
     }
 }
@@ -217,8 +132,6 @@ mod tests {
     use super::*;
     use crate::api::layout::tests::assert_encoding;
     use crate::api::{Request, Response, WatchResponse};
-    use crate::error::Reason;
-    use std::sync::Arc;
     use std::time::Duration;
 
     fn number(number: u8) -> [u8; 8] {
@@ -226,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_keeps_its_byte_encoding_and_omits_newer_fields_at_format_level_1() {
+    fn a_status_keeps_its_byte_encoding() {
         let problems = vec![Problem::NoLeader];
         let health =
             Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
@@ -240,10 +153,10 @@ mod tests {
             requests: 7,
             alarms: vec![Alarm::QuotaNearlyUsed { percent: 80 }],
             health: Some(health),
-            ..Status::of_first_version()
+            ..Status::blank()
         };
         let later: [&[u8]; 10] = [
-            &[0, 1, 0, 0, 0, 1, b'9', 1, 3], // level, version, role
+            &[0, 5, 0, 0, 0, 1, b'9', 1, 3], // level, version, role
             &[0, 0, 0, 1],                   // one voter
             &number(1),
             &[0, 0, 0, 1, 1], // quorum, a last index
@@ -254,78 +167,13 @@ mod tests {
             &[0, 0, 0, 1, 2, 80, 1, 0, 0, 0, 0, 0, 0, 1, 3], // one alarm, health with one problem
             &[0, 0, 0, 0],                                   // no profiles
         ];
-        let first = Status::of_first_version().to_bytes();
-        assert_eq!(status.to_bytes(), [&first[..], &later.concat()].concat());
-        assert_eq!(Status::from_bytes(status.to_bytes()), Ok(status.clone()));
-        assert_eq!(Status::from_bytes(first.clone()), Ok(Status::of_first_version()));
-        let answer = Response::Status(Arc::new(status)).at_level(Level::FIRST);
-        assert_eq!(answer.to_bytes()[1..], first);
+        // The fields up to `states_differ_at` are all zero or absent.
+        assert_eq!(status.to_bytes(), [&[0; 87][..], &later.concat()].concat());
+        assert_eq!(Status::from_bytes(status.to_bytes()), Ok(status));
     }
 
     #[test]
-    fn a_caller_at_level_2_gets_no_alarm_problem_or_event_of_replicas() {
-        let problems = vec![Problem::NoLeader, Problem::MajorityLost { copies: 1 }];
-        let health =
-            Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
-        let alarms = vec![Alarm::TwoGroups, Alarm::NoSpace, Alarm::OptionsDiffer];
-        let status = Status { alarms, health: Some(health), ..Status::of_first_version() };
-        let Response::Status(old) = Response::Status(Arc::new(status)).at_level(Level::new(2))
-        else {
-            panic!("the answer is a status");
-        };
-        assert_eq!(old.alarms, [Alarm::NoSpace]);
-        assert_eq!(old.health.as_ref().unwrap().problems, [Problem::NoLeader]);
-
-        let recent = |event| RecentEvent { number: 1, age: std::time::Duration::ZERO, event };
-        let promoted = recent(GroupEvent::MemberPromoted { member: 1.into() });
-        let events = vec![
-            recent(GroupEvent::Refounded { group: 1 }),
-            recent(GroupEvent::AlarmRaised { alarm: Alarm::TwoGroups }),
-            promoted.clone(),
-        ];
-        let old = Response::Events(events).at_level(Level::new(2));
-        assert_eq!(old.to_bytes(), Response::Events(vec![promoted]).to_bytes());
-    }
-
-    #[test]
-    fn a_node_at_level_3_gets_nothing_about_an_anchor() {
-        let with = |alarms, problem| {
-            let problems = vec![problem];
-            let health = Health {
-                is_alive: true,
-                is_ready: false,
-                has_leader: true,
-                behind: None,
-                problems,
-            };
-            Response::Status(
-                Status { alarms, health: Some(health), ..Status::of_first_version() }.into(),
-            )
-        };
-        let new = with(
-            vec![
-                Alarm::AnchorNearlyFull,
-                Alarm::NoCopy,
-                Alarm::ReplicaLost,
-                Alarm::StoresDiffer,
-                Alarm::AnchorFails,
-                Alarm::NotSaved,
-                Alarm::AuthIsOff,
-                Alarm::LooseIdentity,
-            ],
-            Problem::NoPermit,
-        );
-        assert_eq!(
-            new.at_level(Level::new(3)).to_bytes(),
-            with(vec![], Problem::NoLeader).to_bytes()
-        );
-        let request = Request::Anchor { save: Some(7.into()), forwarded: false };
-        assert_encoding(&request, 25, &[&[1], &number(7)[..], &[0]].concat());
-        assert_eq!(request.at_level(Level::new(3)), Some(Request::Status));
-    }
-
-    #[test]
-    fn a_caller_at_level_4_gets_no_usage_and_an_error_that_it_knows() {
+    fn the_status_of_an_anchor_ends_early_without_usage_and_location() {
         let time = Duration::from_millis(1);
         let status = AnchorStatus {
             permit: time,
@@ -337,15 +185,12 @@ mod tests {
             usage: Some(AnchorUsage { bytes: 2, bytes_max: 3, largest: vec![("a".into(), 2)] }),
         };
         assert_eq!(AnchorStatus::from_bytes(status.to_bytes()), Ok(status.clone()));
-        let old = Response::Anchor(Some(status.into())).at_level(Level::ANCHOR);
-        assert_eq!(old.to_bytes(), [&[27, 1][..], &number(1), &number(1), &[0, 0, 0]].concat());
-
-        let failed = |reason: Reason| Response::Propose(vec![Err(reason.into())]);
-        let new = Reason::NotSaved { revision: 1.into(), is_too_large: true, cause: String::new() };
-        assert_eq!(
-            failed(new).at_level(Level::ANCHOR).to_bytes(),
-            failed(Reason::TooLargeToSave).to_bytes()
-        );
+        let short = AnchorStatus { usage: None, location: None, ..status };
+        assert_eq!(AnchorStatus::from_bytes(short.to_bytes()), Ok(short.clone()));
+        let answer = Response::Anchor(Some(short.into())).to_bytes();
+        assert_eq!(answer, [&[27, 1][..], &number(1), &number(1), &[0, 0, 0]].concat());
+        let request = Request::Anchor { save: Some(7.into()), forwarded: false };
+        assert_encoding(&request, 25, &[&[1], &number(7)[..], &[0]].concat());
     }
 
     #[test]
@@ -380,8 +225,6 @@ mod tests {
         assert_eq!(Response::Events(vec![recent]).to_bytes(), golden.concat());
         assert_eq!(Response::MoveLeader.to_bytes()[..], [16]);
         assert_eq!(Response::BackupChunk("x".into()).to_bytes()[..], [18, 0, 0, 0, 1, b'x']);
-        let stale = || Response::StaleWatch(WatchResponse::UnknownStream);
-        assert_eq!(stale().to_bytes()[..], [15, 2]);
-        assert_eq!(stale().at_level(Level::FIRST).to_bytes()[..], [3, 2]);
+        assert_eq!(Response::StaleWatch(WatchResponse::UnknownStream).to_bytes()[..], [15, 2]);
     }
 }

@@ -20,9 +20,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Query(_) => "answer: unexpected outcome of a query",
         Response::Queries(_) => "answer: unexpected outcomes of queries",
         Response::Watch(_) | Response::StaleWatch(_) => "answer: unexpected changes for watches",
-        Response::KeepAlive(_) | Response::RenewSessions { .. } => {
-            "answer: unexpected or incomplete renewals of leases"
-        }
+        Response::KeepAlive(_) => "answer: unexpected or incomplete renewals of leases",
         Response::Leases { .. } => "answer: unexpected or incomplete list of leases",
         Response::ReadIndex(_) => "answer: unexpected read index",
         Response::Status(_) => "answer: unexpected status",
@@ -43,7 +41,6 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Refound => "answer: unexpected confirmation of a refounding",
         Response::Auth(_) => "answer: unexpected answer about users and roles",
         Response::Profiles(_) => "answer: unexpected profiles of members",
-        Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
     })
 }
 

@@ -32,7 +32,6 @@ impl Client {
 /// # Errors
 ///
 /// - [`Reason::PolicyRefused`] if a change does not fit the present policy, and [`Reason::BadOption`] if it is invalid.
-/// - [`Reason::VersionsDiffer`] for a change while the group has a member of a version before 0.1.2.
 /// - [`Reason::Unauthenticated`] if a password or a token is involved, and the member lacks the feature `auth`.
 ///
 /// # Cancel safety
@@ -225,7 +224,7 @@ impl Auth {
 
     async fn ask(&self, request: AuthRequest) -> Result<AuthResponse> {
         let request = Request::Auth(Arc::new(request));
-        match self.client.sender().call_with_retry(request, None).await.map_err(of_old_member)? {
+        match self.client.sender().call_with_retry(request, None).await? {
             Response::Auth(response) => Ok(Arc::unwrap_or_clone(response)),
             other => Err(unexpected(&other)),
         }
@@ -237,8 +236,7 @@ impl Auth {
         let began = tokio::time::Instant::now();
         let applied = self.client.sender().propose(Command::Policy(Box::new(change)), None).await;
         let Err(error) = applied else { return Ok(()) };
-        let error = super::saving::of_version_0_1_3(error, 0.into());
-        self.client.go_on_saving(naming(of_old_member(error), &what), began, None).await
+        self.client.go_on_saving(naming(error, &what), began, None).await
     }
 }
 
@@ -246,17 +244,6 @@ impl Auth {
 fn naming(error: Error, what: &dyn std::fmt::Display) -> Error {
     match *error.reason() {
         Reason::PolicyRefused { cause } => error.worded(format!("cannot {what}: {cause}")),
-        _ => error,
-    }
-}
-
-/// Explains the error of a member that cannot decode the request.
-fn of_old_member(error: Error) -> Error {
-    match error.reason() {
-        reason if reason.is_unknown_request() => {
-            let detail = "users and roles need quorate 0.1.2 on all members: upgrade them";
-            error.for_reason(Reason::VersionsDiffer { detail: detail.to_owned() })
-        }
         _ => error,
     }
 }

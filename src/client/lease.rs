@@ -19,7 +19,7 @@ impl Client {
     /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
     ///
     /// The lease never expires early. A new leader starts the time of a lease below 30 s again. It continues that of a
-    /// longer lease, if the group is at format [level](crate::Status::format_level) 3. For a single key,
+    /// longer lease. For a single key,
     /// [`Put::ttl`](super::Put::ttl) needs no grant.
     ///
     /// ```

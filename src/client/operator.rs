@@ -18,7 +18,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Reason::Malformed`] if the member that answers runs a version before 0.1.2, which does not know this request.
+    /// If no member answers in time.
     ///
     /// ```
     /// # #[tokio::main]
@@ -103,7 +103,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Reason::Malformed`] if the member that answers runs a version before 0.1.5.
+    /// If no member answers in time.
     ///
     /// ```
     /// # #[tokio::main]
@@ -129,7 +129,6 @@ impl Client {
     /// - [`Reason::BadMembers`] if the member is a learner, or does not answer the leader.
     /// - [`Reason::MemberNotFound`] if there is no member with this id.
     /// - A retryable error if the member has not caught up with the log before the timeout.
-    /// - An error if the leader runs quorate 0.1.0, which does not know this request.
     ///
     /// After a timeout the leadership may still move. The call can be repeated.
     ///

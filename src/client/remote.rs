@@ -14,9 +14,8 @@ use crate::api::{Call, Request, Response};
 use crate::backoff::{Backoff, random};
 use crate::erased::Unordered;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
-use crate::wire::{ClientLogin, RenewalConnections, RpcClient, Security, check_runtime};
+use crate::wire::{ClientLogin, RpcClient, Security, check_runtime};
 use futures::future::BoxFuture;
 use futures::stream::StreamExt;
 use std::collections::HashSet;
@@ -104,7 +103,6 @@ pub struct ClientBuilder {
     timeout: Duration,
     security: Security,
     credentials: Option<Credentials>,
-    detects_exits: bool,
     /// Whether the client also uses the addresses that the members advertise.
     uses_members: bool,
 }
@@ -118,7 +116,6 @@ impl ClientBuilder {
             timeout,
             security,
             credentials: None,
-            detects_exits: bug(Bug::ExitsDetectedByDefault),
             uses_members: true,
         }
     }
@@ -217,20 +214,6 @@ impl ClientBuilder {
         self
     }
 
-    /// Lets the group end the [sessions](Client::session) of this client 850 ms after its connection has closed. The
-    /// members need `NodeBuilder::detect_exits(true)` too. The default is `false`.
-    ///
-    /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
-    ///
-    /// ```
-    /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(true);
-    /// # let _ = builder;
-    /// ```
-    pub fn detect_exits(mut self, detects: bool) -> Self {
-        self.detects_exits = detects;
-        self
-    }
-
     /// Connects to the endpoint that answers first, and learns the other members of the group from it. If no endpoint
     /// answers, the client tries again until the timeout, so a service can be started before its group.
     ///
@@ -251,27 +234,16 @@ impl ClientBuilder {
     /// Dropping the future closes all connections.
     pub async fn connect(self) -> Result<Client> {
         let timeout = self.timeout;
-        let (router, group, renewals) = SyncFuture::new(self.router(None)).await?;
-        let runtime = RuntimeHandle::of_remote_client(Handle::current(), group, renewals);
+        let (router, group) = SyncFuture::new(self.router(None)).await?;
+        let runtime = RuntimeHandle::of_remote_client(Handle::current(), group);
         Ok(Client::remote(router.clone().into_service(), Some(router), runtime, timeout))
     }
 
     /// Connects, and returns the router with the id of its group. Without a `lookup`, the router never forgets the
     /// endpoints of this builder.
-    fn router(
-        self,
-        lookup: Option<Lookup>,
-    ) -> BoxFuture<'static, Result<(Router, u128, Option<RenewalConnections>)>> {
+    fn router(self, lookup: Option<Lookup>) -> BoxFuture<'static, Result<(Router, u128)>> {
         Box::pin(async move {
-            let Self {
-                endpoints,
-                group,
-                timeout,
-                security,
-                credentials,
-                detects_exits,
-                uses_members,
-            } = self;
+            let Self { endpoints, group, timeout, security, credentials, uses_members } = self;
             security.check()?;
             let runtime = Handle::try_current().map_err(|error| {
                 let detail = "a client needs a tokio runtime to connect".to_owned();
@@ -282,11 +254,9 @@ impl ClientBuilder {
             if let Some(credentials) = &credentials {
                 crate::wire::read_credentials(credentials).await?;
             }
-            let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
             let keeps_endpoints = lookup.is_none();
             let security = (security, credentials.map(ClientLogin::new).map(Arc::new));
-            let connector =
-                Connector { runtime, group, security, renewals: renewals.clone(), lookup };
+            let connector = Connector { runtime, group, security, lookup };
             let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
             let mut asked: Unordered<'_, _> =
                 endpoints.iter().map(|it| ask(it.clone(), connector.stub(it), timeout)).collect();
@@ -305,7 +275,7 @@ impl ClientBuilder {
                         let routing = Routing::new(random(), endpoints, &address, &status);
                         let connector = Connector { group: status.group, ..connector };
                         let router = Router::new(connector, routing, stub);
-                        return Ok((router, status.group, renewals));
+                        return Ok((router, status.group));
                     }
                     Err(error) if error.is_retryable() => tried.push((address, error)),
                     Err(error) => is_final = Some(error),
@@ -342,7 +312,6 @@ pub(crate) fn connect_router(
             timeout,
             security,
             credentials: Some(Credentials(CredentialsKind::Replica)),
-            detects_exits: false,
             uses_members: true,
         };
         let (router, ..) = builder.router(Some(lookup)).await?;

@@ -69,8 +69,7 @@ pub(crate) struct Router(Arc<RouterDriver>);
 
 impl Router {
     /// `stub` is connected to the first endpoint of `routing`, a member of the connector's group.
-    pub(super) fn new(connector: Connector, mut routing: Routing, stub: RpcClient) -> Self {
-        routing.detects_exits = connector.renewals.is_some();
+    pub(super) fn new(connector: Connector, routing: Routing, stub: RpcClient) -> Self {
         stub.expect_group(connector.group);
         Self(RouterDriver::start(connector, routing, stub))
     }

@@ -42,7 +42,6 @@ use crate::error::{Error, Reason};
 use crate::meters::MetricStore;
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
-use crate::wire::RenewalConnections;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{Future, pending, poll_fn};
@@ -100,8 +99,6 @@ struct SharedSessions {
     replica_leases: Mutex<Option<(u128, ProcessLeases)>>,
     /// The id of the next lease that is granted without an id and is not a session.
     plain_lease: OnceLock<AtomicU64>,
-    /// The connections that carry lease renewals. Set only for a remote client with the option `detect_exits` on.
-    renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
     alive: watch::Sender<usize>,
     live_leases: Mutex<BTreeSet<LeaseId>>,
@@ -115,10 +112,7 @@ pub(super) struct CountedSession(Arc<SharedSessions>, LeaseId);
 
 impl SharedSessions {
     fn count(&self, change: isize) {
-        self.alive.send_modify(|alive| {
-            *alive = alive.saturating_add_signed(change);
-            self.renewals.iter().for_each(|renewals| renewals.set_sessions(*alive));
-        });
+        self.alive.send_modify(|alive| *alive = alive.saturating_add_signed(change));
     }
 }
 
@@ -193,29 +187,23 @@ impl EndFlag {
 impl RuntimeHandle {
     #[cfg(test)]
     pub(crate) fn new(tokio: Handle) -> Self {
-        Self::with_leases(tokio, None, None)
+        Self::with_leases(tokio, None)
     }
 
     /// Creates the handle for the clients of a member. Session ids come from `leases`, so that the member finds its
-    /// sessions after a restart. With `detects_exits`, the leader may end them if it suspects a process exit.
-    pub(crate) fn of_member(tokio: Handle, leases: MemberLeases, detects_exits: bool) -> Self {
-        Self::with_leases(tokio, Some(ProcessLeases::new(leases, detects_exits, random())), None)
+    /// sessions after a restart.
+    pub(crate) fn of_member(tokio: Handle, leases: MemberLeases) -> Self {
+        Self::with_leases(tokio, Some(ProcessLeases::new(leases, random())))
     }
 
-    /// Creates the handle for a remote client of `group`. `renewals` is set if the client has `detect_exits` on.
-    pub(super) fn of_remote_client(
-        tokio: Handle,
-        group: u128,
-        renewals: Option<RenewalConnections>,
-    ) -> Self {
-        let leases = MemberLeases::of_remote_clients(group);
-        let leases = ProcessLeases::new(leases, renewals.is_some(), random());
-        Self::with_leases(tokio, Some(leases), renewals)
+    /// Creates the handle for a remote client of `group`.
+    pub(super) fn of_remote_client(tokio: Handle, group: u128) -> Self {
+        Self::of_member(tokio, MemberLeases::of_remote_clients(group))
     }
 
     /// Creates the handle for the client of a replica. Call [`set_group`](Self::set_group) before a session is opened.
     pub(crate) fn of_replica(tokio: Handle) -> Self {
-        Self::with_leases(tokio, None, None)
+        Self::with_leases(tokio, None)
     }
 
     /// Whether this is the handle of a replica that has not found a group yet.
@@ -229,16 +217,12 @@ impl RuntimeHandle {
         let mut leases = self.0.sessions.replica_leases.lock().ignore_poison();
         if leases.as_ref().is_none_or(|(before, _)| *before != group) {
             let range = MemberLeases::of_remote_clients(group);
-            *leases = Some((group, ProcessLeases::new(range, false, random())));
+            *leases = Some((group, ProcessLeases::new(range, random())));
         }
     }
 
-    fn with_leases(
-        tokio: Handle,
-        leases: Option<ProcessLeases>,
-        renewals: Option<RenewalConnections>,
-    ) -> Self {
-        let sessions = Arc::new(SharedSessions { leases, renewals, ..SharedSessions::default() });
+    fn with_leases(tokio: Handle, leases: Option<ProcessLeases>) -> Self {
+        let sessions = Arc::new(SharedSessions { leases, ..SharedSessions::default() });
         let ended = EndFlag::default();
         // Create the signal outside of the task. A runtime that has already ended drops the task without running it,
         // and the signal must be dropped in that case too.
@@ -271,7 +255,7 @@ impl RuntimeHandle {
     /// Lets the deadlines of sessions fire on `timer`, a runtime that runs nothing else.
     pub(crate) fn with_timer(self, timer: Option<Handle>) -> Self {
         if let Some(timer) = timer {
-            self.0.timer.get_or_init(|| Self::with_leases(timer, None, None));
+            self.0.timer.get_or_init(|| Self::with_leases(timer, None));
         }
         self
     }
@@ -336,12 +320,6 @@ impl RuntimeHandle {
         leases.is_some_and(|leases| leases.has_allocated(lease))
     }
 
-    /// Whether this process has a live session that the leader would end early if it suspected the process had exited.
-    pub(crate) fn has_watched_sessions(&self) -> bool {
-        let is_watched = self.0.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);
-        is_watched && *self.0.sessions.alive.borrow() > 0
-    }
-
     /// Whether a session is alive, or a cleanup is pending.
     pub(crate) fn has_sessions_or_cleanups(&self) -> bool {
         // Read in this order: a session that ends is counted as a cleanup before it stops counting as alive.
@@ -359,11 +337,6 @@ impl RuntimeHandle {
     #[cfg(feature = "node")]
     pub(crate) fn live_leases(&self, count: usize) -> Vec<LeaseId> {
         self.0.sessions.live_leases.lock().ignore_poison().iter().take(count).copied().collect()
-    }
-
-    /// The connections that carry lease renewals. `None` unless this is a remote client with `detect_exits` on.
-    pub(super) fn renewals(&self) -> Option<&RenewalConnections> {
-        self.0.sessions.renewals.as_ref()
     }
 
     /// Returns a receiver whose value becomes true when the node shuts down, which ends all its sessions.

@@ -21,8 +21,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Reason::TooLargeToSave`], [`Reason::GroupReplaced`], or a timeout during an outage of the
-    /// store. No error undoes the write, so each [may have applied](crate::Error::may_have_applied).
+    /// [`Reason::NotSaved`] if the data is too large for the anchor or the store is away, and
+    /// [`Reason::GroupReplaced`]. No error undoes the write, so each
+    /// [may have applied](crate::Error::may_have_applied).
     ///
     /// # Cancel safety
     ///
@@ -35,13 +36,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn saved(&self, revision: Revision) -> Saved<'_> {
-        Saved {
-            client: self,
-            revision,
-            may_be_too_large: false,
-            reports_not_saved: false,
-            timeout: None,
-        }
+        Saved { client: self, revision, may_be_too_large: false, timeout: None }
     }
 
     /// Runs `writes`, and waits until they and all earlier writes in the group are
@@ -76,8 +71,7 @@ impl Client {
         Box::pin(async move {
             let began = Instant::now();
             let Err(error) = self.ask_anchor(Some(revision), timeout).await else { return Ok(()) };
-            self.go_on_saving(of_version_0_1_3(error, revision).unknown_outcome(), began, timeout)
-                .await
+            self.go_on_saving(error.unknown_outcome(), began, timeout).await
         })
     }
 
@@ -111,7 +105,7 @@ impl Client {
         })
     }
 
-    /// Asks the leader to renew the anchor's record now. Version 0.1.3 keeps to its interval.
+    /// Asks the leader to renew the anchor's record now.
     #[cfg(feature = "node")]
     pub(crate) async fn ask_for_renewal(&self) {
         _ = self.ask_anchor(Some(0.into()), Some(Duration::from_secs(1))).await;
@@ -138,20 +132,9 @@ impl Client {
         let request = Request::Anchor { save, forwarded: false };
         match self.sender().call_with_retry(request, timeout).await? {
             Response::Anchor(status) => Ok(status.map(Arc::unwrap_or_clone)),
-            // A member before level 4 was asked for its status instead.
-            Response::Status(_) => Ok(None),
             other => Err(unexpected(&other)),
         }
     }
-}
-
-/// Converts the error with which a member of that version reports data above the limit.
-pub(super) fn of_version_0_1_3(error: Error, revision: Revision) -> Error {
-    if *error.reason() != Reason::TooLargeToSave {
-        return error;
-    }
-    let cause = error.reason().to_string();
-    Error::from(Reason::NotSaved { revision, is_too_large: true, cause }).unknown_outcome()
 }
 
 /// The request of [`Client::saved`].
@@ -161,7 +144,6 @@ pub struct Saved<'a> {
     client: &'a Client,
     revision: Revision,
     may_be_too_large: bool,
-    reports_not_saved: bool,
     timeout: Option<Duration>,
 }
 request!(Saved -> ());
@@ -169,31 +151,16 @@ request!(Saved -> ());
 impl Saved<'_> {
     /// Succeeds without saving if the data is too large for the anchor. The leader then has the
     /// alarm [`NotSaved`](crate::Alarm::NotSaved).
-    pub fn unless_too_large(mut self) -> Self {
+    pub(crate) fn unless_too_large(mut self) -> Self {
         self.may_be_too_large = true;
-        self
-    }
-
-    /// Fails with [`Reason::NotSaved`] above the limit and in an outage of the store, as
-    /// [`Config::set`](crate::recipes::Config::set) does.
-    pub fn report_not_saved(mut self) -> Self {
-        self.reports_not_saved = true;
         self
     }
 
     async fn send(self) -> Result<()> {
         let Err(error) = self.client.save(self.revision, self.timeout).await else { return Ok(()) };
-        let Reason::NotSaved { is_too_large, cause, .. } = error.reason().clone() else {
-            return Err(error);
-        };
-        // Programs for version 0.1.3 look for these two reasons.
-        let waited = self.timeout.unwrap_or(self.client.sender().timeout());
-        let reason = match is_too_large {
-            true if self.may_be_too_large => return Ok(()),
-            _ if self.reports_not_saved => return Err(error),
-            true => Reason::TooLargeToSave,
-            false => Reason::DeadlinePassed { waited },
-        };
-        Err(error.for_reason(reason).worded(format!("the write is not saved: {cause}")))
+        match error.reason() {
+            Reason::NotSaved { is_too_large: true, .. } if self.may_be_too_large => Ok(()),
+            _ => Err(error),
+        }
     }
 }

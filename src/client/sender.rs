@@ -559,7 +559,6 @@ impl RequestSender {
         api::check_outgoing(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
-        let compares_counts = self.0.is_remote && request.compares_counts();
         let has_effect = is_write || matches!(request, Request::MoveLeader { .. });
         if self.has_ended() {
             return Err(self.closed());
@@ -595,11 +594,6 @@ impl RequestSender {
                     true => self.closed().unknown_outcome(),
                     false => self.closed(),
                 }
-            }
-            Some(Err(error)) if compares_counts && error.reason().is_unknown_request() => {
-                let detail =
-                    "comparisons of counts need quorate 0.1.2 on all members: upgrade them";
-                error.for_reason(Reason::VersionsDiffer { detail: detail.to_owned() })
             }
             // Report this call's timeout instead of the member's own wait, and never mark a read as possibly applied.
             Some(Err(error)) => {

@@ -39,11 +39,10 @@ use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
-use futures::future::{join, join_all, select};
+use futures::future::{join, join_all};
 use state::{SessionState, unless_lost};
 use std::fmt;
 use std::future::Future;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -58,8 +57,6 @@ const LEASE_IDS_TRIED: usize = 8;
 /// The timeout of one attempt to grant a session's lease is half the TTL, but at least this long. The session's
 /// deadline counts from the start of the attempt, so a slower answer would leave no time for the first renewal.
 const GRANT_ATTEMPT_MIN: Duration = Duration::from_millis(500);
-/// How long a remote client with `detect_exits` waits for the leader to learn which connection a new session belongs to.
-const BIND_WITHIN: Duration = Duration::from_secs(1);
 
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
 ///
@@ -207,16 +204,7 @@ impl Client {
             successors: Mutex::default(),
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
-        if let Some(bound) = self.keep_alive().keep(state, sent)? {
-            // Wait until the first renewal has told the leader which connection the session uses. Only then can the
-            // leader end the session when that connection closes. Without the wait, a process that takes a lock and
-            // crashes at once would keep the lock for the whole time to live.
-            //
-            // Safety does not depend on this wait, so keep it short, and wait only for the first renewal attempt. The
-            // keep-alive task keeps retrying in the background.
-            let until = until.min(Instant::now() + BIND_WITHIN);
-            select(bound, pin!(self.sender().sleep_until(until))).await;
-        }
+        self.keep_alive().keep(state, sent)?;
         if session.is_alive() { Ok(session) } else { Err(session.loss()) }
     }
 

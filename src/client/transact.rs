@@ -27,8 +27,8 @@ use crate::api;
 use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 use crate::types::{
-    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, Operand, PutOp,
-    RangeOp, Revision, TxnOp, limits,
+    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, PutOp, RangeOp,
+    Revision, TxnOp, limits,
 };
 use bytes::Bytes;
 use read_set::{ReadSet, Seen};
@@ -82,7 +82,7 @@ impl Client {
     /// | the closure | comparisons | operations |
     /// |---|---|---|
     /// | reads a key, or requires a condition | 1 | |
-    /// | reads or counts a range | at most 2. Below format [level](crate::Status::format_level) 3: 1, and 1 for each key | 1 for all ranges |
+    /// | reads or counts a range | at most 2 | 1 for all ranges |
     /// | puts a key, or deletes a key or range | | 1 |
     /// | puts a key into a range that it has deleted | | at most 2 |
     ///
@@ -98,7 +98,6 @@ impl Client {
     /// - [`ConditionFailed`](Reason::ConditionFailed) if a [required](Transaction::require) condition is false.
     /// - [`TooManyOperations`](Reason::TooManyOperations) beyond the limits above, and the other errors of a
     ///   [transaction](Self::txn).
-    /// - [`VersionsDiffer`](Reason::VersionsDiffer) if the ranges have too many keys for a group below level 3.
     /// - [`DeadlinePassed`](Reason::DeadlinePassed) if every run has conflicted with another write, or the closure has
     ///   taken longer than the timeout. The client does not interrupt the closure.
     ///
@@ -391,16 +390,12 @@ impl Transaction {
         }
         let mut when = conditions.clone();
         if let Some(revision) = self.revision {
-            let room = limits::TXN_OPERATIONS_MAX.saturating_sub(when.len());
-            when.extend(self.reads.comparisons(revision, room));
+            when.extend(self.reads.comparisons(revision));
             then.extend(self.reads.history_check(revision));
         }
         check_length(when.len(), "comparisons for its reads: read a range instead of its keys")?;
         check_length(then.len(), "operations for its writes: delete a range instead of its keys")?;
-        let counts =
-            when[conditions.len()..].iter().any(|it| matches!(it.operand, Operand::Count(_)));
-        let sent = self.send(TxnOp { when, then, otherwise: Vec::new() }).await;
-        if sent.map_err(|error| if counts { explain_old_group(error) } else { error })? {
+        if self.send(TxnOp { when, then, otherwise: Vec::new() }).await? {
             return Ok(true);
         }
         // The answer does not say which comparison was false.
@@ -425,14 +420,4 @@ fn check_length(actual: usize, what: &str) -> Result<()> {
     Err(Error::new(Reason::TooManyOperations { actual, limit }).worded(format!(
         "the limit of a transaction is {limit}, and the closure needs {actual} {what}, or split the work"
     )))
-}
-
-/// Says why the commit has compared counts, if a member of an older version has caused its refusal.
-fn explain_old_group(error: Error) -> Error {
-    let Reason::VersionsDiffer { .. } = error.reason() else { return error };
-    let limit = limits::TXN_OPERATIONS_MAX;
-    error.worded(format!(
-        "the closure has read ranges with too many keys: below format level 3 a transaction compares each key, and has \
-         at most {limit} comparisons. Read fewer keys, or upgrade all members"
-    ))
 }

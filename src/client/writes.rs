@@ -231,8 +231,8 @@ impl<'a> Put<'a> {
     /// The client's clock may stop while its machine is suspended. For a tenth of `time` after a suspension, a new key
     /// can therefore get a life that is shorter by the length of the suspension.
     ///
-    /// From 30 s on, changes of the leader and restarts do not start the time again, if the group is at format
-    /// [level](crate::Status::format_level) 3. Time in which the group has no majority prolongs the life of the key.
+    /// From 30 s on, changes of the leader and restarts do not start the time again.
+    /// Time in which the group has no majority prolongs the life of the key.
     ///
     /// Puts with a similar time share a lease, so a million keys need only a few. Do not revoke or renew the
     /// [lease](crate::KeyValue::lease) of such a key, because that affects other keys too. Delete or put the key instead.

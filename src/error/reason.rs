@@ -303,9 +303,6 @@ pub enum Reason {
     /// Two members have different heartbeat intervals or election timeouts. They refuse to connect to each other,
     /// because they would disagree about when a lease expires.
     TimingDiffers,
-    /// The peer and this node have no protocol version in common. Only quorate 0.1.0 uses this; later releases use
-    /// [`VersionsDiffer`](Self::VersionsDiffer).
-    NoCommonVersion,
     /// The bytes of a message or record cannot be decoded.
     Malformed {
         /// The kind of message or record that was expected.
@@ -539,7 +536,6 @@ impl Reason {
             | Self::MemberRemoved { .. }
             | Self::FoundersDiffer { .. }
             | Self::TimingDiffers
-            | Self::NoCommonVersion
             | Self::VersionsDiffer { .. }
             | Self::Malformed { .. } => ErrorKind::WrongGroup,
             Self::Untrusted { .. } | Self::Unauthenticated { .. } => ErrorKind::Unauthenticated,

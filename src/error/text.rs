@@ -129,7 +129,6 @@ impl fmt::Display for Reason {
             Self::TimingDiffers => {
                 f.write_str("heartbeat or election timeouts differ between the members")
             }
-            Self::NoCommonVersion => f.write_str("no protocol version in common"),
             Self::Malformed { what } => write!(f, "malformed {what}"),
             Self::AssertionFailed { detail } => {
                 write!(f, "an assertion failed, which is a bug of quorate: {detail}")

@@ -39,7 +39,6 @@ pub(crate) mod bootstrap;
 pub(crate) mod context;
 pub(crate) mod credentials;
 pub(crate) mod elections;
-mod exits;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../tooling/fuzz/member.rs"]
 pub(crate) mod fuzz;

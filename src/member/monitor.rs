@@ -200,7 +200,6 @@ impl Monitor {
             self.context.observation.connection_log.forget(*id);
             self.context.local.level.note(*id, None);
             self.context.refusals.forget(*id);
-            self.context.exits.forget_removed(|id| self.members.contains_key(id));
             self.report(GroupEvent::MemberRemoved { member: (*id).into() });
         }
     }

@@ -105,7 +105,6 @@ impl PeerServer {
         number: u16,
         body: Bytes,
     ) -> Result<Bytes, Error> {
-        self.context.exits.lives(from);
         if kind == PeerKind::Snapshot {
             self.context.leader.note_snapshot();
         }
@@ -316,7 +315,6 @@ impl PeerServer {
     async fn begin(self: &Arc<Self>, from: u64, body: Bytes) -> Result<Bytes, Error> {
         point(Point::SnapshotBegin);
         let (transfer, bytes) = read_begin(body)?;
-        let bytes = bytes.unwrap_or_else(|| self.context.state.used());
         // Each sender may have only one unfinished snapshot here, so first drop the snapshot of its earlier transfer.
         let replaced = self.snapshots.replace(from);
         let state = Arc::clone(&self.context.state);
@@ -452,15 +450,9 @@ impl PeerServer {
     }
 }
 
-/// Parses the id of a transfer and its approximate size in bytes. Older versions send only the id, or an empty message.
-pub(crate) fn read_begin(body: Bytes) -> Result<(Option<u64>, Option<u64>), Error> {
-    let mut input = Input::new(body);
-    let mut next = || match input.remaining() {
-        0 => Ok(None),
-        _ => u64::read(&mut input).map(Some).map_err(|_| malformed("first message of a snapshot")),
-    };
-    let said = (next()?, next()?);
-    if input.remaining() == 0 { Ok(said) } else { Err(malformed("first message of a snapshot")) }
+/// Parses the id of a transfer and its approximate size in bytes.
+fn read_begin(body: Bytes) -> Result<(u64, u64), Error> {
+    Layout::from_bytes(body).map_err(|_| malformed("first message of a snapshot"))
 }
 
 /// Validates a received snapshot, and returns it with the metadata for openraft.

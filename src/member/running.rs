@@ -17,8 +17,6 @@ use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
 use super::credentials::{AuthContext, AuthOptions};
 use super::elections::early_elections;
-use super::exits::connections::ClientExits;
-use super::exits::member_sessions;
 use super::integrity::compare::{Comparison, compare, mark_damaged};
 use super::integrity::lost_files;
 use super::integrity::repair;
@@ -115,8 +113,6 @@ pub(crate) struct MemberParts {
     /// Whether the node has opened a port.
     pub(crate) listens: bool,
     pub(crate) level: LevelOption,
-    /// Whether to end a client's session (a lease that it keeps renewing) early if its process seems to have exited.
-    pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
     pub(crate) client_slots: ClientSlots,
@@ -139,9 +135,7 @@ impl RaftMember {
         Box::pin(async move {
             let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } =
                 parts;
-            let MemberParts {
-                log, state, bootstrap, security, level, detects_exits, exits, ..
-            } = parts;
+            let MemberParts { log, state, bootstrap, security, level, exits, .. } = parts;
             let MemberParts {
                 traffic,
                 slow_request,
@@ -167,8 +161,7 @@ impl RaftMember {
                 SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
             let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
             let panic = Panic::default();
-            let observers =
-                (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
+            let observers = (refusals.clone(), connection_log.clone(), level.clone());
             let network = Network::new(
                 identity,
                 timing,
@@ -243,8 +236,6 @@ impl RaftMember {
                 long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
                 refusals: refusals.clone(),
                 rate_limiter,
-                exits: exits.clone(),
-                client_exits: ClientExits::new(random_u64()),
                 space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
                 comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
                 client_backups: ClientBackups::default(),
@@ -272,12 +263,6 @@ impl RaftMember {
             tasks.spawn(answer_read_index(read_index_context, waiting));
             tasks.spawn(context.group_commit.clone().run(raft.clone()));
             tasks.spawn(follow_leadership(leader, raft));
-            if detects_exits {
-                tasks.spawn(member_sessions::watch_exits(local(), exits.clone()));
-                tasks.spawn(member_sessions::end_sessions(local(), exits.clone()));
-            } else {
-                context.client_exits.turn_off();
-            }
             if !profiles.own.is_empty() {
                 tasks.spawn(introductions::introduce(local(), profiles));
             }

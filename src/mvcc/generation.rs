@@ -390,11 +390,8 @@ fn current_content(number: u64) -> String {
 }
 
 fn parse_current(text: &str) -> Option<u64> {
-    match text.split_once(' ') {
-        Some((name, _)) => parse(name).filter(|number| current_content(*number) == text),
-        // Accept a name without a checksum, which is the format of older versions of quorate.
-        None => parse(text),
-    }
+    let (name, _checksum) = text.split_once(' ')?;
+    parse(name).filter(|number| current_content(*number) == text)
 }
 
 fn read_current(folder: &Path) -> Result<Option<u64>, Fault> {

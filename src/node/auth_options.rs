@@ -11,7 +11,7 @@ impl NodeBuilder {
     /// Later changes of the group's policy stay. Includes [`require_auth`](Self::require_auth).
     ///
     /// A policy has no passwords, so a new group knows its users only by certificates and JSON Web
-    /// Tokens. All members need version 0.1.3, and clients are refused until they have it.
+    /// Tokens.
     ///
     /// ```
     /// use quorate::auth::{Policy, User};

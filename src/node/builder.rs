@@ -6,7 +6,6 @@ use crate::api::address;
 #[cfg(feature = "sim")]
 use crate::api::level::Level;
 use crate::error::{Error, Reason, Result};
-use crate::fault::{Bug, bug};
 use crate::member::bootstrap::Founders;
 use crate::member::credentials::AuthOptions;
 use crate::member::roster::Roster;
@@ -97,7 +96,6 @@ pub struct NodeBuilder {
     pub(crate) map_bytes: u64,
     pub(crate) patience: Duration,
     pub(super) level: LevelOption,
-    pub(crate) detects_exits: bool,
     pub(super) starts_at_clock: bool,
     /// Like `starts_at_clock`, but accepts a first founder that decides otherwise.
     pub(super) prefers_clock: bool,
@@ -138,7 +136,6 @@ impl NodeBuilder {
             map_bytes: map_size::DEFAULT,
             patience: PATIENCE,
             level: LevelOption::default(),
-            detects_exits: bug(Bug::ExitsDetectedByDefault),
             starts_at_clock: false,
             prefers_clock: false,
             slow_request: SLOW_REQUEST,
@@ -364,21 +361,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the group end [sessions](crate::Client::session) early if their process seems to have exited. A member's
-    /// sessions end two heartbeats after its port starts to refuse connections. A remote client's sessions end soon
-    /// after its connection closes, if the client opts in. Set this on all members. The default is `false`.
-    ///
-    /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
-    ///
-    /// ```
-    /// let builder = quorate::Node::builder("data").detect_exits(true);
-    /// # let _ = builder;
-    /// ```
-    pub fn detect_exits(mut self, detects: bool) -> Self {
-        self.detects_exits = detects;
-        self
-    }
-
     /// Lets a new, empty group begin its revisions at the wall clock, in microseconds since 1970, and not at 1. Its
     /// fencing tokens then exceed those of an earlier group whose data was lost, unless the clock is behind by about the
     /// age of that group. Set this on all founders. It changes nothing for an existing group. A
@@ -445,6 +427,8 @@ impl NodeBuilder {
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn highest_format_level(mut self, level: u16) -> Self {
+        // The simulated releases serve the level before the newest, so that there is one to raise.
+        self.level.lowest = Level::new(Level::NEWEST.get() - 1);
         self.level.highest = Level::new(level);
         self
     }

@@ -17,7 +17,7 @@ use crate::poison::IgnorePoison;
 use crate::raft::replication::process_exits::ProcessExits;
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service, Shown,
-    SilentEnd, Traffic, Welcome,
+    Traffic, Welcome,
 };
 use bytes::Bytes;
 use futures::FutureExt;
@@ -119,9 +119,9 @@ impl Handler for NodeHandler {
         }
     }
 
-    fn service(&self, from: u64, shown: Shown, end: SilentEnd) -> Service {
+    fn service(&self, from: u64, shown: Shown) -> Service {
         let (handler, gateway) = (self.clone(), OnceLock::new());
-        let service = Arc::new(ConnectionService { handler, from, shown, end, gateway });
+        let service = Arc::new(ConnectionService { handler, from, shown, gateway });
         Service::new(tower::service_fn(move |call| service.call(call)))
     }
 
@@ -173,7 +173,6 @@ struct ConnectionService {
     /// The member id of the caller, or 0 for a client.
     from: u64,
     shown: Shown,
-    end: SilentEnd,
     /// Runs this connection's requests and holds its watches. It is created by the first call in the phase `Serving`.
     gateway: OnceLock<Gateway>,
 }
@@ -193,7 +192,7 @@ impl ConnectionService {
                 ready(Err(Reason::Starting.into())).boxed()
             }
             (Phase::Serving { shared, .. }, _) => {
-                let gateway = || Gateway::remote(shared, self.from, &self.shown, self.end.clone());
+                let gateway = || Gateway::remote(shared, self.from, &self.shown);
                 self.gateway.get_or_init(gateway).handle(call)
             }
             (Phase::Closed, _) => ready(Err(Reason::Closed.into())).boxed(),

@@ -439,7 +439,6 @@ impl RunningNode {
             drop(session_tasks);
             handler.close();
             member.context.end_waits();
-            member.context.client_exits.turn_off();
             // End the watches first. Otherwise remote watches would wait for events, and delay the
             // server's shutdown by `GRACE`.
             member.context.state.watches.close();

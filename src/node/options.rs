@@ -108,9 +108,6 @@ pub struct NodeOptions {
     /// How long a replica that shuts down may take to leave:
     /// [`Autopilot::leave_within`](crate::Autopilot::leave_within).
     pub leave_within: Option<Duration>,
-    /// How long after the loss of the majority the replicas found a new group:
-    /// [`Autopilot::refound_after`](crate::Autopilot::refound_after).
-    pub refound_after: Option<Duration>,
     /// Takes the first revision of a new group from the clock: [`NodeBuilder::revisions_from_clock`].
     pub revisions_from_clock: bool,
     /// The name of the group: [`NodeBuilder::group_name`].
@@ -139,8 +136,6 @@ pub struct NodeOptions {
     pub patience: Option<Duration>,
     /// How long a request must take to be logged as slow: [`NodeBuilder::slow_request`].
     pub slow_request: Option<Duration>,
-    /// Whether sessions end when their process seems to have ended: [`NodeBuilder::detect_exits`].
-    pub detect_exits: Option<bool>,
     /// The maximum size of keys, history and leases, in bytes: [`NodeBuilder::quota`].
     pub quota: Option<u64>,
     /// The address space for the state, in bytes: [`NodeBuilder::map_size`].

@@ -9,10 +9,6 @@
 //!
 //! It is safe to end the sessions of earlier processes: this process holds the lock on the data folder, so every
 //! earlier process that used the folder has exited.
-//!
-//! With `detect_exits(true)` the leader also ends the sessions of a process that only seems to have exited. To keep its
-//! sessions, a running process connects to all members whenever the leader could suspect an exit: when the leader's
-//! last connection to this process closes, when the leader changes, and when the leader sends nothing.
 
 use super::{Node, PrivateRuntime};
 use crate::client::Client;
@@ -21,18 +17,13 @@ use crate::erased::{Tasks, join_all};
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::context::MemberContext;
-use crate::member::requests::client_exits::end_client_sessions;
 use crate::raft::run_blocking;
-use crate::wire::{Endpoint, show_life};
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// How long the leader may send nothing before it counts as silent, in half heartbeat intervals (3 means 1.5
-/// intervals).
-const SILENT_HALVES: u32 = 3;
 /// The maximum number of revocations that are in flight at the same time.
 const REVOKED_AT_ONCE: usize = 64;
 /// How long the destructor of a node waits for the group to end the node's sessions.
@@ -40,13 +31,11 @@ const DROP_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Node {
     pub(super) fn start_session_tasks(&mut self) {
-        let (client, runtime) = (self.client(), self.client_runtime.clone());
+        let client = self.client();
         let Some(running) = &mut self.running else { return };
         let context = &running.member.context;
-        let (tasks, tokio) = (&mut running.session_tasks, self.runtime.handle());
-        tasks.spawn_on(end_client_sessions(Arc::clone(context)), &tokio);
-        tasks.spawn_on(show_life_in_doubt(Arc::clone(context), runtime), &tokio);
-        tasks.spawn_on(revoke_earlier_sessions(Arc::clone(context), client), &tokio);
+        let revoke = revoke_earlier_sessions(Arc::clone(context), client);
+        running.session_tasks.spawn_on(revoke, &self.runtime.handle());
     }
 }
 
@@ -71,61 +60,6 @@ impl PrivateRuntime {
         let mut task = Tasks::default();
         task.spawn_on(work.map(|()| drop(done)), runtime.handle());
         let _ = is_done.recv_timeout(limit);
-    }
-}
-
-/// While this process has sessions with `detect_exits`, connects to all members whenever the leader could suspect that
-/// the process has ended. The leader counts the connection as a sign of life.
-async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle) {
-    let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
-    let heartbeat = context.timing.heartbeat;
-    let limit = heartbeat * SILENT_HALVES / 2;
-    let mut connections = Tasks::default();
-    let (mut last, mut one_has_left) = (leadership.borrow().clone(), false);
-    loop {
-        let now = leadership.borrow_and_update().clone();
-        one_has_left |= left.has_changed().unwrap_or(false);
-        let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
-        // Also connect to all members if the leader is silent. The connection may have been reset on the leader's side
-        // only: the leader then suspects an exit, while this member sees no closed connection. If this member is the
-        // leader, connect when no majority answers, because the followers may have elected a new leader.
-        let silent_for = match now.is_me {
-            true if bug(Bug::LeaderGivesNoSignOfLife) => Duration::ZERO,
-            true => context.leader.unanswered_for(&context.raft),
-            false => context.leader.silent_for(),
-        };
-        let left_to_wait = limit.checked_sub(silent_for).filter(|left| !left.is_zero());
-        let is_silent = now.leader.is_none() || left_to_wait.is_none();
-        let is_in_doubt = is_silent || has_leader_left || now != last;
-        if runtime.has_watched_sessions() && is_in_doubt && !bug(Bug::NoSignOfLife) {
-            while connections.try_join_next().is_some() {}
-            connect_to_all(&context, &mut connections);
-        }
-        last = now;
-        let pause = match runtime.has_watched_sessions() {
-            true => sleep(left_to_wait.unwrap_or(heartbeat)),
-            false => context.cadence.next(heartbeat),
-        };
-        one_has_left = select_biased! {
-            _ = left.changed().fuse() => true,
-            _ = leadership.changed().fuse() => false,
-            () = pause.fuse() => false,
-        };
-    }
-}
-
-/// Connects to each other member, and keeps the connection open for two heartbeats.
-fn connect_to_all(context: &Arc<MemberContext>, connections: &mut Tasks) {
-    let (own, time) = (context.identity, context.timing.heartbeat * 2);
-    let members = context.membership();
-    for (_, peer) in members.nodes().filter(|(id, _)| **id != own.node) {
-        let caller = Endpoint::new(own.group, own.node);
-        let connection = show_life(context.addresses.of(peer), context.security.clone(), caller);
-        connections.spawn(async move {
-            if let Ok(Ok(_connection)) = timeout(time, connection).await {
-                sleep(time).await;
-            }
-        });
     }
 }
 

@@ -96,9 +96,8 @@ impl NodeBuilder {
                 Ok(Opened::Member(running)) => {
                     let Identity { group, node, .. } = running.member.context.identity;
                     let leases = MemberLeases::new(group, node);
-                    let client_runtime =
-                        RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits)
-                            .with_timer(runtime.timer());
+                    let client_runtime = RuntimeHandle::of_member(runtime.handle(), leases)
+                        .with_timer(runtime.timer());
                     client_runtime
                         .metric_store()
                         .include(running.member.context.state.meters.store());
@@ -304,7 +303,6 @@ impl NodeBuilder {
                 auth: self.auth.clone(),
                 listens: self.listen.is_some(),
                 level: self.level,
-                detects_exits: self.detects_exits,
                 exits: handler.exits.clone(),
                 traffic: handler.traffic.clone(),
                 log_dir: folders.log_dir().map(Path::to_owned),

@@ -166,12 +166,7 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
     // another leader.
     let proposals = vec![Command::Register.into()];
     let request = Request::Propose { proposals, forwarded: true };
-    let gateway = Gateway::remote(
-        Arc::clone(node.shared()),
-        0,
-        &crate::wire::Shown::Plain,
-        crate::wire::SilentEnd::default(),
-    );
+    let gateway = Gateway::remote(Arc::clone(node.shared()), 0, &crate::wire::Shown::Plain);
     let answer = gateway.oneshot(Call { request, timeout: LONG }).await.unwrap();
     let Response::Propose(outcomes) = answer else { panic!("{answer:?}") };
     let error = outcomes[0].as_ref().unwrap_err();

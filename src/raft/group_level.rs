@@ -16,17 +16,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// This member's level settings: the highest level that it supports, and whether it lets the group's level rise.
+/// This member's level settings: the levels that it serves, and whether it lets the group's level rise.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LevelOption {
+    pub(crate) lowest: Level,
     pub(crate) highest: Level,
-    /// If true, this member *holds* the level: the leader must not raise the level while this member is in the group.
+    /// If true, this member *holds* the level: the leader must not raise it above `lowest` while
+    /// this member is in the group.
     pub(crate) is_held: bool,
 }
 
 impl Default for LevelOption {
     fn default() -> Self {
-        Self { highest: Level::NEWEST, is_held: false }
+        Self { lowest: Level::SERVED_MIN, highest: Level::NEWEST, is_held: false }
     }
 }
 
@@ -70,9 +72,15 @@ impl GroupLevel {
         self.own.highest
     }
 
+    /// Whether the state has a level that this version serves. Otherwise the leader is about to
+    /// raise it.
+    pub(crate) fn is_served(&self) -> bool {
+        self.current() >= self.own.lowest
+    }
+
     /// The levels that this member accepts on a connection to another member.
     pub(crate) fn accepted(&self) -> Levels {
-        Levels { lowest: self.current(), highest: self.own.highest }
+        Levels { lowest: self.current().max(self.own.lowest), highest: self.own.highest }
     }
 
     /// The identity and the levels that this member sends in the handshake with another member.
@@ -95,6 +103,10 @@ impl GroupLevel {
     /// group has that level already, if a member holds the level, or if one of the `others` has not answered in the
     /// last `fresh`. A silent member may have been restarted with another version.
     pub(crate) fn next(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
+        // Each member that can connect supports this level, so no member is asked or can hold it.
+        if !self.is_served() {
+            return Some(self.own.lowest);
+        }
         if self.own.is_held {
             return None;
         }

@@ -3,7 +3,6 @@
 use super::{Autopilot, Replica};
 use crate::error::Result;
 use crate::node::{NodeOptions, SetIf};
-use std::time::Duration;
 
 impl SetIf for Autopilot {}
 
@@ -71,11 +70,7 @@ impl NodeOptions {
             .with(self.zone.as_ref(), Autopilot::zone)
             .with(self.host_id.as_ref(), Autopilot::host_id)
             .with_if(self.durable_folder, Autopilot::durable_folder)
-            .with(self.leave_within, Autopilot::leave_within)
-            .with(
-                self.refound_after.filter(|time| *time != Duration::MAX),
-                Autopilot::refound_after,
-            );
+            .with(self.leave_within, Autopilot::leave_within);
         Ok(autopilot)
     }
 }

@@ -8,7 +8,7 @@ use crate::member::roster::Roster;
 use crate::node::{NodeBuilder, lock_folder};
 use crate::wire::{
     self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
-    Server, Service, SilentEnd, Welcome,
+    Server, Service, Welcome,
 };
 use bytes::Bytes;
 use futures::FutureExt;
@@ -57,7 +57,7 @@ impl Handler for LocateHandler {
         Welcome { status, callee: Endpoint::new(0, node) }
     }
 
-    fn service(&self, _: u64, shown: wire::Shown, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, shown: wire::Shown) -> Service {
         let is_member = shown.may_be_member();
         let roster = Arc::clone(&self.0);
         Service::new(tower::service_fn(move |call: Call| {

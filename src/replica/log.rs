@@ -125,7 +125,7 @@ impl ReplicaLog {
             Awaiting::Voters => {
                 "the group to have its voters, and enough copies of its data".into()
             }
-            Awaiting::Sessions { left, copies } => return self.waits_for_sessions(left, copies),
+            Awaiting::Sessions { left } => return self.waits_for_sessions(left),
         };
         if let Some(fault) = &*self.shared.disk_fault.borrow() {
             text += &format!(". The replica cannot use its disk: {fault}");
@@ -133,13 +133,12 @@ impl ReplicaLog {
         self.shared.awaited.set(text);
     }
 
-    fn waits_for_sessions(&mut self, left: Duration, copies: u32) {
+    fn waits_for_sessions(&mut self, left: Duration) {
         if self.logged.waiting.is_due(true) {
-            let sooner = if copies == 0 { "restart all replicas" } else { "run `quorate refound`" };
             tracing::warn!(
                 group = self.roster.name,
                 "the replicas found a new group in {left:.0?}, when the sessions of the lost one \
-                 have run out. If no process holds a lock any more, you can {sooner}"
+                 have run out. If no process holds a lock any more, you can restart all replicas"
             );
         }
     }

@@ -45,7 +45,6 @@ pub struct Autopilot {
     pub(super) host_id: String,
     pub(super) is_folder_durable: bool,
     leave_within: Duration,
-    refound_after: Option<Duration>,
     anchor: Option<Arc<dyn Anchor>>,
     permit: Option<Duration>,
     /// The checksum of the anchor's address, or 0 if the application has passed an object.
@@ -149,10 +148,8 @@ impl Autopilot {
         let detail = match self.anchor.clone() {
             None if self.permit.is_none() => return Ok(None),
             None => "only a replica with an anchor has a permit: add one, or unset it".to_owned(),
-            _ if self.is_folder_durable || self.refound_after.is_some() => {
-                "an anchor decides by itself when a group is lost: unset durable_folder and \
-                 refound_after"
-                    .to_owned()
+            _ if self.is_folder_durable => {
+                "an anchor decides by itself when a group is lost: unset durable_folder".to_owned()
             }
             _ if !(shortest..=PERMIT_MAX).contains(&permit) => {
                 format!("permit is {permit:?}: choose from {shortest:?} to an hour, normally 30s")
@@ -181,7 +178,6 @@ impl Autopilot {
             host_id: String::new(),
             is_folder_durable: false,
             leave_within: Duration::from_secs(20),
-            refound_after: None,
             anchor: None,
             permit: None,
             store_checksum: 0,
@@ -231,16 +227,6 @@ impl Autopilot {
         self
     }
 
-    /// Founds the group again by itself when it has lacked a majority for this time, and `expect` replicas answer.
-    /// The replicas also wait until the sessions of the old group have run out.
-    ///
-    /// **This can lose acknowledged writes.** If the list of peers omits the other voters while they still run, the old
-    /// group goes on beside the new one, and both grant locks. Use it only for a group that keeps sessions and locks.
-    pub fn refound_after(mut self, time: Duration) -> Self {
-        self.refound_after = Some(time);
-        self
-    }
-
     /// Checks the options together with those of `builder`, and returns the ones that other replicas learn.
     pub(super) fn checked(&self, builder: &NodeBuilder) -> Result<ReplicaOptions> {
         let Self { expect, voters, learners, .. } = *self;
@@ -264,10 +250,6 @@ impl Autopilot {
             format!("group_name, zone and host_id have at most {TEXT_BYTES_MAX} bytes each")
         } else if builder.listen.is_none() {
             "a replica needs a port: say listen(), such as \"0.0.0.0:7401\"".to_owned()
-        } else if builder.detects_exits {
-            "replicas cannot use detect_exits(true), because their ports close and their addresses pass to other \
-             processes while they run: use a short time to live"
-                .to_owned()
         } else {
             if let Peers::Names(names) = &self.peers {
                 let names = address::parse_list(&[names])?;
@@ -284,7 +266,7 @@ impl Autopilot {
                 learners: learners as u32,
                 zone: self.zone.clone(),
                 leave_within: whole_millis(self.leave_within),
-                refound_after: self.refound_after.map(whole_millis),
+                refound_after: None,
             });
         };
         Err(Reason::BadOption { detail }.into())

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Replicas without a copy assume a session with this time to live. They cannot know the sessions
-/// that were opened after their last report, and a leader before level 4 names none.
+/// that were opened after their last report.
 const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
 /// The most silent addresses that one message names.
 const GAPS_MAX: usize = 5;
@@ -47,6 +47,8 @@ pub(crate) struct Round {
     pub(super) unanswered: Vec<String>,
     /// The number of addresses at which a node with another group name has answered.
     pub(super) foreign: usize,
+    /// The refusal of a listed process whose version cannot talk to this one. It may have a group.
+    pub(super) other_version: Option<Error>,
 }
 
 impl Round {
@@ -76,6 +78,9 @@ impl Round {
                         _ => format!("{address}: {error}"),
                     });
                     round.unanswered.push(address);
+                    if matches!(error.reason(), Reason::VersionsDiffer { .. }) {
+                        round.other_version = Some(error);
+                    }
                 }
             }
         }
@@ -165,12 +170,6 @@ impl Round {
         ours.map(|node| Survivor { last_entry: last_entry(node), process: node.process }).max()
     }
 
-    /// Whether a replica without a group has a restored backup.
-    pub(super) fn has_restored_backup(&self) -> bool {
-        let vacant = self.nodes().filter(|node| node.group.is_none());
-        vacant.filter_map(|node| node.replica.as_ref()).any(|report| report.restored > 0)
-    }
-
     /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
     pub(super) fn lost_majority(&self, group: GroupOrigin) -> Option<u32> {
         let can_elect = self.has_voters(group, |running, all| running * 2 > all);
@@ -199,11 +198,10 @@ impl Round {
         newest.is_some_and(|member| member.voters.iter().all(holds))
     }
 
-    /// For how long sessions can run after the loss of `group`. `copies` counts its remaining logs.
-    pub(super) fn session_wait(&self, group: GroupOrigin, copies: u32) -> Duration {
-        let unknown = if copies == 0 { UNKNOWN_SESSION } else { Duration::ZERO };
+    /// For how long sessions can run after the loss of all copies of `group`.
+    pub(super) fn session_wait(&self, group: GroupOrigin) -> Duration {
         let known = self.reports_of(group).map(|report| report.details.longest_session);
-        known.fold(unknown, Duration::max)
+        known.fold(UNKNOWN_SESSION, Duration::max)
     }
 
     fn reports_of(&self, group: GroupOrigin) -> impl Iterator<Item = &ReplicaPresence> {
@@ -216,23 +214,8 @@ impl Round {
         members.filter_map(|node| node.group).find(|its| its.replaces(group))
     }
 
-    /// Whether each replica that has answered has the option `refound_after`.
-    pub(super) fn refounds_by_itself(&self) -> bool {
-        self.reports().all(|report| report.options.refound_after.is_some())
-    }
-
     /// Whether an operator has told a replica of `group` to found it again.
     pub(super) fn is_told_to_refound(&self, group: GroupOrigin) -> bool {
         self.reports_of(group).any(|report| report.is_told_to_refound)
-    }
-
-    /// Whether each node that has answered has the option `refound_after`, and, if it belongs to a group, has lacked a
-    /// leader for that time.
-    pub(super) fn is_due_for_refounding(&self) -> bool {
-        self.nodes().all(|node| {
-            let Some(report) = &node.replica else { return false };
-            let is_due = |after| node.group.is_none() || report.leaderless_for >= after;
-            report.options.refound_after.is_some_and(is_due)
-        })
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum Operand {
     Version(u64),
     /// The id of the key's lease, where 0 stands for no lease.
     Lease(u64),
-    /// The number of keys in the range. From format level 3 on.
+    /// The number of keys in the range.
     Count(u64),
 }
 
@@ -134,8 +134,8 @@ impl Compare {
     ///
     /// # Errors
     ///
-    /// The transaction fails with [`TooManyKeysRead`](crate::Reason::TooManyKeysRead), and changes
-    /// nothing, if it can write and examines more than
+    /// The transaction fails, and changes nothing, with
+    /// [`TooManyKeysRead`](crate::Reason::TooManyKeysRead) if it can write and examines more than
     /// [`limits::READ_KEYS_MAX`](crate::limits::READ_KEYS_MAX) keys. A comparison with `n` examines
     /// at most `n + 1`.
     pub fn count(keys: impl Into<KeyRange>) -> Comparand<u64> {

@@ -280,7 +280,7 @@ impl fmt::Display for Alarm {
                  primary before another replica starts",
             ),
             Self::OptionsDiffer => {
-                f.write_str("replicas differ in the options voters, learners or refound_after")
+                f.write_str("replicas differ in the options voters or learners")
             }
         }
     }

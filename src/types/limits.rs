@@ -20,8 +20,7 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// An additional limit for keys with many zero bytes: the length of a key plus the number of its zero bytes must not
 /// exceed this. The reason is that the history stores each zero byte of a key as two bytes.
 pub const ESCAPED_KEY_BYTES_MAX: usize = 1900;
-/// The largest value that every group accepts, in bytes. From format [level](crate::Status::format_level) 2 on, only
-/// [`REQUEST_BYTES_MAX`] limits a value.
+/// The largest task of a queue, in bytes. Only [`REQUEST_BYTES_MAX`] limits other values.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// The largest write, in bytes: the keys, values and comparisons of one transaction together.
 pub const REQUEST_BYTES_MAX: usize = 1536 * 1024;

@@ -84,13 +84,11 @@ pub struct Status {
     /// wrong.
     pub states_differ_at: Option<u64>,
     /// The group's *format level*: the version of its log, storage and message formats, according to the log entries
-    /// that this node has applied. The leader raises the level when all members are reachable, all support a higher
-    /// level, and none was started with `hold_format_level`. After that, no member can go back to a release of quorate
-    /// that does not support the new level. A member that runs quorate 0.1.0 always has level 1.
+    /// that this node has applied. [Upgrading](crate::_docs::upgrading) says when it rises.
     #[serde(default = "first_level", deserialize_with = "form::format_level")]
     pub format_level: u16,
-    /// The version of quorate that the node runs. A node of version 0.1.0 does not report the fields that follow
-    /// `version`: they are then `None`, 0 or empty.
+    /// The version of quorate that the node runs. A stored status of version 0.1.0 lacks the fields
+    /// that follow: they are then `None`, 0 or empty.
     #[serde(default = "first_version", deserialize_with = "form::version")]
     pub version: String,
     /// The role of the node in Raft.
@@ -127,10 +125,13 @@ pub struct Status {
     pub profiles: Vec<MemberProfile>,
 }
 
+#[cfg(test)]
 impl Status {
-    /// An empty status of a node that runs quorate 0.1.0. The fields that 0.1.0 does not send have their defaults, and
-    /// the other fields are 0 or empty.
-    pub(crate) fn of_first_version() -> Self {
+    /// The status of a healthy node in which all else is 0 or empty.
+    pub(crate) fn blank() -> Self {
+        let problems = Vec::new();
+        let health =
+            Health { is_alive: true, is_ready: true, has_leader: true, behind: None, problems };
         Self {
             id: NodeId::from(0),
             group: 0,
@@ -145,8 +146,8 @@ impl Status {
             is_short_of_room: false,
             members: Vec::new(),
             states_differ_at: None,
-            format_level: first_level(),
-            version: first_version(),
+            format_level: 5,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             role: None,
             voters: Vec::new(),
             quorum: 0,
@@ -155,7 +156,7 @@ impl Status {
             compact_revision: no_revision(),
             requests: 0,
             alarms: Vec::new(),
-            health: None,
+            health: Some(health),
             profiles: Vec::new(),
         }
     }

@@ -25,9 +25,8 @@ pub(crate) fn propose_blocking(
 ) {
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let send = async move {
-        let client = |address| {
-            RpcClient::with_renewals(address, caller, security.clone(), Handle::current(), None)
-        };
+        let client =
+            |address| RpcClient::with_login(address, caller, security.clone(), Handle::current());
         let calls: Unordered<'_, _> =
             addresses.into_iter().map(|it| propose(client(it), &requests, limit)).collect();
         let _ = timeout(limit, calls.any(ready)).await;

@@ -119,16 +119,6 @@ fn begin_at_random(candidates: &mut [SocketAddr]) {
     }
 }
 
-/// Connects to the member at `address` as the member `caller`, to show that the caller's process is running. The
-/// connection stays open until the result is dropped.
-pub(crate) async fn show_life(
-    address: String,
-    security: Security,
-    caller: Endpoint,
-) -> Result<impl Send, Error> {
-    Dialer { address, security }.open(ConnectionKind::Rpc, caller, 0).await
-}
-
 /// Asks which node answers at `address`, and closes the connection.
 ///
 /// # Errors

@@ -15,7 +15,7 @@
 //! | 3 response | callee | id of the request; between members its method too | `1 ++ body`, or `0 ++ error` |
 //! | 4 hello | members, once in each direction | 0, 0 | the ids of both members and the caller's timing; the answer is a status |
 //! | 5 goodbye | callee | 0, 0 | none; the callee still answers the requests that it has, and accepts no new ones |
-//! | 6 push | Rpc callee, from level 3 on | 0, id of a watch request | a step of the watch stream; the response follows later |
+//! | 6 push | Rpc callee | 0, id of a watch request | a step of the watch stream; the response follows later |
 //!
 //! The checksum covers the first 16 bytes and the payload. This version always sends a checksum. Between members a
 //! frame without a checksum is refused, because a flipped bit could turn a refused vote into a granted vote.
@@ -44,7 +44,7 @@ pub(super) enum FrameType {
     Cancel = 2,
     Response = 3,
     Hello = 4,
-    /// From level 4 on, the payload can be a list of the addresses of other members.
+    /// The payload can be a list of the addresses of other members.
     Goodbye = 5,
     Push = 6,
 }

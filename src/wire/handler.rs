@@ -2,13 +2,12 @@
 
 use super::preamble::{Endpoint, Hello, PeerKind, Preamble, PreambleStatus};
 use super::shown::Shown;
-use crate::api::level::Level;
 use crate::api::{Call, Response};
 use crate::error::{Error, Reason};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
@@ -23,12 +22,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
     /// Creates the service that handles the calls of one Rpc connection. `from` is the member id that the caller has
-    /// sent, or 0 for a client. `shown` is the result of the TLS handshake. The server
-    /// sets `end` if it closes the connection to a silent or unreachable caller.
+    /// sent, or 0 for a client. `shown` is the result of the TLS handshake.
     ///
     /// The future of a call is dropped when its deadline passes, and when its caller cancels it or disconnects. Work
     /// that must be finished therefore needs a task of its own.
-    fn service(&self, from: u64, shown: Shown, end: SilentEnd) -> Service;
+    fn service(&self, from: u64, shown: Shown) -> Service;
 
     /// Decides whether to accept a Raft or Snapshot connection, given the calling member's second handshake message.
     /// The server calls this only after `welcome` has accepted the connection.
@@ -59,21 +57,6 @@ pub(crate) trait Handler: Send + Sync + 'static {
 
     /// The server calls this when a connection of the member `from` has ended.
     fn disconnected(&self, _from: u64) {}
-}
-
-/// A flag that the server sets when it closes a connection because the caller was silent or unreachable. The flag stays
-/// unset if the caller closes the connection.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SilentEnd(Arc<AtomicBool>);
-
-impl SilentEnd {
-    pub(super) fn set(&self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        self.0.load(Ordering::SeqCst)
-    }
 }
 
 /// Counts the request bytes that a server has received and the response bytes that it has sent. Clones share counts.
@@ -132,12 +115,12 @@ impl ShutdownSignal {
         })
     }
 
-    /// Like [`Self::draining`], and returns the payload of the goodbye for a client at `level`.
-    pub(super) fn goodbye(self, level: Level) -> BoxFuture<'static, Bytes> {
+    /// Like [`Self::draining`], and returns the payload of the goodbye.
+    pub(super) fn goodbye(self) -> BoxFuture<'static, Bytes> {
         Box::pin(async move {
             let goodbye = Arc::clone(&self.goodbye);
             self.reached(ShutdownPhase::Draining).await;
-            goodbye.get().filter(|_| level >= Level::GOODBYE_ADDRESSES).cloned().unwrap_or_default()
+            goodbye.get().cloned().unwrap_or_default()
         })
     }
 

@@ -25,7 +25,7 @@
 
 use super::connection::{Connection, ConnectionError, ConnectionTimeouts};
 use super::frame::FrameLimits;
-use super::handler::{Handler, ShutdownPhase, ShutdownSignal, SilentEnd, Welcome};
+use super::handler::{Handler, ShutdownPhase, ShutdownSignal, Welcome};
 use super::limits::{RPC_REQUEST_BYTES_MAX, ServerLimits};
 use super::memory::ClientMemory;
 use super::overload::NewClients;
@@ -40,7 +40,7 @@ use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use super::turns::Turns;
-use crate::api::level::{Level, Levels};
+use crate::api::level::Levels;
 use crate::codec::layout::Layout;
 use crate::erased::Tasks;
 use crate::error::{Error, Reason};
@@ -282,7 +282,6 @@ async fn wait_for_slot(slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 struct Admitted {
     connection: Connection<Socket>,
     kind: ConnectionKind,
-    level: Level,
     caller: u64,
     shown: Shown,
     _slot: OwnedSemaphorePermit,
@@ -307,29 +306,21 @@ fn serve_connection(
             Ok(Err(error)) => return log_end(&error),
         };
         drop(slots);
-        let Admitted { mut connection, kind, level, caller, shown, _slot } = admitted;
+        let Admitted { mut connection, kind, caller, shown, _slot } = admitted;
         let shutdown = context.shutdown.clone();
         let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
         match kind {
             ConnectionKind::Rpc => {
-                let end = SilentEnd::default();
-                let service = context.handler.service(caller, shown, end.clone());
-                let handler = (service, end, context.handler.traffic());
+                let service = context.handler.service(caller, shown);
+                let handler = (service, context.handler.traffic());
                 connection.memory = (caller == 0).then(|| context.client_memory.part());
                 // Only clients wait for turns. One call of a member can renew thousands of
                 // sessions.
                 let turns =
                     if caller == 0 { context.client_turns.clone() } else { Turns::new(usize::MAX) };
                 let queue = (caller == 0).then(|| Arc::clone(&context.new_clients));
-                let served = pin!(serve_rpc(
-                    connection,
-                    level,
-                    handler,
-                    &context.limits,
-                    &turns,
-                    queue,
-                    shutdown
-                ));
+                let served =
+                    pin!(serve_rpc(connection, handler, &context.limits, &turns, queue, shutdown));
                 turns.clone().run(served).await;
             }
             ConnectionKind::Peer(kind) => {
@@ -405,7 +396,7 @@ fn handshake(
             }
         };
         let caller = caller.node;
-        Ok(connection.map(|connection| Admitted { connection, kind, level, caller, shown, _slot }))
+        Ok(connection.map(|connection| Admitted { connection, kind, caller, shown, _slot }))
     })
 }
 

@@ -89,10 +89,10 @@ mod unsent;
 
 pub(crate) use batcher::{BatchLimits, BatchOutcome, BatchSender, Batcher};
 pub(crate) use blocking::propose_blocking;
-pub(crate) use dial::{identify, show_life};
+pub(crate) use dial::identify;
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};
-pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
+pub(crate) use handler::{Handler, Service, Traffic, Welcome};
 #[cfg(any(test, feature = "node"))]
 pub(crate) use listener::{ClientSlots, Listener, Server, bind, serve, serve_with};
 pub(crate) use login::{ClientLogin, read_credentials};
@@ -103,11 +103,11 @@ pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{
     ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
 };
-pub(crate) use rpc::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections, RpcClient};
+pub(crate) use rpc::RpcClient;
 pub(crate) use runtime::check as check_runtime;
 pub(crate) use security::Security;
 pub(crate) use shortage::is_own_shortage;
 pub(crate) use shown::{CertificateNames, Shown};
-pub(crate) use tcp::{PortState, port_state, refuses_connections, resolve, source_towards};
+pub(crate) use tcp::{PortState, port_state, resolve, source_towards};
 #[cfg(feature = "tls")]
 pub use tls::Tls;

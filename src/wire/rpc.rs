@@ -11,7 +11,6 @@
 //! | [`sender`] | sends one request, and classifies its failure |
 //! | [`sharing`] | which of the two connections carries a call |
 //! | [`lazy_connection`] | connects on demand, and reconnects after a failure |
-//! | [`renewals`] | watches the connections that carry session renewals, and reports when one closes |
 //! | [`server`] | answers the calls of one connection |
 //!
 //! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. A client with few
@@ -23,13 +22,11 @@
 
 mod batches;
 mod lazy_connection;
-mod renewals;
 mod sender;
 #[cfg(any(test, feature = "node"))]
 mod server;
 mod sharing;
 
-pub(crate) use renewals::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
 #[cfg(any(test, feature = "node"))]
 pub(super) use server::serve_rpc;
 
@@ -66,19 +63,17 @@ impl RpcClient {
         security: Security,
         runtime: Handle,
     ) -> Self {
-        Self::with_renewals(address, caller, (security, None), runtime, None)
+        Self::with_login(address, caller, (security, None), runtime)
     }
 
-    /// Like [`Self::new`]. If `renewals` is given, it monitors the connections that carry session renewals. With
-    /// credentials, the client logs in on each connection.
-    pub(crate) fn with_renewals(
+    /// Like [`Self::new`]. With credentials, the client logs in on each connection.
+    pub(crate) fn with_login(
         address: String,
         caller: Endpoint,
         security: (Security, Option<Arc<ClientLogin>>),
         runtime: Handle,
-        renewals: Option<RenewalConnections>,
     ) -> Self {
-        let sender = Arc::new(CallSender::new(address, caller, security, runtime, renewals));
+        let sender = Arc::new(CallSender::new(address, caller, security, runtime));
         Self(Arc::new(Inner { batches: RequestBatches::new(&sender), sender }))
     }
 

@@ -25,9 +25,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::process;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::net::TcpSocket;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 /// How many connections the kernel queues before they are accepted. The clients of a failed member arrive all at once,
 /// and each one that does not fit waits a second for its next attempt. Linux lowers this to `net.core.somaxconn`.
@@ -40,11 +39,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long sent data may stay unacknowledged before the connection is closed.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(120);
-
-/// How long `refuses_connections` waits for the port of an exiting process to close. `ENDING_PAUSE` is its first pause
-/// between two attempts.
-const ENDING: Duration = Duration::from_millis(100);
-const ENDING_PAUSE: Duration = Duration::from_millis(2);
 
 /// A listening port. If a host name resolves to several addresses of this machine, the port is open on all of them.
 #[derive(Debug)]
@@ -170,58 +164,6 @@ fn connect_first(candidates: Vec<SocketAddr>) -> BoxFuture<'static, io::Result<(
     })
 }
 
-/// Whether the port at `address` refuses connections, because no process listens there any more. If a name has several
-/// addresses, all of them have to refuse.
-///
-/// The port of an exiting process may still accept a connection, which then closes at once. In that case this function
-/// tries again. After `ENDING` it gives up and returns `false`, because a proxy may go on accepting and closing
-/// connections long after the process behind it has ended.
-///
-/// # Cancel safety
-/// Dropping the future closes its socket.
-pub(crate) fn refuses_connections<'a>(
-    address: &'a str,
-    security: &'a Security,
-) -> BoxFuture<'a, bool> {
-    Box::pin(async move {
-        let Ok(resolved) = resolve(address).await else { return false };
-        if check_resolved(address, &resolved, security).is_err() {
-            return false;
-        }
-        let (until, mut pause) = (Instant::now() + ENDING, ENDING_PAUSE);
-        loop {
-            let (mut open, mut refused, mut is_reset) = (None, 0, false);
-            for candidate in &resolved {
-                match connect_one(*candidate).await.map_err(|error| error.kind()) {
-                    Ok(stream) => open = open.or(Some(stream)),
-                    Err(io::ErrorKind::ConnectionRefused) => refused += 1,
-                    // The port has accepted the connection, and was closed before `connect`
-                    // returned.
-                    Err(io::ErrorKind::ConnectionReset) => is_reset = true,
-                    // Ignore an address that this host cannot use, for example because IPv6 is
-                    // disabled.
-                    Err(io::ErrorKind::AddrNotAvailable) => {}
-                    Err(_) => return false,
-                }
-            }
-            let is_ending = match open {
-                // A running member waits for the caller to begin the handshake, so this read times
-                // out.
-                Some(mut stream) => {
-                    matches!(timeout_at(until, stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
-                }
-                None if is_reset => true,
-                None => return refused > 0,
-            };
-            if !is_ending || Instant::now() >= until {
-                return false;
-            }
-            sleep(pause).await;
-            pause *= 2;
-        }
-    })
-}
-
 /// How a port answers an attempt to connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PortState {
@@ -260,17 +202,6 @@ pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(peer).ok()?;
     Some(socket.local_addr().ok()?.ip())
-}
-
-/// Whether the two addresses are equal, or resolve to at least one common IP address and port.
-pub(super) fn is_same_port<'a>(one: &'a str, other: &'a str) -> BoxFuture<'a, bool> {
-    Box::pin(async move {
-        if one == other {
-            return true;
-        }
-        let (Ok(one), Ok(other)) = (resolve(one).await, resolve(other).await) else { return false };
-        one.iter().any(|address| other.contains(address))
-    })
 }
 
 /// Opens a port at `address`. This succeeds even if another server closed the same port a moment ago.
@@ -503,28 +434,6 @@ mod tests {
         let refusing = free_address().parse().unwrap();
         assert!(connect_first(vec![refusing, address(&alive)]).await.is_ok());
         assert!(connect_first(vec![refusing, refusing]).await.is_err());
-    }
-
-    #[tokio::test]
-    async fn a_port_refuses_connections_when_its_process_has_ended() {
-        let listener = listen(free_address().parse().unwrap()).unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let refuses = || refuses_connections(&address, &Security::Loopback);
-        assert!(!refuses().await, "it waits for a preamble");
-        {
-            let proxy = async {
-                loop {
-                    drop(listener.accept().await.unwrap());
-                }
-            };
-            let is_refused = tokio::select! {
-                is_refused = refuses() => is_refused,
-                never = proxy => never,
-            };
-            assert!(!is_refused, "it accepts connections and closes them");
-        }
-        drop(listener);
-        assert!(refuses().await);
     }
 
     /// Without TCP keepalive and a user timeout, the server would keep a connection open after the caller's machine has

@@ -162,7 +162,7 @@ impl Handler for TestHandler {
         Welcome { status, callee: Endpoint::new(GROUP, SERVER) }
     }
 
-    fn service(&self, _: u64, _: crate::wire::Shown, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, _: crate::wire::Shown) -> Service {
         self.state.services.fetch_add(1, Ordering::SeqCst);
         self.service.clone()
     }

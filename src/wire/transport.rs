@@ -29,7 +29,6 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Sink, Stream, StreamExt};
-use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -109,22 +108,6 @@ pub(super) fn cause(error: &ChannelError<ConnectionError>) -> &ConnectionError {
         | ChannelError::Write(cause)
         | ChannelError::Flush(cause)
         | ChannelError::Close(cause) => cause,
-    }
-}
-
-/// Whether this side has closed the connection because the peer was silent or unreachable. The peer may not know that
-/// the connection has closed.
-pub(super) fn is_silence(error: &ChannelError<ConnectionError>) -> bool {
-    match cause(error) {
-        ConnectionError::Stalled | ConnectionError::Idle => true,
-        ConnectionError::Io(error) => matches!(
-            error.kind(),
-            io::ErrorKind::TimedOut
-                | io::ErrorKind::HostUnreachable
-                | io::ErrorKind::NetworkUnreachable
-                | io::ErrorKind::NetworkDown
-        ),
-        _ => false,
     }
 }
 

@@ -92,5 +92,5 @@ def cut_and_force():
     with between("node-cut", "node-mend"):
         kubectl("wait", "--for=condition=Ready=Unknown", "node/node3", "--timeout=120s")
         kubectl("delete", "pods", "-A", "--field-selector=spec.nodeName=node3", "--force")
-        time.sleep(120)  # a second group needs the end of the DNS caches and of `+refound`
+        time.sleep(120)  # a second group needs the end of the DNS caches
     yield

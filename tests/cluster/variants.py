@@ -66,11 +66,6 @@ def leave(manifest, seconds):
 
 
 @variant
-def refound(manifest):
-    manifest.set_variable("QUORATE_REFOUND_AFTER", "15s")
-
-
-@variant
 def anchor(manifest):
     """The trial takes anchored.yaml, with its shipped settings."""
 

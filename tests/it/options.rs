@@ -44,7 +44,7 @@ fn every_option() -> [Value; 6] {
             "form": ["a:7401", "b:7401", "c:7401"], "group_name": "Jobs", "cacert": "ca.pem", "cert": "a.pem",
             "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "tls_optional": true,
             "heartbeat": "150ms",
-            "patience": "2m", "slow_request": "never", "detect_exits": true, "quota": "3GiB", "map_size": "64GB",
+            "patience": "2m", "slow_request": "never", "quota": "3GiB", "map_size": "64GB",
             "max_client_connections": 2000,
             "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
             "display_name": "North", "client_addresses": ["https://a:2379", "http://[::1]:2379"],
@@ -54,7 +54,7 @@ fn every_option() -> [Value; 6] {
         json!({
             "data_dir": "data", "peers": ["jobs:7401"], "expect": 3, "voters": 5, "learners": 2, "zone": "north",
             "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
-            "durable_folder": true, "leave_within": "5s", "refound_after": "2m", "revisions_from_clock": true,
+            "durable_folder": true, "leave_within": "5s", "revisions_from_clock": true,
         }),
         json!({ "secret": "0123", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
         json!({ "secret_file": "secret", "require_auth": true, "strict_identities": true }),
@@ -90,7 +90,6 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .heartbeat(Duration::from_millis(150))
             .patience(Duration::from_secs(120))
             .slow_request(Duration::MAX)
-            .detect_exits(true)
             .quota(3 << 30)
             .map_size(64_000_000_000)
             .snapshot_every(500)
@@ -137,7 +136,7 @@ fn option_values_parse_the_same_regardless_of_quotes_spaces_case_and_units() {
     let same: &[(&str, &str, &[&str])] = &[
         ("DATA_DIR", "My Data", &[" My Data\r", "\"My Data\"", "\u{feff}'My Data' ", "“My Data”"]),
         ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "\"on\"", "1"]),
-        ("DETECT_EXITS", "false", &["False", "NO", "off", " 0"]),
+        ("HOLD_FORMAT_LEVEL", "false", &["False", "NO", "off", " 0"]),
         ("HEARTBEAT", "1500ms", &["1.5s", "1500 MS", "1s 500ms", "'1.5 Seconds'", "1_500ms"]),
         ("KEEP_HISTORY", "90m", &["1h30m", "1.5H", "90 min", "5400s"]),
         ("SLOW_REQUEST", "never", &["Never", "OFF"]),
@@ -253,7 +252,6 @@ fn options_that_exclude_each_other_are_refused() {
         [("FORM", "a:1"), ("SOLO", "true")],
         [("JOIN", "a:1"), ("SOLO", "true")],
         [("JOIN", "a:1"), ("PEERS", "b:1")],
-        [("PEERS", "a:1"), ("DETECT_EXITS", "true")],
         [("KEEP_HISTORY", "1h"), ("KEEP_REVISIONS", "5")],
         [("KEEP_REVISIONS", "5"), ("KEEP_ALL_HISTORY", "true")],
         [("CACERT", "ca.pem"), ("PLAINTEXT", "true")],

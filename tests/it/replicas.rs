@@ -180,13 +180,17 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
 }
 
 #[tokio::test]
-async fn with_the_option_the_survivor_refounds_when_enough_replicas_are_back() {
-    let service = Service::new(|it| it.refound_after(Duration::from_secs(1)));
+async fn new_replicas_wait_beside_the_last_copy_until_an_operator_refounds() {
+    let service = Service::new(|it| it);
     let mut pods = service.start(3).await;
     pods[0].replica.client().put("key/1", "").await.unwrap();
     assert_eq!(count(&pods[0].replica.client()).await, 1);
     pods.split_off(1).into_iter().for_each(|pod| drop(service.kill(pod)));
-    pods.extend(service.start(2).await);
+    pods.extend(join_all((0..2).map(|_| service.open(service.place()))).await);
+    until_majority_is_lost(&pods[0]).await;
+    assert!(pods.iter().all(|pod| !pod.replica.health().is_ready));
+    pods[0].replica.client().refound().await.unwrap();
+    try_join_all(pods.iter().map(|pod| pod.replica.ready())).await.unwrap();
     until_three_vote(&pods).await;
     assert_eq!(count(&pods[2].replica.client()).await, 1);
 }

@@ -1,10 +1,10 @@
-//! With the default options a session ends early only if its process says so, and a fault of the network costs none.
+//! A session ends early only if its process says so, and a fault of the network costs none.
 
 use crate::kit::group::Nodes;
 use crate::kit::proxy::{Line, Proxy};
 use crate::kit::{CALM, PATIENCE, addresses};
 use futures::future::join_all;
-use quorate::{Client, KeyRange, Node, NodeBuilder, Reason, Session};
+use quorate::{Client, KeyRange, Node, Reason, Session};
 use std::future::pending;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 /// Longer than any test, so that no lock passes on because its lease expires.
 const TTL: Duration = Duration::from_secs(600);
-/// With `detect_exits(true)` the group would have ended the sessions by then.
+/// Long enough for each member to notice that a connection has closed.
 const GRACE: Duration = Duration::from_millis(1500);
 
 async fn leases(client: &Client) -> usize {
@@ -34,7 +34,7 @@ struct Proxied {
 }
 
 impl Proxied {
-    async fn start(options: impl Fn(usize, NodeBuilder) -> NodeBuilder) -> Self {
+    async fn start() -> Self {
         let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
         let advertised = addresses(3);
         let proxies = advertised.iter().zip(&ports).map(|(address, port)| Proxy::at(address, port));
@@ -42,7 +42,7 @@ impl Proxied {
         let start = async |member: usize| {
             let builder = Node::builder(folder.path().join(member.to_string())).heartbeat(CALM);
             let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
-            let node = options(member, builder).form(&advertised).await.unwrap();
+            let node = builder.form(&advertised).await.unwrap();
             node.ready().await.unwrap();
             node
         };
@@ -179,10 +179,9 @@ async fn a_process_exits_even_if_the_revocation_of_its_session_gets_no_answer() 
     assert_eq!(leases(&group.client(0)).await, 1);
 }
 
-/// The members detect exits, but the client has not asked for that.
 #[tokio::test]
 async fn a_remote_session_outlives_a_proxy_that_closes_its_connection_and_refuses_new_ones() {
-    let group = Proxied::start(|_, builder| builder.detect_exits(true)).await;
+    let group = Proxied::start().await;
     let sidecar = Proxy::to(&group.proxy(0).address).await;
     let client = Client::builder().endpoints([&sidecar.address]).only_endpoints().connect();
     let session = client.await.unwrap().session(TTL).await.unwrap();
@@ -191,10 +190,9 @@ async fn a_remote_session_outlives_a_proxy_that_closes_its_connection_and_refuse
     assert_alive(&session, &group.nodes[0].client()).await;
 }
 
-/// The leader detects exits, but the member has not asked for that.
 #[tokio::test]
-async fn a_member_without_detect_exits_keeps_its_session_when_its_port_refuses_connections() {
-    let mut group = Proxied::start(|member, builder| builder.detect_exits(member != 2)).await;
+async fn a_member_keeps_its_session_when_its_port_refuses_connections() {
+    let mut group = Proxied::start().await;
     let session = group.nodes[2].client().session(TTL).await.unwrap();
     group.proxies[2] = None;
     group.proxy(0).cut();
@@ -204,8 +202,8 @@ async fn a_member_without_detect_exits_keeps_its_session_when_its_port_refuses_c
 
 /// To the leader, both followers seem to have ended. They cannot tell it that they live, because its port refuses too.
 #[tokio::test]
-async fn a_leader_that_detects_exits_ends_no_session_while_it_reaches_no_majority() {
-    let mut group = Proxied::start(|_, builder| builder.detect_exits(true)).await;
+async fn a_leader_ends_no_session_while_it_reaches_no_majority() {
+    let mut group = Proxied::start().await;
     let open = async |node: &Node| node.client().session(TTL).await.unwrap();
     let sessions = join_all(group.nodes.iter().map(open)).await;
     let advertised: Vec<_> = group.proxies.drain(..).map(|it| it.unwrap().address).collect();
@@ -223,7 +221,7 @@ async fn a_leader_that_detects_exits_ends_no_session_while_it_reaches_no_majorit
 /// The old leader hears of no new one, so its own renewals have to go through another member.
 #[tokio::test]
 async fn a_leader_whose_port_refuses_connections_is_replaced_and_no_session_is_lost() {
-    let (mut group, ttl) = (Proxied::start(|_, builder| builder).await, CALM * 25);
+    let (mut group, ttl) = (Proxied::start().await, CALM * 25);
     let open = async |node: &Node| node.client().session(ttl).await.unwrap();
     let sessions = join_all(group.nodes.iter().map(open)).await;
     group.proxies[0] = None;
@@ -235,7 +233,7 @@ async fn a_leader_whose_port_refuses_connections_is_replaced_and_no_session_is_l
 
 #[tokio::test]
 async fn leases_and_registrations_survive_a_loss_of_quorum_longer_than_their_ttl() {
-    let (group, ttl) = (Proxied::start(|_, builder| builder).await, CALM * 20);
+    let (group, ttl) = (Proxied::start().await, CALM * 20);
     let client = group.nodes[0].client();
     let session = client.session(ttl).await.unwrap();
     let _registration = session.register("billing", &"instance").await.unwrap();

@@ -152,7 +152,6 @@ async fn a_replica_that_is_stopped_before_it_has_joined_gets_its_locks() {
     assert!(!votes(&group, index).await);
 }
 
-/// A leader of 0.1.4 removes each member that drains.
 #[tokio::test]
 async fn a_replica_keeps_its_locks_if_its_member_is_removed_during_the_drain() {
     let group = start(4, false).await;

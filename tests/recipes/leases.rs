@@ -2,7 +2,7 @@
 
 use futures::future::try_join_all;
 use quorate::testing::Group;
-use quorate::{Client, Compare, Event, KeyRange, LeaseId, NodeBuilder, Op, Reason, limits};
+use quorate::{Client, Compare, Event, KeyRange, LeaseId, Op, limits};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -19,8 +19,6 @@ fn seconds(count: u64) -> Duration {
 async fn start() -> Group {
     let group = Group::start(3).await.unwrap();
     assert_eq!(group.add_client().await.unwrap(), REMOTE);
-    group.run_for(seconds(3)).await;
-    assert!(group.on(0, async |it| it.status().await.unwrap().format_level).await >= 3);
     group
 }
 
@@ -210,29 +208,6 @@ async fn sessions_and_short_leases_cause_no_entries_even_after_a_change_of_the_l
     group.run_for(seconds(25)).await;
     assert_eq!(log_index(&group).await, before + 1, "only the first entry of the new leader");
     group.on(REMOTE, async |_| session.close().await.unwrap()).await;
-}
-
-#[tokio::test]
-async fn a_group_that_holds_its_level_logs_no_deadlines_and_refuses_counts_at_once() {
-    let group = Group::builder(3).node(NodeBuilder::hold_format_level).start().await.unwrap();
-    assert_eq!(group.add_client().await.unwrap(), REMOTE);
-    let key = LeasedKey::new(&group).await;
-    let before = log_index(&group).await;
-    group.run_for(seconds(10)).await;
-    for process in 0..=REMOTE {
-        let count = async |client: Client| {
-            let is_one = || Compare::count(KeyRange::all()).equals(1u64);
-            assert!(client.txn().when(is_one()).await.unwrap().succeeded, "a read needs no level");
-            let (began, nested) = (Instant::now(), Op::txn([is_one()], [Op::delete("key")], []));
-            let error = client.txn().then(nested).await.unwrap_err();
-            assert!(matches!(error.reason(), Reason::VersionsDiffer { .. }), "{error}");
-            assert!(!error.may_have_applied() && began.elapsed() < Duration::from_millis(200));
-        };
-        group.on(process, count).await;
-    }
-    assert!(log_index(&group).await <= before + 3, "only the ids of three clients");
-    kill_leader(&group).await;
-    assert_within(key.life_under(&group, async |_| ()).await, 70, 75);
 }
 
 // Many leases that expire together slow the group: etcd-io/etcd#9360.

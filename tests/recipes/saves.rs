@@ -6,7 +6,7 @@ use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
 use quorate::limits::ANCHOR_BYTES_MAX;
 use quorate::testing::{AnchorFault, MemoryAnchor};
-use quorate::{Alarm, Error, ErrorKind, Reason, Result};
+use quorate::{Alarm, Error, ErrorKind, Result};
 
 fn has(anchor: &MemoryAnchor, text: &str) -> bool {
     anchor.get(Backup).is_some_and(|it| String::from_utf8_lossy(&it).contains(text))
@@ -53,7 +53,7 @@ async fn a_filling_anchor_raises_an_alarm_and_then_fails_the_changes_that_promis
     let write = group.on(0, async |client| {
         assert_eq!(client.anchor_status().await?.unwrap().usage.unwrap().largest[0].0, "files/");
         let revision = client.put("files/b", large).await?;
-        assert_eq!(*client.saved(revision).await.unwrap_err().reason(), Reason::TooLargeToSave);
+        assert_not_saved(&client.saved(revision).await.unwrap_err(), "keeps 512 KiB");
         let limit = client.config("limit", 1).await?;
         for _ in 0..2 {
             let error = limit.set(&2).await.unwrap_err();

@@ -20,12 +20,6 @@ async fn on_one_member(test: impl AsyncFnOnce(Client)) {
     Group::start(1).await.unwrap().on(0, test).await;
 }
 
-/// Runs the test in a group at format level 1, which cannot compare counts.
-async fn on_old_member(test: impl AsyncFnOnce(Client)) {
-    let group = Group::builder(1).node(|builder| builder.hold_format_level());
-    group.start().await.unwrap().on(0, test).await;
-}
-
 fn seats() -> KeyRange {
     KeyRange::prefix("seats/")
 }
@@ -102,21 +96,9 @@ async fn check_conflicts_of_range(client: &Client, keys: usize) {
 #[tokio::test]
 async fn each_change_of_a_range_is_a_conflict_whatever_its_size() {
     on_one_member(async |client| {
-        for keys in [1, 127, 128, MANY] {
+        for keys in [1, 128, MANY] {
             check_conflicts_of_range(&client, keys).await;
         }
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn each_change_of_a_range_is_a_conflict_in_a_group_that_cannot_compare_counts() {
-    on_old_member(async |client| {
-        // After an insert, the second run needs all 128 comparisons.
-        for keys in [1, 126] {
-            check_conflicts_of_range(&client, keys).await;
-        }
-        assert_eq!(client.status().await.unwrap().format_level, 1);
     })
     .await;
 }
@@ -233,7 +215,7 @@ async fn a_closure_that_only_reads_sees_one_revision_runs_once_and_has_no_limit(
 
 #[tokio::test]
 async fn a_closure_that_only_reads_adds_nothing_to_the_log() {
-    on_old_member(async |client| {
+    on_one_member(async |client| {
         fill(&client, 3).await;
         let before = client.status().await.unwrap().applied_index;
         let work = client.transact(async |tx| {
@@ -310,7 +292,7 @@ async fn an_error_of_the_closure_or_of_an_ignored_read_prevents_the_commit() {
 
 #[tokio::test]
 async fn a_closure_beyond_the_limits_gets_a_clear_error_and_changes_nothing() {
-    on_old_member(async |client| {
+    on_one_member(async |client| {
         fill(&client, 128).await;
         let run = async |reads: usize, range: KeyRange, writes: usize| {
             let work = client.transact(async |tx| {
@@ -329,7 +311,6 @@ async fn a_closure_beyond_the_limits_gets_a_clear_error_and_changes_nothing() {
         for (error, says) in [
             (run(129, KeyRange::all(), 1).await, "needs 129 comparisons for its reads"),
             (run(0, KeyRange::all(), 129).await, "needs 129 operations for its writes"),
-            (run(0, seats(), 1).await, "Read fewer keys, or upgrade all members"),
         ] {
             let error = error.unwrap_err();
             assert!(error.to_string().contains(says), "{error}");

@@ -32,9 +32,9 @@ use tokio::time::Instant;
 /// The host of all remote clients.
 pub const CLIENTS: HostId = CLIENT_HOSTS;
 
-/// The newest level, and the one of version 0.1.0.
+/// The highest levels of the two simulated releases. Both serve `OLDEST`.
 pub const NEWEST: u16 = 5;
-pub const OLDEST: u16 = 1;
+pub const OLDEST: u16 = NEWEST - 1;
 
 /// The quota of a group that is to run out of space.
 const TIGHT_BYTES: u64 = 1 << 20;
@@ -60,8 +60,6 @@ pub struct Setup {
     pub has_closures: bool,
     /// Whether the clients use shards, jobs and the smaller recipes.
     pub has_recipes: bool,
-    /// Whether members and clients set `detect_exits(true)`. The faults then keep to the networks on which that is safe.
-    pub detects_exits: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
     pub is_short: bool,
     pub weather: Weather,
@@ -327,7 +325,6 @@ impl Group {
             History::Revisions(count) => builder.keep_revisions(count),
         };
         let builder = if self.setup.is_tight { builder.quota(TIGHT_BYTES) } else { builder };
-        let builder = if self.setup.detects_exits { builder.detect_exits(true) } else { builder };
         let name = format!("m{index}.{}", member.starts);
         let seed = self.setup.seed;
         let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
@@ -394,7 +391,7 @@ impl Group {
                 false if self.setup.has_recipes => {
                     work::use_recipes(worker, None, addresses.clone())
                 }
-                false => work::remote(worker, addresses.clone(), self.setup.detects_exits),
+                false => work::remote(worker, addresses.clone()),
             }
         }
     }
@@ -545,10 +542,6 @@ impl Group {
             self.book
                 .say(|| format!("m{index} {}", if paused { "stands still" } else { "goes on" }));
             self.members[index].host.paused = paused;
-            if self.setup.detects_exits {
-                // See `Fault::Refuse`: a process that stands still cannot tell the leader that it lives.
-                self.net.accept_all();
-            }
             self.members[index].host.suspended = false;
         }
     }
@@ -556,11 +549,6 @@ impl Group {
     /// Pauses the process of all remote clients, or lets it continue.
     pub fn pause_clients(&mut self, paused: bool) {
         self.clients.paused = paused;
-    }
-
-    /// Whether a fault may reset the connections of remote clients. With `detect_exits` they have to notice it soon.
-    pub fn may_reset_clients(&self) -> bool {
-        !self.setup.detects_exits || (!self.clients.paused && self.net.is_good_for(CLIENTS))
     }
 
     /// Pauses a member and its clock until it is told to continue.

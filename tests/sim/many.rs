@@ -175,18 +175,7 @@ pub fn recordings(images: u64) {
 /// The scenario of runs that search for a certain bug.
 fn scenario_for(bug: Bug) -> &'static str {
     match bug {
-        Bug::ExitWithoutProof
-        | Bug::ExitWithoutGrace
-        | Bug::NoSignOfLife
-        | Bug::LeaderGivesNoSignOfLife
-        | Bug::ClientWithoutGrace
-        | Bug::OldConnectionCounts
-        | Bug::ClientDoesNotPing
-        | Bug::LateRenewalBinds
-        | Bug::ClientOutlivesConnection => "exits",
-        Bug::StartEndsOtherSessions | Bug::EarlierRenewalsIgnored | Bug::ExitsDetectedByDefault => {
-            "takeover"
-        }
+        Bug::StartEndsOtherSessions | Bug::EarlierRenewalsIgnored => "takeover",
         Bug::LevelRaisedTooEarly => "versions",
         Bug::RangeMissesDeletes => "transact",
         Bug::ShardFollowsPlanAlone
@@ -260,13 +249,6 @@ fn mix_for(bug: Bug) -> Option<&'static str> {
         // Lease reads rely on clocks that do not stop.
         Bug::LeaseReadWithoutConditions => Some("Suspend"),
         Bug::LateFollowIsAnswered => Some("Twice"),
-        Bug::ExitWithoutGrace | Bug::NoSignOfLife => Some("Refuse"),
-        Bug::LeaderGivesNoSignOfLife => Some("RefuseLeader"),
-        Bug::ClientWithoutGrace | Bug::OldConnectionCounts | Bug::ClientDoesNotPing => {
-            Some("Resets")
-        }
-        Bug::ClientOutlivesConnection | Bug::BoundWithoutPromise => Some("ClientsOut"),
-        Bug::LateRenewalBinds => Some("LateRenewal"),
         Bug::DefragmentNotSynced => Some("PowerLoss,PowerLossOfAll"),
         Bug::ReportsAnotherHash => Some("Kill"),
         Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),

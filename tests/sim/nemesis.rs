@@ -3,8 +3,7 @@
 //! Each run draws a mix of fault types, so that some runs have many faults of one type, and others a few of each. Each
 //! fault ends after a while, and all have ended at the end of the run.
 //!
-//! Faults combine freely. Only a run with `detect_exits(true)` leaves out the combinations for which that option gives no
-//! guarantee.
+//! Faults combine freely.
 
 use crate::dice::Dice;
 use crate::disk::Trouble;
@@ -101,7 +100,7 @@ const ALL: [Fault; 27] = [
     Fault::ClientsOut,
 ];
 
-/// The faults of the scenarios `takeover` and `exits`.
+/// The faults of the scenario `takeover`.
 const TAKEOVER: [Fault; 17] = [
     Fault::Reject,
     Fault::OneWay,
@@ -122,9 +121,6 @@ const TAKEOVER: [Fault; 17] = [
     Fault::Depose,
 ];
 
-/// Longer than the group waits before it ends the sessions of a client whose connection has closed.
-const CLIENTS_NOTICE: Duration = Duration::from_secs(1);
-
 /// Injects the faults of a run.
 pub struct Nemesis {
     dice: Dice,
@@ -136,9 +132,8 @@ pub struct Nemesis {
     /// The ends of the current faults, with their times.
     ends: Vec<(Duration, End)>,
     calm: Weather,
-    /// With `detect_exits`, no fault keeps clients from noticing that their connections have closed until then. The group
-    /// may end their sessions, and relies on that.
-    clients_notice: Duration,
+    /// Whether a client may have a connection that was reset on the member's side only.
+    pub has_reset_clients: bool,
     pub counts: Vec<(String, u64)>,
     /// The number of members that have detected their wrong state hash.
     pub found: u64,
@@ -185,7 +180,6 @@ impl Nemesis {
             points.retain(|point| named(&only, point));
         }
         let (first, quiet_max) = match group.setup.is_short {
-            // Policies and counts need the newest level, which a new group reaches after about a second.
             true if is_very_short => (30, 20),
             true => (20, 50),
             false => (60, 100),
@@ -201,7 +195,7 @@ impl Nemesis {
             next,
             ends: Vec::new(),
             calm,
-            clients_notice: Duration::ZERO,
+            has_reset_clients: false,
             counts: Vec::new(),
             found: 0,
             refused: 0,
@@ -221,7 +215,7 @@ impl Nemesis {
             next: Duration::MAX,
             ends,
             calm,
-            clients_notice: Duration::ZERO,
+            has_reset_clients: false,
             counts,
             found: 0,
             refused: 0,
@@ -267,16 +261,6 @@ impl Nemesis {
         }
     }
 
-    /// Whether a client may have a connection that was reset on the member's side only.
-    pub fn has_reset_clients(&self) -> bool {
-        !self.clients_notice.is_zero()
-    }
-
-    /// Whether a fault may pause the remote clients or drop their packets.
-    fn may_hinder_clients(&self, group: &Group) -> bool {
-        !group.setup.detects_exits || group.now >= self.clients_notice
-    }
-
     /// Ends all faults.
     pub fn heal(&mut self, group: &mut Group) {
         self.mix.clear();
@@ -314,33 +298,18 @@ impl Nemesis {
             None => self.counts.push((format!("{fault:?}"), 1)),
         }
         group.book.say(|| format!("{fault:?} m{victim} until {until:?}"));
-        if group.setup.detects_exits {
-            // A process for which the network refuses connections must be able to tell the leader that it lives.
-            group.net.accept_all();
-        }
         match fault {
-            Fault::Reject if group.setup.detects_exits => {}
             Fault::Reject => {
                 let leader = leader_of(group).unwrap_or(victim);
                 let hosts = [victim as HostId + 1, leader as HostId + 1, CLIENTS];
                 group.net.reject(*self.dice.pick(&hosts));
-                self.clients_notice = group.now + CLIENTS_NOTICE;
+                self.has_reset_clients = true;
                 self.ends.push((until, End::Refusals));
             }
             Fault::Refuse | Fault::RefuseLeader => {
                 let leader = leader_of(group).filter(|_| fault == Fault::RefuseLeader);
-                let is_slow = |it: &Member| it.is_paused() || it.is_in_trouble || !it.is_running();
-                let is_calm = self.ends.is_empty() && group.now >= self.clients_notice;
-                if !group.setup.detects_exits {
-                    group.net.refuse(leader.unwrap_or(victim) as HostId + 1, leader.is_some());
-                    self.ends.push((until, End::Refusals));
-                } else if is_calm && !group.members.iter().any(is_slow) {
-                    // The grace of two heartbeats is enough only if a round trip is much shorter.
-                    let (latency, calm) = (heartbeat / 50, self.calm);
-                    group.net.set_weather(Weather { latency: (latency, latency * 2), ..calm });
-                    group.net.refuse(leader.unwrap_or(victim) as HostId + 1, leader.is_some());
-                    self.ends.extend([(until, End::Refusals), (until, End::Weather)]);
-                }
+                group.net.refuse(leader.unwrap_or(victim) as HostId + 1, leader.is_some());
+                self.ends.push((until, End::Refusals));
             }
             Fault::Partition | Fault::OneWay | Fault::Bridge | Fault::Ring => {
                 self.cut(group, fault);
@@ -349,7 +318,6 @@ impl Nemesis {
             Fault::Loss | Fault::Twice => {
                 let mut weather = self.calm;
                 match fault {
-                    Fault::Loss if !self.may_hinder_clients(group) => {}
                     Fault::Loss => weather.loss = self.dice.within(1, 40),
                     _ => weather.twice = self.dice.within(1, 200),
                 }
@@ -375,17 +343,13 @@ impl Nemesis {
                 self.ends.extend([(reset, End::Clients(victim)), (mended, End::Links)]);
             }
             Fault::ClientsOut => {
-                if group.may_reset_clients() {
-                    (1..=group.members.len() as HostId).for_each(|it| group.net.reset_clients(it));
-                    group.net.keep_clients_out(until);
-                    self.clients_notice = group.now + CLIENTS_NOTICE;
-                }
+                (1..=group.members.len() as HostId).for_each(|it| group.net.reset_clients(it));
+                group.net.keep_clients_out(until);
+                self.has_reset_clients = true;
             }
             Fault::ClientPause => {
-                if self.may_hinder_clients(group) {
-                    group.pause_clients(true);
-                    self.ends.push((until, End::ClientPause));
-                }
+                group.pause_clients(true);
+                self.ends.push((until, End::ClientPause));
             }
             Fault::MoveLeader => {
                 let asked = self.dice.roll(group.members.len() as u64) as usize;
@@ -522,10 +486,8 @@ impl Nemesis {
             End::Resume(index) => group.pause(index, false),
             End::Refusals => group.net.accept_all(),
             End::Clients(index) => {
-                if group.may_reset_clients() {
-                    group.net.reset_clients(index as HostId + 1);
-                    self.clients_notice = group.now + CLIENTS_NOTICE;
-                }
+                group.net.reset_clients(index as HostId + 1);
+                self.has_reset_clients = true;
             }
             End::ClientPause => group.pause_clients(false),
             End::Power(index) => {
@@ -636,7 +598,7 @@ impl Nemesis {
                 }
             }
         }
-        if self.dice.percent(30) && self.may_hinder_clients(group) {
+        if self.dice.percent(30) {
             group.net.cut(CLIENTS, hosts[0]);
         }
     }

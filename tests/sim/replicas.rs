@@ -253,22 +253,25 @@ impl Run {
         self.may_found_again = true;
     }
 
-    /// Only one copy is left. The replicas must not found a group beside it, unless they have `refound_after`.
+    /// Only one copy is left. The replicas must not found a group beside it, unless an operator asks.
     fn lost_majority(&mut self) {
-        self.fleet.refounds = self.dice.percent(50);
+        let refounds = self.dice.percent(50);
         let mut hosts = self.found(3);
         self.await_voters();
         self.kept = self.fleet.acks();
         self.wait(3, 6);
         self.dice.shuffle(&mut hosts);
         hosts[..2].iter().for_each(|host| self.fleet.remove(*host, End::Kill));
-        if self.fleet.refounds && self.dice.percent(50) {
-            self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
-        }
         let count = self.dice.within(2, 3) as usize;
         self.add(count);
-        (self.may_found_again, self.may_lose_majority) =
-            (self.fleet.refounds, !self.fleet.refounds);
+        (self.may_found_again, self.may_lose_majority) = (refounds, !refounds);
+        if refounds {
+            if self.dice.percent(50) {
+                self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
+            }
+            self.fleet.require(READY_BEATS, "no loss is reported", Fleet::reports_lost_majority);
+            self.fleet.refound(hosts[2]);
+        }
         self.wait(70, 90);
     }
 

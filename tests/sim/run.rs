@@ -201,7 +201,7 @@ impl Run {
     /// Fails if this takes too long.
     pub fn recover(&mut self, rest: u32) {
         let mut limit = self.group.now + self.group.setup.heartbeat * RECOVERY_BEATS;
-        let mut may_extend = self.nemesis.has_reset_clients();
+        let mut may_extend = self.nemesis.has_reset_clients;
         let (mut is_probing, mut quiet_since) = (false, None);
         while self.group.now < limit && !self.has_violations() {
             self.nemesis.act(&mut self.group);

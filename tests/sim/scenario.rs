@@ -2,11 +2,10 @@
 //!
 //! | `SCENARIO` | runs |
 //! |---|---|
-//! | not set | all kinds of clients under all faults. A quarter of the runs have `detect_exits(true)` |
+//! | not set | all kinds of clients under all faults |
 //! | `versions` | the same for half as long, with about twice as many faults a second. Each group has members of two levels |
 //! | `defragmentation` | as if not set, with three members that defragment all the time |
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
-//! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
 //! | `recipes` | the same groups and faults, with clients that use shards, a job and the smaller recipes |
@@ -24,12 +23,11 @@ pub fn setup(seed: u64) -> Setup {
         "versions" => versions(seed),
         "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
         "takeover" => takeover(seed),
-        "exits" => Setup { detects_exits: true, ..takeover(seed) },
         "auth" => auth(seed),
         "transact" => transact(seed),
         "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, slow, settings, or none"
+            "there is no scenario {other:?}: choose versions, takeover, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, slow, settings, or none"
         ),
     }
 }
@@ -46,7 +44,6 @@ fn takeover(seed: u64) -> Setup {
     let setup = general(seed, &[1, 2, 3, 3, 3, 3, 3, 5]);
     Setup {
         is_takeover: true,
-        detects_exits: false,
         is_short: true,
         history: History::All,
         is_tight: false,
@@ -65,7 +62,6 @@ fn auth(seed: u64) -> Setup {
     let mut dice = Dice::new(seed).fork("auth");
     Setup {
         has_users: true,
-        detects_exits: false,
         is_short: true,
         is_tight: false,
         step: Duration::from_millis(5),
@@ -124,7 +120,6 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
         has_users: false,
         has_closures: false,
         has_recipes: false,
-        detects_exits: Dice::new(seed).fork("exits").percent(25),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
         weather: Weather {

@@ -179,13 +179,12 @@ pub fn move_leader(client: Client, successor: quorate::NodeId, timeout: Duration
 }
 
 /// Runs a remote client, which uses one member after another.
-pub fn remote(mut worker: Worker, addresses: Vec<String>, detects_exits: bool) {
+pub fn remote(mut worker: Worker, addresses: Vec<String>) {
     tokio::spawn(async move {
         while !worker.book.is_closing() {
             let address = worker.dice.pick(&addresses).clone();
             let patience = Duration::from_millis(worker.dice.within(500, 3000));
             let client = Client::builder().endpoints([address.clone()]).timeout(patience);
-            let client = if detects_exits { client.detect_exits(true) } else { client };
             match timeout(patience, client.connect()).await {
                 Ok(Ok(client)) => {
                     worker.endpoint.clone_from(&address);

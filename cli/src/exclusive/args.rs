@@ -25,12 +25,6 @@ pub(crate) struct Args {
     /// The name that others see for this holder or candidate [default: host name and process id]
     #[arg(long = "as", value_name = "HOLDER")]
     pub(super) holder: Option<String>,
-    /// End the session 850 ms after its connection has closed, if the members allow it. Not safe on every network
-    #[arg(long, overrides_with = "no_detect_exits")]
-    pub(super) detect_exits: bool,
-    /// Keep the session for its time to live when its connection closes [default]
-    #[arg(long, overrides_with = "detect_exits")]
-    no_detect_exits: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -133,7 +133,7 @@ impl<'a> Contender<'a> {
     pub(super) async fn acquire(&self) -> Result<Held, Failure> {
         let endpoints = self.endpoints().await?;
         let builder = self.connection.builder().map_err(not_started)?;
-        let builder = builder.endpoints(&endpoints).detect_exits(self.args.detect_exits);
+        let builder = builder.endpoints(&endpoints);
         if !self.may_wait() {
             return self.attempt(&builder, &mut None).await.map_err(not_started)?;
         }

@@ -50,13 +50,11 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("host_id", "NAME", "The machine on which this replica runs"),
         ("durable_folder", SWITCH, "The data folder outlives this process"),
         ("leave_within", "TIME", "How long a replica that stops may take to leave"),
-        ("refound_after", "TIME", "Found a new group this long after the loss of the majority; can lose writes"),
     ]),
     ("Tuning", &[
         ("heartbeat", "TIME", "The interval of heartbeats, the same on all members"),
         ("patience", "TIME", "How long a start waits for other members"),
         ("slow_request", "TIME", "Log requests that take longer"),
-        ("detect_exits", SWITCH, "End a session when its process seems to have ended"),
         ("quota", "SIZE", "The maximum size of keys, history and leases"),
         ("map_size", "SIZE", "The address space for the state"),
         ("snapshot_every", "ENTRIES", "Compact the log after this many entries"),

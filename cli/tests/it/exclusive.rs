@@ -73,7 +73,7 @@ fn command_gets_a_token_and_its_streams_and_exit_code_are_passed_on() {
 #[test]
 fn contenders_wait_give_up_or_are_interrupted_while_the_lock_is_held() {
     let group = Group::start(1);
-    let holder = Holder::start(&group, &["--ttl", "10m", "--no-detect-exits"]);
+    let holder = Holder::start(&group, &["--ttl", "10m"]);
     run(&mut lock(&group, &["--wait", "0"], "true")).exits(124, "is held");
     run(&mut lock(&group, &["--wait", "300ms"], "true")).exits(124, "");
     let interrupted = holder.successor(&group, &[]);

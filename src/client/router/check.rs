@@ -100,7 +100,7 @@ impl Routing {
             {
                 self.take_load(load, may_move);
             }
-            // An error proves nothing: a member of an older version refuses this request.
+            // The status decides whether an error means that the endpoint has failed.
             (Step::Load, _) => self.check(Step::Status, link),
             (Step::Status, Err(error)) if is_endpoint_failure(&error) => {
                 self.fail(link.address(), &error);

@@ -11,7 +11,7 @@ use crate::error::{Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::{Consistency, TxnOp};
 use crate::wire::ClientLogin;
-use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security};
+use crate::wire::{Endpoint, RpcClient, Security};
 use futures::future::{BoxFuture, OptionFuture, pending};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -27,7 +27,6 @@ pub(crate) struct Connector {
     pub(crate) runtime: Handle,
     pub(crate) group: u128,
     pub(crate) security: (Security, Option<Arc<ClientLogin>>),
-    pub(crate) renewals: Option<RenewalConnections>,
     pub(crate) lookup: Option<Lookup>,
 }
 
@@ -39,8 +38,7 @@ impl Connector {
     pub(crate) fn stub(&self, address: &str) -> RpcClient {
         let security = self.security.clone();
         let runtime = self.runtime.clone();
-        let renewals = self.renewals.clone();
-        RpcClient::with_renewals(address.to_owned(), self.caller(), security, runtime, renewals)
+        RpcClient::with_login(address.to_owned(), self.caller(), security, runtime)
     }
 }
 
@@ -110,10 +108,6 @@ impl RouterDriver {
             }
             RouterAction::ReviewCalls => self.review.notify_waiters(),
             RouterAction::Reconnect(link) => self.stub(&link).close_follows(),
-            RouterAction::SetMembers(members) => {
-                let Some(renewals) = &self.connector.renewals else { return };
-                renewals.set_members(members.into_iter().map(|it| (it.0.get(), it.1)).collect());
-            }
         }
     }
 

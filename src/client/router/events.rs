@@ -4,7 +4,6 @@ use crate::api::{Call, Request};
 use crate::backoff::SeededRandom;
 use crate::client::sender::ATTEMPT_MIN;
 use crate::error::Error;
-use crate::types::NodeId;
 use crate::wire::RpcClient;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -105,8 +104,6 @@ pub(super) enum RouterAction {
     ReviewCalls,
     /// Replace the connection that carries the watches and renewals.
     Reconnect(EndpointLink),
-    /// Pass the members on to the part that detects exits.
-    SetMembers(Vec<(NodeId, String)>),
 }
 
 #[derive(Debug)]

@@ -14,8 +14,6 @@ pub(super) fn is_endpoint_failure(error: &Error) -> bool {
         | Reason::ConnectionLost
         | Reason::TooManyRequests
         | Reason::Closed => true,
-        // The group's format level is too low for the request. Another endpoint does not help.
-        reason if reason.is_level_too_low() => false,
         reason => is_permanent(reason),
     }
 }
@@ -48,7 +46,6 @@ pub(super) fn is_permanent(reason: &Reason) -> bool {
             | Reason::IncarnationRefused { .. }
             | Reason::MemberRemoved { .. }
             | Reason::TimingDiffers
-            | Reason::NoCommonVersion
             | Reason::VersionsDiffer { .. }
             | Reason::Malformed { .. }
             | Reason::Unrecognized { .. }

@@ -31,8 +31,6 @@ pub(crate) struct Routing {
     /// The links of the requests and of the watches.
     pub(super) current: EndpointLink,
     pub(super) watches: EndpointLink,
-    /// With `detect_exits`, the router closes no connection, because that could end sessions.
-    pub(super) detects_exits: bool,
     pub(super) phase: RouterPhase,
     pub(super) phase_number: u64,
     /// Whether something has failed since the latest check began.
@@ -136,14 +134,13 @@ impl Routing {
 
     /// `is_quiet`: the current endpoint has no calls that could not go on at another member.
     pub(super) fn take_answer(&mut self, ask: Ask, answer: Result<Response>, is_quiet: bool) {
-        let may_move = is_quiet && !self.detects_exits;
         match ask.purpose {
             AskPurpose::Reachability => self.endpoints.is_behind_proxy &= answer.is_err(),
             AskPurpose::DirectWrites => self.direct.take_answer(&mut self.cx, answer.ok()),
             AskPurpose::Ping => self.take_ping(&ask.link, answer),
             AskPurpose::Phase(number) if number != self.phase_number => {}
             _ if matches!(self.phase, RouterPhase::Race(_)) => self.continue_race(ask.link, answer),
-            AskPurpose::Phase(_) => self.continue_check(ask.link, answer, may_move),
+            AskPurpose::Phase(_) => self.continue_check(ask.link, answer, is_quiet),
         }
     }
 
@@ -152,7 +149,7 @@ impl Routing {
         let route = |link, kind| Route { link, kind, timeout: call.timeout, search: None };
         let kind = match call.request {
             Request::Watch(_) => return route(self.watches.clone(), CallKind::Watch),
-            Request::KeepAlive { .. } | Request::RenewSessions(_) => self.begin_renewal(call),
+            Request::KeepAlive { .. } => self.begin_renewal(call),
             _ => CallKind::Ordinary,
         };
         // Any other endpoint may be an encrypting tunnel, which writes must not bypass.
@@ -295,9 +292,9 @@ impl Routing {
             // The connections to the old member close when their calls have ended.
             left.link = EndpointLink::new(from.address());
         }
-        // `to` replaces the endpoint's old link, unless watches or sessions may depend on that.
+        // `to` replaces the endpoint's old link, unless watches depend on that.
         let endpoint = self.endpoints.entry(to.address());
-        if endpoint.link != self.watches && !self.detects_exits {
+        if endpoint.link != self.watches {
             endpoint.link = to;
         }
         self.current = endpoint.link.clone();
@@ -323,7 +320,6 @@ impl Routing {
     pub(super) fn update_members(&mut self, status: &Status, is_latest: bool) {
         self.endpoints.update(self.cx.now, status, is_latest, self.current.address());
         self.checked_members = is_latest.then(|| status.members.clone());
-        self.cx.actions.push(RouterAction::SetMembers(status.members.clone()));
     }
 
     /// Begins a phase, and so ignores the answers to the questions of earlier phases.

@@ -16,8 +16,8 @@
 //! - The client leaves its member only after the other member has served a linearizable read over the new connection.
 //! - A client whose endpoint is not an advertised address connects only to its configured endpoints: they may be
 //!   encrypting tunnels. A load balancer or a name with several addresses then chooses the member.
-//! - A client stays unless its calls are quiet (`wire/rpc/sharing`), because a backup cannot continue at another member. It also stays
-//!   with `detect_exits`, because closing a connection then puts its sessions at risk.
+//! - A client stays unless its calls are quiet (`wire/rpc/sharing`), because a backup cannot
+//!   continue at another member.
 
 use super::events::EndpointLink;
 use super::machine::{CheckStep, Routing};

@@ -165,14 +165,13 @@ fn clients_of_a_failed_member_take_random_others_and_avoid_recent_failures() {
 }
 
 #[test]
-fn a_client_leaves_a_crowded_member_unless_calls_or_sessions_depend_on_the_connection() {
+fn a_client_leaves_a_crowded_member_unless_calls_depend_on_the_connection() {
     let moves = "load of a?, load of b?, quorum of b?, requests go to b, watches go to b";
-    for (is_busy, detects_exits) in [(false, false), (true, false), (false, true)] {
+    for is_busy in [false, true] {
         let mut rig = Rig::of("ab");
         rig.connections = [('a', 1000), ('b', 0)].into();
         rig.is_busy = is_busy;
-        rig.routing.detects_exits = detects_exits;
-        let transcript = if is_busy || detects_exits { "load of a?" } else { moves };
+        let transcript = if is_busy { "load of a?" } else { moves };
         rig.expect(rig.until_check() + SECOND, transcript);
     }
 }

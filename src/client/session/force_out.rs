@@ -10,7 +10,7 @@
 //!                                                                    └─ its time to live has passed ─▶ revoke the temporary lease
 //! ```
 //!
-//! The diagram's lower branch works even if the holder is cut off or runs an older version: the holder cannot renew a
+//! The diagram's lower branch works even if the holder is cut off: the holder cannot renew a
 //! revoked lease, so it counts its session as lost within the time to live.
 
 use crate::backoff::Backoff;
@@ -36,9 +36,10 @@ impl Client {
     /// Ends the session with this lease, and waits until its holder has stopped. Only then do other clients get its
     /// locks and leaderships. By contrast, [`lease_revoke`](Self::lease_revoke) frees them before the holder notices.
     ///
-    /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is paused, is cut off,
-    /// keeps a guard, or runs a version before 0.1.2, this takes the time to live of its session. The holder may open a
-    /// new session and queue up again, as [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
+    /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is
+    /// paused, is cut off or keeps a guard, this takes the time to live of its session. The holder
+    /// may open a new session and queue up again, as
+    /// [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
     ///
     /// Only two kinds of keys stay until the holder has stopped: those of recipes, and those whose last segment is the
     /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. The same goes for a
@@ -51,8 +52,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped or fails, the locks may still be released, at most 10 s after the time to live. If the
-    /// holder's lease still exists then, revoke it: a holder before version 0.1.2 does not notice that its key is gone.
+    /// If the future is dropped or fails, the locks may still be released, at most 10 s after the time to live.
     ///
     /// ```
     /// # #[tokio::main]

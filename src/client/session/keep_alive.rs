@@ -16,11 +16,6 @@
 //! - A renewal times out just before the session's deadline. After half of that timeout the task sends a second renewal
 //!   (to another member, if the client is remote), and uses the first answer to arrive. So neither a slow network nor a
 //!   member that hangs makes the client lose the session.
-//! - With `detect_exits(true)`, the leader *binds* a remote client's session to the connection of its latest renewal.
-//!   When the member at the other end reports that this connection has closed, the leader ends the session soon after.
-//! - So after a connection has closed, this task renews all leases at once, over another connection. If that does not
-//!   succeed in time, the sessions count as lost. The exception is a member whose process has exited: it cannot report
-//!   the close, so the sessions keep their usual deadlines.
 //! - A cleanup is a revocation or deletion that a destructor has asked for. It is repeated until it has succeeded, or
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
@@ -35,7 +30,7 @@ use super::last_cleanups::LastCleanups;
 use super::losses::LossCause;
 use super::open_deletions::OpenDeletions;
 use super::state::{LossReport, MARGIN_MIN, SessionState};
-use crate::api::{Request, Response, SessionRenewal};
+use crate::api::{Request, Response};
 use crate::backoff::Backoff;
 use crate::client::answers::malformed;
 use crate::client::router::Router;
@@ -44,29 +39,22 @@ use crate::client::sender::RequestSender;
 use crate::erased::Tasks;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{LeaseId, Revision, limits};
-use crate::wire::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{Future, pending};
+use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 /// A lease is renewed after a third of its time to live.
 const RENEW_PART: u32 = 3;
 /// The shortest timeout of a renewal.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// The timeout of a renewal just after a connection has closed. Its second half allows trying another endpoint.
-const URGENT_ATTEMPT: Duration = Duration::from_millis(600);
-/// The longest pause before a failed renewal is retried, just after a connection has closed.
-const URGENT_PAUSE: Duration = Duration::from_millis(20);
-/// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// When one lease is due, others that are due soon are renewed early in the same call. A renewal is moved forward by at
 /// most [`EARLY_MAX`], and by at most a twelfth of the shorter time to live of the two leases.
 const EARLY_PART: u32 = 12;
@@ -82,7 +70,6 @@ enum Message {
     Keep {
         session: Arc<SessionState>,
         sent: Instant,
-        binding: Option<oneshot::Sender<()>>,
         counted: CountedSession,
     },
     Forget(LeaseId),
@@ -123,21 +110,12 @@ impl KeepAliveTask {
 
     /// Renews the lease of a session until the session is lost, or until [`forget`](Self::forget). The request that
     /// granted the lease was sent at `sent`.
-    ///
-    /// If the sessions of this client are bound to connections, returns a channel that closes when the first attempt
-    /// to bind this session has succeeded or failed.
-    pub(super) fn keep(
-        &self,
-        session: Arc<SessionState>,
-        sent: Instant,
-    ) -> Result<Option<oneshot::Receiver<()>>> {
-        let (binding, bound) = self.runtime.renewals().map(|_| oneshot::channel()).unzip();
+    pub(super) fn keep(&self, session: Arc<SessionState>, sent: Instant) -> Result<()> {
         self.last.iter().for_each(|last| last.note_opened());
         let counted = self.runtime.count_session(session.lease());
         self.messages
-            .send(Message::Keep { session, sent, binding, counted })
-            .map_err(|_| self.runtime.closed())?;
-        Ok(bound)
+            .send(Message::Keep { session, sent, counted })
+            .map_err(|_| self.runtime.closed())
     }
 
     /// Call this once for each call of [`keep`](Self::keep), when the last clone of that session is dropped.
@@ -205,14 +183,6 @@ impl Drop for KeepAliveTask {
 struct KeepAliveLoop {
     sender: RequestSender,
     messages: mpsc::UnboundedReceiver<Message>,
-    /// The connections that carry renewals. Set only if the group ends a session soon after its connection closes.
-    renewals: Option<RenewalConnections>,
-    /// When the task last learned that the leader or the connection for renewals has changed ([`ConnectionChange`]). A
-    /// renewal that was sent before this time may not bind its session any more, so the task repeats it.
-    changed: Option<Instant>,
-    /// The last time that a connection for renewals closed unexpectedly. A close is expected if the member has
-    /// announced its shutdown.
-    closed: Option<Instant>,
     /// Becomes true when the node is being shut down.
     are_over: watch::Receiver<bool>,
     counters: CleanupCounters,
@@ -239,25 +209,13 @@ struct KeptLease {
     /// When the latest successful renewal was sent.
     renewed: Instant,
     backoff: Backoff,
-    /// `Client::session` waits until this is dropped, at the end of the first attempt to bind the session.
-    binding: Option<oneshot::Sender<()>>,
     report: LossReport,
     _counted: CountedSession,
 }
 
 enum CallResult {
-    Renewal {
-        sent: Instant,
-        leases: Vec<LeaseId>,
-        answer: Result<Response>,
-    },
+    Renewal { sent: Instant, leases: Vec<LeaseId>, answer: Result<Response> },
     Cleanups(Option<Vec<CleanupOutcome>>),
-    /// The result of probing the member at the other end of a closed connection: whether its process has exited.
-    Checked {
-        was_open: Instant,
-        noticed: Instant,
-        has_ended: bool,
-    },
     LossReported,
 }
 
@@ -265,7 +223,6 @@ enum Event {
     /// `None` when no client and no session is left.
     Message(Option<Message>),
     CallEnded(CallResult),
-    ConnectionsChanged(Vec<ConnectionChange>),
     /// The node is being shut down.
     Over,
     SomethingIsDue,
@@ -279,13 +236,9 @@ impl KeepAliveLoop {
         last: Option<Arc<LastCleanups>>,
     ) -> Self {
         let are_over = sender.runtime().are_sessions_over();
-        let renewals = sender.runtime().renewals().cloned();
         Self {
             sender,
             messages,
-            renewals,
-            changed: None,
-            closed: None,
             are_over,
             counters,
             last,
@@ -306,19 +259,9 @@ impl KeepAliveLoop {
                 Event::Message(None) => self.is_closed = true,
                 Event::CallEnded(CallResult::Renewal { sent, leases, answer }) => {
                     self.handle_renewals(sent, &leases, answer);
-                    self.release_connections();
                 }
                 Event::CallEnded(CallResult::Cleanups(None)) => return,
                 Event::CallEnded(CallResult::Cleanups(Some(all))) => self.handle_cleanups(&all),
-                Event::CallEnded(CallResult::Checked { was_open, noticed, has_ended }) => {
-                    // The sessions are at risk only if the member still runs and can report the closed connection.
-                    if !has_ended {
-                        self.shorten_deadlines(was_open, noticed);
-                    }
-                }
-                Event::ConnectionsChanged(changes) => {
-                    changes.into_iter().for_each(|change| self.renew_all(change));
-                }
                 Event::Over => self.revoke_all(),
                 Event::SomethingIsDue | Event::CallEnded(CallResult::LossReported) => {}
             }
@@ -339,19 +282,9 @@ impl KeepAliveLoop {
         let at = renewal.into_iter().chain(cleanup).min();
         let mut timer = pin!(at.map(tokio::time::sleep_until));
         let mut over = pin!(self.are_over.changed());
-        let renewals = self.renewals.clone();
-        let mut changes = pin!(async {
-            match &renewals {
-                Some(renewals) => renewals.changes().await,
-                None => pending().await,
-            }
-        });
         poll_fn(|context| {
             if over.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Event::Over);
-            }
-            if let Poll::Ready(changes) = changes.as_mut().poll(context) {
-                return Poll::Ready(Event::ConnectionsChanged(changes));
             }
             if !self.is_closed
                 && let Poll::Ready(message) = self.messages.poll_recv(context)
@@ -375,14 +308,8 @@ impl KeepAliveLoop {
             Message::Keep { session, counted: _counted, .. } if *self.are_over.borrow() => {
                 self.revoke_for_shutdown(session, Instant::now() + MARGIN_MIN);
             }
-            Message::Keep { session, sent, binding, counted: _counted } => {
-                // The grant does not bind the session to the connection of a remote client; only a renewal does. So a
-                // client whose sessions are bound sends the first renewal at once.
-                let at = if self.renewals.is_some() {
-                    sent
-                } else {
-                    sent + renewal_pause(session.ttl()).min(session.half_left(sent))
-                };
+            Message::Keep { session, sent, counted: _counted } => {
+                let at = sent + renewal_pause(session.ttl()).min(session.half_left(sent));
                 let ceiling = (session.ttl() / 20).min(Duration::from_millis(500));
                 let backoff = Backoff::new(ceiling / 8, ceiling);
                 self.due.insert((at, session.lease()));
@@ -393,7 +320,6 @@ impl KeepAliveLoop {
                     unanswered: None,
                     renewed: sent,
                     backoff,
-                    binding,
                     _counted,
                 };
                 self.leases.insert(kept.session.lease(), kept);
@@ -462,48 +388,6 @@ impl KeepAliveLoop {
         self.due.insert((at, lease));
     }
 
-    /// Renews all leases at once, so that the leader binds them to the connection that the client uses now.
-    fn renew_all(&mut self, change: ConnectionChange) {
-        let Some(renewals) = self.renewals.clone().filter(|_| !self.leases.is_empty()) else {
-            return;
-        };
-        let now = Instant::now();
-        self.changed = Some(now);
-        self.due.clear();
-        for (lease, kept) in &mut self.leases {
-            kept.due = now;
-            kept.backoff.reset();
-            self.due.insert((now, *lease));
-        }
-        let ConnectionChange::Closed { member, dialed, was_open, noticed } = change else { return };
-        self.closed = Some(now);
-        self.calls.push(Box::pin(async move {
-            let check = timeout(CHECK_TIMEOUT, renewals.has_ended(member, &dialed));
-            CallResult::Checked { was_open, noticed, has_ended: check.await == Ok(true) }
-        }));
-    }
-
-    /// After a connection has closed, the group may end the sessions bound to it early. So this shortens the deadline
-    /// of each session that has not been renewed since the client `noticed` the close.
-    fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
-        for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // Count the new deadline from the last time at which this session's connection was certainly open. A session
-            // is bound to the connection of its last successful renewal, which was open at that moment. So use the time
-            // of that renewal, or `was_open` if that is later.
-            let open = kept.renewed.max(was_open);
-            kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
-        }
-    }
-
-    /// Allows old connections to close once all sessions have been renewed over a newer connection.
-    fn release_connections(&self) {
-        if let Some(renewals) = self.renewals.as_ref().filter(|renewals| renewals.has_several())
-            && let Some(oldest) = self.leases.values().map(|kept| kept.renewed).min()
-        {
-            renewals.release_unused_since(oldest);
-        }
-    }
-
     /// Renews all leases that are due, and those that will be due soon, in as few calls as possible.
     fn send_renewals(&mut self, now: Instant) {
         let Some((_, first)) = self.due.first().filter(|(at, _)| *at <= now) else { return };
@@ -523,30 +407,19 @@ impl KeepAliveLoop {
         }
     }
 
-    /// Whether a connection has just closed, so that the sessions are lost unless a renewal succeeds soon.
-    fn is_urgent(&self) -> bool {
-        self.closed.is_some_and(|closed| closed.elapsed() < PING_EVERY + RENEW_WITHIN)
-    }
-
     fn renew(&mut self, leases: Vec<LeaseId>) {
         // Read the clock before sending. The client counts the time to live from `sent`, and the group from the later
         // arrival of the request, so the client treats the session as lost before the group can let the lease expire.
         let sent = Instant::now();
         let deadlines = leases.iter().filter_map(|it| self.leases.get(it)?.session.deadline());
         let left = deadlines.min().map_or(Duration::ZERO, |it| it.saturating_duration_since(sent));
-        let longest = if self.is_urgent() { URGENT_ATTEMPT } else { self.sender.timeout() };
         // Time out before the session's deadline, so that a lost session can report this renewal's error as the cause.
-        let timeout = (left - left / 16).min(longest).max(ATTEMPT_MIN);
+        let timeout = (left - left / 16).min(self.sender.timeout()).max(ATTEMPT_MIN);
         for lease in &leases {
             self.leases.entry(*lease).and_modify(|kept| kept.unanswered = Some(sent));
             self.renew_at(*lease, sent + timeout / 2);
         }
-        let request = match (leases.clone(), &self.renewals) {
-            (leases, Some(_)) => {
-                Request::RenewSessions(SessionRenewal { leases, ..Default::default() })
-            }
-            (leases, None) => Request::KeepAlive { leases, forwarded: false },
-        };
+        let request = Request::KeepAlive { leases: leases.clone(), forwarded: false };
         let sender = self.sender.clone();
         self.calls.push(Box::pin(async move {
             let answer = sender.call(request, Some(timeout)).await;
@@ -555,15 +428,8 @@ impl KeepAliveLoop {
     }
 
     fn handle_renewals(&mut self, sent: Instant, leases: &[LeaseId], answer: Result<Response>) {
-        if let (Ok(Response::RenewSessions { term, .. }), Some(renewals)) =
-            (&answer, &self.renewals)
-        {
-            renewals.note_term(*term);
-        }
         match answer {
-            Ok(Response::KeepAlive(answers) | Response::RenewSessions { renewed: answers, .. })
-                if answers.len() == leases.len() =>
-            {
+            Ok(Response::KeepAlive(answers)) if answers.len() == leases.len() => {
                 for (lease, answer) in leases.iter().zip(answers) {
                     self.handle_renewal(*lease, sent, &answer);
                 }
@@ -591,16 +457,7 @@ impl KeepAliveLoop {
                 kept.session.set_last_error(None);
                 kept.backoff.reset();
                 (kept.renewed, kept.unanswered) = (sent, None);
-                // A renewal sent before the latest connection change may have used the old connection: repeat it now.
-                let is_enough = self.changed.is_none_or(|changed| sent >= changed);
-                let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
-                // Drop `binding`, which lets `Client::session` return. Keep it if the session is not bound yet and
-                // needs another renewal. That is the case after a connection change. It is also the case if this answer
-                // has told the client a new Raft term, because the leader binds a session only if the renewal carries
-                // the current term.
-                let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
-                kept.binding.take_if(|_| is_enough && !has_changes());
-                self.renew_at(lease, at);
+                self.renew_at(lease, sent + renewal_pause(ttl));
             }
             Err(reason @ Reason::LeaseNotFound { .. }) => {
                 let Some(kept) = self.leases.get(&lease) else { return };
@@ -613,14 +470,12 @@ impl KeepAliveLoop {
 
     /// Schedules a retry after the renewal that was sent at `sent` has failed.
     fn retry(&mut self, lease: LeaseId, sent: Instant, error: Error) {
-        let longest = if self.is_urgent() { URGENT_PAUSE } else { Duration::MAX };
         let is_open = |kept: &&mut KeptLease| kept.unanswered.is_some();
         let Some(kept) = self.leases.get_mut(&lease).filter(is_open) else { return };
         kept.session.set_last_error(Some(error));
-        kept.binding = None;
         // If a later renewal is in flight, leave the scheduling to the handler of its result.
         if kept.unanswered == Some(sent) {
-            let at = Instant::now() + kept.backoff.next().min(longest);
+            let at = Instant::now() + kept.backoff.next();
             self.renew_at(lease, at);
         }
     }

@@ -19,8 +19,6 @@
 //!   which can block. The task that renews leases reports the loss later, with a [`LossReport`].
 //! - In a forked child every session is lost.
 //! - A late answer from the group never revives a lost session.
-//! - If the connection that carried the latest renewal closes, the group may end the session early, so the client
-//!   shortens the deadline. Only a renewal sent after the client noticed the closed connection extends it again.
 //!
 //! The clock is tokio's, which on most platforms stops while the machine is suspended. After a suspension a session can
 //! seem alive until its next renewal fails. Fencing tokens protect against that.
@@ -67,9 +65,6 @@ pub(crate) struct SessionState {
 enum Liveness {
     Alive {
         deadline: Instant,
-        /// When the client noticed that a connection that carried renewals had closed. Only a renewal that was sent
-        /// later extends the deadline.
-        closed: Option<Instant>,
     },
     Lost {
         /// The deadline that the session had when it was lost.
@@ -82,7 +77,7 @@ enum Liveness {
 impl SessionState {
     /// Creates the state of a session whose lease was just granted. `sent` is when the grant request was sent.
     pub(super) fn new(store: &MetricStore, lease: LeaseId, ttl: Duration, sent: Instant) -> Self {
-        let liveness = Liveness::Alive { deadline: deadline(sent, ttl), closed: None };
+        let liveness = Liveness::Alive { deadline: deadline(sent, ttl) };
         let (process, liveness) = (ProcessId::current(), watch::Sender::new(liveness));
         let (last_error, may_be_forced_out) = Default::default();
         Self {
@@ -122,7 +117,7 @@ impl SessionState {
 
     /// Whether the deadline has passed, so that the lease has expired or is about to.
     pub(super) fn is_past_deadline(&self) -> bool {
-        let (Liveness::Alive { deadline, .. } | Liveness::Lost { deadline, .. }) =
+        let (Liveness::Alive { deadline } | Liveness::Lost { deadline, .. }) =
             *self.liveness.borrow();
         deadline <= Instant::now()
     }
@@ -134,7 +129,7 @@ impl SessionState {
         }
         let liveness = *self.liveness.borrow();
         match liveness {
-            Liveness::Alive { deadline, .. } if Instant::now() < deadline => Some(deadline),
+            Liveness::Alive { deadline } if Instant::now() < deadline => Some(deadline),
             Liveness::Alive { .. } => {
                 // Record the loss, so that a renewal that is answered later cannot revive the session.
                 self.lose(LossCause::Deadline);
@@ -215,7 +210,7 @@ impl SessionState {
     /// Marks the session as lost. Returns `false` if it was already marked.
     fn end(&self, cause: Option<LossCause>) -> bool {
         self.liveness.send_if_modified(|liveness| {
-            let Liveness::Alive { deadline, .. } = *liveness else { return false };
+            let Liveness::Alive { deadline } = *liveness else { return false };
             *liveness = Liveness::Lost { deadline, cause };
             true
         })
@@ -239,27 +234,14 @@ impl SessionState {
         }
     }
 
-    /// Shortens the deadline to `until`, because the connection that carried the renewals has closed, and the group may
-    /// end the session. `closed` is when the client noticed the close. Only a later renewal extends the deadline again.
-    pub(super) fn renew_again(&self, closed: Instant, until: Instant) {
-        self.liveness.send_if_modified(|liveness| match liveness {
-            Liveness::Alive { deadline, closed: before } => {
-                *deadline = (*deadline).min(until);
-                *before = (*before).max(Some(closed));
-                true
-            }
-            Liveness::Lost { .. } => false,
-        });
-    }
-
     /// Extends the deadline after the group has renewed the lease. The renewal was sent at `sent`. Returns `false` if
     /// the session was lost before the answer came.
     pub(super) fn renew(&self, sent: Instant, ttl: Duration) -> bool {
         let now = Instant::now();
         self.liveness.send_if_modified(|liveness| match *liveness {
-            Liveness::Alive { deadline: old, closed } if now < old && Some(sent) >= closed => {
+            Liveness::Alive { deadline: old } if now < old => {
                 let deadline = old.max(deadline(sent, ttl));
-                *liveness = Liveness::Alive { deadline, closed: None };
+                *liveness = Liveness::Alive { deadline };
                 true
             }
             _ => false,
@@ -297,8 +279,8 @@ fn deadline(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl.min(limits::TTL_MAX).saturating_sub(margin(ttl))
 }
 
-/// The time between a session's deadline and the earliest expiry of its lease (unless a closed connection has shortened
-/// the deadline). Work that needs the session has this long to stop.
+/// The time between a session's deadline and the earliest expiry of its lease.
+/// Work that needs the session has this long to stop.
 fn margin(ttl: Duration) -> Duration {
     (ttl / MARGIN_PART).max(MARGIN_MIN)
 }
@@ -350,31 +332,12 @@ mod tests {
             let mut run = pin!(unless_lost(&state, client.sender(), work));
             assert!(futures::poll!(run.as_mut()).is_pending());
             // Simulate a pause of the process: the deadline has passed, and no timer has fired.
-            state.liveness.send_replace(Liveness::Alive { deadline: Instant::now(), closed: None });
+            state.liveness.send_replace(Liveness::Alive { deadline: Instant::now() });
             state.liveness.subscribe().mark_unchanged();
             let ended = futures::poll!(run.as_mut());
             assert!(matches!(ended, Poll::Ready(Err(_))), "{ended:?}");
         }
         assert_eq!(polls, 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn after_a_closed_connection_only_a_newly_sent_renewal_extends_the_deadline() {
-        let (ttl, started) = (Duration::from_secs(10), Instant::now());
-        let state = SessionState::new(&MetricStore::default(), LeaseId::from(1), ttl, started);
-        let second = Duration::from_secs(1);
-        tokio::time::advance(second).await;
-        let closed = Instant::now();
-        state.renew_again(closed, closed + second);
-        assert!(state.renew(started + second / 2, ttl), "its answer was under way");
-        tokio::time::advance(second / 2).await;
-        assert!(state.renew(closed, ttl));
-        tokio::time::advance(second * 8).await;
-        assert!(state.is_alive());
-
-        state.renew_again(Instant::now(), Instant::now() + second / 4);
-        tokio::time::advance(second / 4).await;
-        assert!(!state.is_alive() && !state.renew(Instant::now(), ttl));
     }
 
     /// The test does not call `is_alive` between the deadline and the late answer, so `renew` itself must notice the

@@ -3,22 +3,18 @@
 //! ```text
 //! a key                 its mod revision is the same; that of a missing key is 0
 //! a range, read at R    1. no key of the range has a mod revision above R      finds inserts and updates
-//!                       2. each key that was read still exists,                finds deletes
-//!                          or the range has as many keys as were read
+//!                       2. the range has as many keys as were read             finds deletes
 //! ```
 //!
 //! A key that passes (1) has existed since R without a change, so the present keys are a subset of those that were read.
-//! With either form of (2) the two sets are equal. A key that was deleted and created again fails (1). A key that was
+//! With (2) the two sets are equal. A key that was deleted and created again fails (1). A key that was
 //! created and deleted again leaves the range as it was read, and is no conflict. If the closure has only counted the
 //! range, (1) compares create revisions, and so allows updates.
-//!
-//! Every group understands the first form of (2), so the client prefers it and need not know the group's format level.
-//! It compares counts only if the keys are too many.
 
 use crate::fault::{Bug, bug};
-use crate::types::{Compare, KeyRange, KeyValue, Op, Revision, limits};
+use crate::types::{Compare, KeyRange, KeyValue, Op, Revision};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// What the closure has learned about a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +29,6 @@ pub(super) struct ReadSet {
     keys: BTreeMap<Bytes, Revision>,
     /// The ranges that were read, by their bounds.
     ranges: BTreeMap<(Bytes, Option<Bytes>), ReadRange>,
-    /// The keys that were found in ranges. The set stops growing when it has more keys than a transaction can compare.
-    found: BTreeSet<Bytes>,
 }
 
 struct ReadRange {
@@ -53,18 +47,11 @@ impl ReadSet {
         let read = ReadRange { range: range.clone(), seen, count: stored.len() as u64 };
         let read = self.ranges.entry((range.start.clone(), range.end.clone())).or_insert(read);
         read.seen = read.seen.max(seen);
-        for kv in stored {
-            if self.found.len() > limits::TXN_OPERATIONS_MAX {
-                break;
-            }
-            self.found.insert(kv.key.clone());
-        }
     }
 
-    /// The comparisons that hold if all reads, which were made at `revision`, would still return the same. `room` is the
-    /// number of comparisons that the commit has left. If comparing each found key would exceed it, this compares the
-    /// counts of the ranges instead. The caller has to check that the result fits.
-    pub(super) fn comparisons(&self, revision: Revision, room: usize) -> Vec<Compare> {
+    /// The comparisons that hold if all reads, which were made at `revision`, would still return
+    /// the same. The caller has to check that they fit into a transaction.
+    pub(super) fn comparisons(&self, revision: Revision) -> Vec<Compare> {
         let keys = self.keys.iter().map(|(key, read)| Compare::mod_revision(key).equals(*read));
         let nothing_newer = self.ranges.values().map(|read| match read.seen {
             Seen::Keys => Compare::create_revision(read.range.clone()).below(revision.next()),
@@ -74,14 +61,8 @@ impl ReadSet {
         if bug(Bug::RangeMissesDeletes) {
             return all;
         }
-        let found = self.found.iter().filter(|key| !self.keys.contains_key(*key));
-        // If `found` has stopped growing, this sum is above the limit: each of its keys is counted in one of the terms.
-        if all.len() + found.clone().count() <= room {
-            all.extend(found.map(Compare::exists));
-        } else {
-            let filled = self.ranges.values().filter(|read| read.count > 0);
-            all.extend(filled.map(|read| Compare::count(read.range.clone()).equals(read.count)));
-        }
+        let filled = self.ranges.values().filter(|read| read.count > 0);
+        all.extend(filled.map(|read| Compare::count(read.range.clone()).equals(read.count)));
         all
     }
 

@@ -8,7 +8,6 @@ mod status;
 use super::admission::Admission;
 use super::backup::client_backups::ClientBackups;
 use super::credentials::AuthContext;
-use super::exits::connections::ClientExits;
 use super::integrity::compare::Comparison;
 use super::leases::gathered::RenewalSender;
 use super::local_member::LocalMember;
@@ -17,7 +16,6 @@ use super::space::quota::Space;
 use crate::error::Error;
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::replication::group_commit::GroupCommit;
-use crate::raft::replication::process_exits::ProcessExits;
 use crate::raft::replication::refusals::Refusals;
 use crate::wire::Batcher;
 use std::ops::Deref;
@@ -37,8 +35,6 @@ pub(crate) struct MemberContext {
     pub(crate) refusals: Refusals,
     /// Limits the rate at which snapshots are sent to all other members together.
     pub(crate) rate_limiter: RateLimiter,
-    pub(crate) exits: ProcessExits,
-    pub(crate) client_exits: ClientExits,
     pub(crate) space: Arc<Space>,
     pub(crate) comparison: Arc<Comparison>,
     pub(crate) client_backups: ClientBackups,

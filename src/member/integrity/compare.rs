@@ -74,7 +74,7 @@ impl Comparison {
     /// The hash checkpoints of this member, and the storage quota that it is configured with.
     pub(crate) fn report(&self) -> HashReport {
         let mut report = self.local.state.report();
-        report.quota = Some(self.quota.0);
+        report.quota = self.quota.0;
         if bug(Bug::ReportsAnotherHash) {
             // The injected bug reports a hash that no other member has.
             let other = u128::from(self.local.identity.incarnation);
@@ -147,7 +147,7 @@ fn note_quotas(
     different: &mut VecMap<u64, u64>,
 ) -> bool {
     let before = different.clone();
-    for (node, quota) in reports.iter().filter_map(|(node, report)| Some((*node, report.quota?))) {
+    for (node, quota) in reports.iter().map(|(node, report)| (*node, report.quota)) {
         if quota == own {
             different.remove(&node);
         } else {
@@ -272,25 +272,21 @@ mod tests {
 
     #[test]
     fn other_members_with_different_quotas_are_reported_only_when_a_quota_changes() {
-        let said = |quotas: &[(u64, Option<u64>)]| -> VecMap<u64, HashReport> {
+        let said = |quotas: &[(u64, u64)]| -> VecMap<u64, HashReport> {
             let report = |quota| HashReport { format: 1, checkpoints: Vec::new(), quota };
             quotas.iter().map(|(node, quota)| (*node, report(*quota))).collect()
         };
         let mut different = VecMap::new();
-        let mut round = |quotas: &[(u64, Option<u64>)]| {
+        let mut round = |quotas: &[(u64, u64)]| {
             let is_news = note_quotas(8, &said(quotas), &mut different);
             (is_news, different.len())
         };
-        assert_eq!(round(&[(2, Some(8)), (3, None)]), (false, 0));
-        assert_eq!(round(&[(2, Some(8)), (3, Some(4))]), (true, 1));
-        assert_eq!(round(&[(2, Some(8)), (3, Some(4))]), (false, 1));
-        assert_eq!(
-            round(&[(2, Some(8))]),
-            (false, 1),
-            "a member that does not answer keeps its entry"
-        );
-        assert_eq!(round(&[(2, Some(6)), (3, Some(4))]), (true, 2));
-        assert_eq!(round(&[(2, Some(8)), (3, Some(8))]), (false, 0));
-        assert_eq!(round(&[(3, Some(4))]), (true, 1));
+        assert_eq!(round(&[(2, 8)]), (false, 0));
+        assert_eq!(round(&[(2, 8), (3, 4)]), (true, 1));
+        assert_eq!(round(&[(2, 8), (3, 4)]), (false, 1));
+        assert_eq!(round(&[(2, 8)]), (false, 1), "a member that does not answer keeps its entry");
+        assert_eq!(round(&[(2, 6), (3, 4)]), (true, 2));
+        assert_eq!(round(&[(2, 8), (3, 8)]), (false, 0));
+        assert_eq!(round(&[(3, 4)]), (true, 1));
     }
 }

@@ -16,7 +16,6 @@
 //! the group had no majority, so running clients could not renew either. Each session then keeps its full time to live,
 //! so that its client can replace the session's keys before they expire.
 
-use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::erased::Unordered;
 use crate::fault::{Bug, bug};
@@ -51,9 +50,6 @@ async fn unrenewed_for(local: &LocalMember, term: u64) -> Duration {
     let members = local.membership();
     // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
     let [voters] = &members.get_joint_config()[..] else { return Duration::ZERO };
-    if local.level.current() == Level::FIRST {
-        return Duration::ZERO;
-    }
     let (own, timing) = (local.identity, local.timing);
     let mut shortest = local.leader.earlier_silent_for(term);
     let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));

@@ -1,7 +1,6 @@
 //! The leader's task that logs the clock of the leases and the deadlines of [long leases](crate::raft::lessor::long_leases).
 
 use super::earlier_renewals::ELECTION_HEARTBEATS;
-use crate::api::level::Level;
 use crate::api::{Command, Proposal};
 use crate::member::local_member::LocalMember;
 use crate::raft::calls;
@@ -12,9 +11,6 @@ use tokio::time::{sleep, timeout};
 /// Proposes the ticks of the leader of `term`. Returns if this member no longer tracks the leases of that term.
 pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
     Box::pin(async move {
-        while local.level.current() < Level::LEASE_TICKS {
-            sleep(local.timing.heartbeat).await;
-        }
         let lessor = &local.state.lessor;
         while lessor.tick_is_due(term).await {
             let Some(tick) = lessor.tick(term, local.sessions()) else { continue };
@@ -34,7 +30,7 @@ pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()>
 pub(super) fn wait_for_own_ticks(local: &LocalMember, term: u64) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let nothing = Command::Expire { deciding_term: term, leases: Vec::new() };
-        local.level.current() < Level::LEASE_TICKS || apply(local, nothing).await
+        apply(local, nothing).await
     })
 }
 

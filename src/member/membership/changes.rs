@@ -23,6 +23,7 @@
 //! does not answer, the leader logs that, and `Client::members` shows it.
 
 use super::reachable;
+use crate::api::level::{Level, Levels};
 use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
 use crate::erased::Gather;
@@ -100,9 +101,6 @@ pub(crate) fn admit<'a>(
 ) -> BoxFuture<'a, Result<Response, Error>> {
     Box::pin(async move {
         let founding = local.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
-        // A node of an older version sends the address as the application passed it, possibly with
-        // `http://`.
-        let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
         check(&founding, local.timing, join)?;
         // Apply all committed entries first. One of them may raise the group's format level (the
         // version of its log and message formats), which the joining node has to support.
@@ -111,10 +109,10 @@ pub(crate) fn admit<'a>(
         let node = match known(settled.membership(), join)? {
             Some(node) => node,
             None => {
+                let levels = Levels { highest: Level::NEWEST, ..local.level.accepted() };
                 check_own_address(local, settled.membership())?;
                 let is_free = check_address(local, settled.membership(), join);
-                let is_reached =
-                    reachable::check(local.identity, &local.security, local.level.accepted(), join);
+                let is_reached = reachable::check(local.identity, &local.security, levels, join);
                 let (is_free, is_reached) = futures::join!(is_free, is_reached);
                 is_free.and(is_reached)?;
                 add_learner(local, &settled, join).await?

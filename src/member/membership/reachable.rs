@@ -13,8 +13,7 @@
 //! port. The check reports a wrong address in two ways:
 //!
 //! - [`Reason::BadAddress`] can be temporary: a host name may not resolve yet, or the network may be slow. The node
-//!   retries its request until its own timeout. A node of an older version does not retry, so the leader also retries
-//!   the connection for a while.
+//!   retries its request until its own timeout, and the leader retries the connection for a while.
 //! - [`Reason::BadMembers`] is final: another process answers at the address.
 
 use crate::api::level::Levels;
@@ -90,10 +89,8 @@ pub(crate) fn check<'a>(
 fn found(own: Identity, status: PreambleStatus, callee: Endpoint, incarnation: u64) -> Found {
     let Endpoint { group, node, .. } = callee;
     match status {
-        // A joining node sends its incarnation in the field `node`. An older version sends 0 there.
-        PreambleStatus::Starting if group == 0 && (node == incarnation || node == 0) => {
-            Found::TheNode
-        }
+        // A joining node sends its incarnation in the field `node`.
+        PreambleStatus::Starting if group == 0 && node == incarnation => Found::TheNode,
         PreambleStatus::Starting => Found::Another("another starting node".to_owned()),
         PreambleStatus::Ok if group == 0 => Found::Another("a founder of another group".to_owned()),
         PreambleStatus::Ok if group != own.group => {
@@ -145,7 +142,7 @@ mod tests {
         let own = Identity { group: 7, node: 1, incarnation: 10 };
         let found = |status, group, node| found(own, status, Endpoint::new(group, node), 42);
         assert_eq!(found(PreambleStatus::Starting, 0, 42), Found::TheNode);
-        assert_eq!(found(PreambleStatus::Starting, 0, 0), Found::TheNode, "an older version");
+        assert!(matches!(found(PreambleStatus::Starting, 0, 0), Found::Another(_)));
         assert!(matches!(found(PreambleStatus::Starting, 0, 43), Found::Another(_)));
         assert!(matches!(found(PreambleStatus::Ok, 0, 0), Found::Another(_)));
         assert_eq!(found(PreambleStatus::Ok, 7, 1), Found::Another("member 1".to_owned()));

@@ -38,8 +38,8 @@ const REST_MAX: Duration = Duration::from_secs(300);
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(super) struct IncomingSnapshot {
-    /// The sender's id of the transfer. `None` if the sender has an older version, which cannot resume.
-    transfer: Option<u64>,
+    /// The sender's id of the transfer.
+    transfer: u64,
     stage: Stage,
     received: u64,
 }
@@ -52,7 +52,7 @@ enum Stage {
 }
 
 impl IncomingSnapshot {
-    pub(super) fn new(transfer: Option<u64>, draft: Draft) -> Self {
+    pub(super) fn new(transfer: u64, draft: Draft) -> Self {
         Self { transfer, stage: Stage::Draft(draft), received: 0 }
     }
 }
@@ -166,7 +166,7 @@ pub(super) fn finish(
 /// How many bytes of `transfer` have arrived. `None` if `guard` holds no snapshot of that transfer.
 pub(super) fn received(guard: Option<&SnapshotGuard>, transfer: u64) -> Option<u64> {
     let incoming = guard.and_then(|guard| guard.as_ref());
-    incoming.filter(|it| it.transfer == Some(transfer)).map(|it| it.received)
+    incoming.filter(|it| it.transfer == transfer).map(|it| it.received)
 }
 
 /// Whether a chunk that begins at byte `offset` directly follows the bytes received so far.

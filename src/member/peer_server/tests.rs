@@ -64,7 +64,6 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         bootstrap,
         security: Security::Plaintext,
         level: LevelOption::default(),
-        detects_exits: true,
         exits: ProcessExits::default(),
     };
     RaftMember::start(parts).await.unwrap()
@@ -149,7 +148,7 @@ impl FakeLeader {
 
     /// Sends a snapshot whose last entry, at `index`, was written by the leader `writer`.
     async fn install_of(&self, writer: &Self, index: u64) -> Vote {
-        self.call(PeerKind::Snapshot, method::SNAPSHOT_BEGIN, Bytes::new()).await;
+        self.call(PeerKind::Snapshot, method::SNAPSHOT_BEGIN, begin(1)).await;
         let body = EntryBody::Membership(membership().to_bytes());
         self.send_chunks(&snapshot(writer.at(index), body)).await;
         let answer =
@@ -179,6 +178,11 @@ impl FakeLeader {
 }
 
 /// The receiver must blame the sender. If it took the bad membership for a fault of its own storage, it would stop.
+/// The first message of the transfer of a small snapshot.
+fn begin(transfer: u64) -> Bytes {
+    (transfer, 4096_u64).to_bytes()
+}
+
 #[tokio::test]
 async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     let folder = tempfile::tempdir().unwrap();
@@ -275,7 +279,7 @@ async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() 
     let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
     assert_eq!(said, member.context.comparison.report().to_bytes());
     let report = crate::raft::state::hash_checkpoints::HashReport::from_bytes(said).unwrap();
-    assert_eq!(report.quota, Some(member.context.space.quota.0));
+    assert_eq!(report.quota, member.context.space.quota.0);
     assert_eq!(report.checkpoints, member.context.state.report().checkpoints);
     let at = leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
     assert_eq!(LogId::from_bytes(at).unwrap(), log_id(leader.at(19)), "the position of the state");
@@ -388,7 +392,7 @@ fn chunk(offset: u64, chunk: &Bytes) -> Bytes {
 async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk() {
     let (_folder, member, leader, chunks) = incoming().await;
     assert_eq!(leader.received(7).await, None);
-    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (Some(0), None));
     let mut offset = 0;
     for bytes in &chunks {
@@ -411,7 +415,7 @@ async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk(
 #[tokio::test]
 async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped() {
     let (_folder, member, leader, chunks) = incoming().await;
-    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     let mut offset = 0;
     for (number, bytes) in chunks.iter().enumerate() {
         let end = offset + bytes.len() as u64;
@@ -437,17 +441,17 @@ async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped(
 #[tokio::test]
 async fn snapshot_validation_continues_after_its_call_is_dropped() {
     let (_folder, member, leader, chunks) = incoming().await;
-    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     let offset = leader.send_chunks(&chunks).await;
     for _ in 0..3 {
         poll_immediate(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes())).await;
     }
     leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, &chunks[0])).await.unwrap_err();
-    leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(8)).await.unwrap();
     assert_eq!(leader.received(8).await, Some(0), "another snapshot can begin");
     leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap_err();
 
-    leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(9)).await.unwrap();
     leader.send_chunks(&chunks).await;
     poll_immediate(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes())).await;
     leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap();
@@ -458,7 +462,7 @@ async fn snapshot_validation_continues_after_its_call_is_dropped() {
 #[tokio::test]
 async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
     let (_folder, _member, leader, chunks) = incoming().await;
-    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     leader.send_chunks(&chunks[..1]).await;
     let snapshots = &leader.server.snapshots;
     assert!(snapshots.take_idle().is_none());
@@ -472,25 +476,22 @@ async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
 #[tokio::test]
 async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     let (_folder, _member, leader, chunks) = incoming().await;
-    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     leader.send_chunks(&chunks[..1]).await;
-    leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(8)).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (None, Some(0)));
-    // Act as a sender of an older version, whose message has no transfer id.
-    leader.try_call(method::SNAPSHOT_BEGIN, Bytes::new()).await.unwrap();
-    assert_eq!((leader.received(8).await, leader.received(0).await), (None, None));
     leader.try_call(method::SNAPSHOT_BEGIN, Bytes::from_static(&[1, 2])).await.unwrap_err();
     leader.try_call(method::SNAPSHOT_RESUME, Bytes::new()).await.unwrap_err();
     // The receiver keeps four unfinished snapshots, one for each sender. A fifth sender displaces the snapshot that has
     // been idle longest.
-    leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, begin(9)).await.unwrap();
     for node in 2..5 {
         let other = leader.other(node, 1);
-        other.try_call(method::SNAPSHOT_BEGIN, node.to_bytes()).await.unwrap();
+        other.try_call(method::SNAPSHOT_BEGIN, begin(node)).await.unwrap();
     }
     assert_eq!(leader.received(9).await, Some(0));
     let fifth = leader.other(5, 1);
-    fifth.try_call(method::SNAPSHOT_BEGIN, 5_u64.to_bytes()).await.unwrap();
+    fifth.try_call(method::SNAPSHOT_BEGIN, begin(5)).await.unwrap();
     let second = leader.other(2, 1);
     assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
 }
@@ -505,7 +506,7 @@ async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_s
     let copying = state.pretend_to_copy();
     let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });
     *state.pretended.lock().unwrap() = disk(0);
-    let mut call = Box::pin(leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()));
+    let mut call = Box::pin(leader.try_call(method::SNAPSHOT_BEGIN, begin(7)));
     let early = timeout(Duration::from_millis(100), &mut call).await;
     assert!(early.is_err(), "{early:?}");
     *state.pretended.lock().unwrap() = disk(1 << 30);

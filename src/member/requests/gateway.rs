@@ -35,15 +35,14 @@ use crate::member::autopilot::manager;
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::{CallerProof, range_check};
 use crate::member::elections::hand_over;
-use crate::member::exits::connections::ClientConnection;
 use crate::member::membership::changes;
-use crate::member::raise_level::{wait_for_counts, wait_for_large_values, wait_for_level_4};
+use crate::member::raise_level::wait_for_served_level;
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::state::watches::WatchStreams;
 use crate::telemetry::meters::names::RequestKind;
 use crate::types::{Consistency, LeaseId, NodeId, limits};
-use crate::wire::{Shown, SilentEnd};
+use crate::wire::Shown;
 use arc_swap::ArcSwap;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
@@ -69,9 +68,9 @@ pub(crate) struct Gateway {
     pub(super) watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
-    /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
-    /// a caller in this process run on the application's runtime.
-    pub(crate) connection: Option<Arc<ClientConnection>>,
+    /// Whether the caller is remote. A remote caller's requests run on the node's runtime, whereas
+    /// those of a caller in this process run on the application's runtime.
+    pub(crate) is_remote: bool,
     /// Whether the caller is another member.
     pub(crate) is_of_member: bool,
     /// How the gateway knows its caller. `None` for a client of this node, which may do everything.
@@ -132,8 +131,8 @@ impl Gateway {
         }
         let mut gateway = self.clone();
         // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
-        let is_renewal = matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_));
-        if self.connection.is_some() && !self.is_of_member && !is_renewal {
+        let is_renewal = matches!(request, Request::KeepAlive { .. });
+        if self.is_remote && !self.is_of_member && !is_renewal {
             let tenth = (times.deadline - times.arrived) / 10;
             gateway.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
         }
@@ -154,7 +153,7 @@ impl Gateway {
             context,
             watch_streams,
             own_reads,
-            connection: None,
+            is_remote: false,
             is_of_member: false,
             proof: None,
             returns_writes: false,
@@ -172,15 +171,9 @@ impl Gateway {
 
     /// Creates the gateway for the connection of a remote caller.
     /// `from` is the member id in its preamble, or 0.
-    pub(crate) fn remote(
-        context: Arc<MemberContext>,
-        from: u64,
-        shown: &Shown,
-        end: SilentEnd,
-    ) -> Self {
-        let connection = Some(Arc::new(context.client_exits.connected(end)));
+    pub(crate) fn remote(context: Arc<MemberContext>, from: u64, shown: &Shown) -> Self {
         let proof = CallerProof::of_connection(shown, from);
-        Self { connection, is_of_member: from != 0, ..Self::as_caller(context, proof) }
+        Self { is_remote: true, is_of_member: from != 0, ..Self::as_caller(context, proof) }
     }
 
     /// Creates a gateway that serves only what the policy allows this caller.
@@ -241,15 +234,6 @@ impl Gateway {
             Request::KeepAlive { leases, forwarded } => {
                 Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
             }
-            Request::RenewSessions(renewal) => {
-                Box::pin(async move { self.renew_sessions(renewal, deadline).await })
-            }
-            Request::EndSessions { connections, forwarded } => Box::pin(async move {
-                let to_leader =
-                    Request::EndSessions { connections: connections.clone(), forwarded: true };
-                let own = || ready(self.end_sessions(&connections)).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
             Request::Leases { only, keys, forwarded } => Box::pin(async move {
                 let to_leader = Request::Leases { only: only.clone(), keys, forwarded: true };
                 let own = || self.leases(only.as_deref(), keys, deadline).boxed();
@@ -343,16 +327,6 @@ impl Gateway {
                 what: "proposal: only the leader may expire leases, clients and history".into(),
             }
             .into());
-        }
-        // Check the size of values in forwarded proposals too, because any caller can mark its request as forwarded.
-        if let Some(bytes) = proposals.iter().filter_map(EncodedProposal::large_value).max() {
-            wait_for_large_values(&self.context, bytes, times.deadline).await?;
-        }
-        if proposals.iter().any(|it| it.summary.compares_counts) {
-            wait_for_counts(&self.context, self.before_answer(times.deadline)).await?;
-        }
-        if proposals.iter().any(|it| it.summary.needs_level_4) {
-            wait_for_level_4(&self.context, self.before_answer(times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
         writes.may_be_returned = self.returns_writes;
@@ -460,6 +434,13 @@ impl Gateway {
         };
         if leadership.is_me {
             if !self.context.has_permit() {
+                return refuse(Reason::NoLeader);
+            }
+            // A follower does not wait for the level. Under a leader of the release before, which
+            // may hold a lower one, it would wait for ever.
+            if !self.context.level.is_served()
+                && (self.returns_writes || !wait_for_served_level(&self.context, deadline).await)
+            {
                 return refuse(Reason::NoLeader);
             }
             let mut tried = self.append(batch, forwarded, deadline, progress).await;

@@ -5,7 +5,7 @@ use super::auth::checks::{Rule, rule};
 use super::gateway::{Gateway, ResponseFuture};
 use super::record::RequestTimes;
 use crate::api::auth::AuthRequest;
-use crate::api::{Call, Request, Response, SessionRenewal};
+use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::types::{LeaseId, limits};
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ impl Gateway {
         let is_exempt = || match request {
             Request::Auth(it) => matches!(**it, AuthRequest::Login(_) | AuthRequest::Status),
             // In this process each write names its own caller, and `admit_writes` decides.
-            Request::Propose { .. } => self.connection.is_none(),
+            Request::Propose { .. } => !self.is_remote,
             _ => matches!(rule(request), Rule::Open | Rule::MembersOnly),
         };
         self.context.present_closure().is_some() && !self.is_trusted() && !is_exempt()
@@ -72,18 +72,14 @@ impl Gateway {
 
     /// Renews the leases that the caller may use, and puts a refusal in the place of each other one.
     async fn renew_own(self, mut request: Request, times: RequestTimes) -> Result<Response, Error> {
-        let (Request::KeepAlive { leases, .. }
-        | Request::RenewSessions(SessionRenewal { leases, .. })) = &mut request
-        else {
+        let Request::KeepAlive { leases, .. } = &mut request else {
             return Err(Reason::Malformed { what: "renewal".to_owned() }.into());
         };
         let refusals = self.check_renewals(leases, times.deadline).await?;
         let all = leases.iter().zip(&refusals);
         *leases = all.filter(|(_, it)| it.is_none()).map(|it| *it.0).collect::<Vec<LeaseId>>();
         let mut response = self.answer(request, times).await?;
-        if let Response::KeepAlive(renewed) | Response::RenewSessions { renewed, .. } =
-            &mut response
-        {
+        if let Response::KeepAlive(renewed) = &mut response {
             let mut own = std::mem::take(renewed).into_iter();
             let each = refusals.into_iter().filter_map(|it| it.map(Err).or_else(|| own.next()));
             renewed.extend(each);

@@ -9,7 +9,6 @@
 //! | [`watch_calls`] | answers the calls of watch streams, and pushes rare steps |
 //! | [`renewals`] | handles the requests that renew leases |
 //! | [`anchored`] | keeps answers within the anchor's permit, and waits for saves |
-//! | [`client_exits`] | ends the sessions of a remote client whose connection has closed |
 //! | [`backups`] | answers a client that fetches a backup in chunks |
 //! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`record`] | counts each request, measures its duration, and traces it |
@@ -17,7 +16,6 @@
 mod anchored;
 pub(crate) mod auth;
 mod backups;
-pub(crate) mod client_exits;
 mod forwarding;
 pub(crate) mod gateway;
 mod guarded;

@@ -119,7 +119,7 @@ impl Gateway {
     /// Whether a read needs a thread of its own. Long reads of remote clients would block the node's runtime, and with
     /// it the heartbeats of the group.
     pub(super) fn is_long_read(&self, query: &Query) -> bool {
-        self.connection.is_some() && is_scan(&query.txn)
+        self.is_remote && is_scan(&query.txn)
     }
 
     fn view(&self) -> Result<View, Error> {
@@ -200,11 +200,7 @@ impl Gateway {
             let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
             let gateway = self.clone();
             let read = move || gateway.lease_status(remaining, keys);
-            if self.connection.is_some() {
-                self.run_long_read(read, deadline).await?
-            } else {
-                read()
-            }
+            if self.is_remote { self.run_long_read(read, deadline).await? } else { read() }
         })
     }
 

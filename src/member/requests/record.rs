@@ -167,7 +167,7 @@ impl<'a> RequestRecord<'a> {
                 let failed = outcomes.iter().filter(|outcome| outcome.is_err());
                 failed.for_each(|outcome| self.record_apart(RequestOutcome::of(outcome)));
             }
-            Ok(Response::KeepAlive(renewed) | Response::RenewSessions { renewed, .. }) => {
+            Ok(Response::KeepAlive(renewed)) => {
                 for reason in renewed.iter().filter_map(|renewal| renewal.clone().err()) {
                     self.record_apart(RequestOutcome::of::<()>(&Err(reason.into())));
                 }
@@ -369,13 +369,6 @@ pub(crate) fn kind_at_leader(request: &Request) -> Option<(RequestKind, usize)> 
     match request {
         Request::KeepAlive { leases, forwarded: false } => {
             Some((RequestKind::LeaseRenew, leases.len()))
-        }
-        // Do not count a renewal that has no leases, because it is only a ping. Do not count a renewal that has
-        // `connection` set either, because another member has forwarded it.
-        Request::RenewSessions(renewal)
-            if renewal.connection.is_none() && !renewal.leases.is_empty() =>
-        {
-            Some((RequestKind::LeaseRenew, renewal.leases.len()))
         }
         Request::Leases { forwarded: false, .. } => Some((RequestKind::LeaseStatus, 1)),
         Request::Members { forwarded: false }

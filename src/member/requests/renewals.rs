@@ -2,19 +2,14 @@
 //!
 //! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
 //! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
-//!
-//! A *session* is a lease that a client keeps renewing. With `detect_exits(true)` the leader *binds* a remote client's
-//! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
-//! without waiting for its time to live.
 
 use super::gateway::Gateway;
-use crate::api::level::Level;
-use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
+use crate::api::{Call, Command, CommandKind, Request, Response};
 use crate::erased::Unordered;
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Point, point};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
-use crate::raft::lessor::{Binding, Renewed};
+use crate::raft::lessor::Renewed;
 use crate::telemetry::meters::names::Count;
 use crate::types::LeaseId;
 use futures::future::BoxFuture;
@@ -47,19 +42,13 @@ impl Gateway {
         Ok(())
     }
 
-    /// Renews leases without binding them to a connection, so they do not end early if the caller disconnects.
+    /// Renews leases, on this member or through the leader.
     pub(crate) async fn keep_alive(
         &self,
         leases: Vec<LeaseId>,
         forwarded: bool,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        if bug(Bug::BoundWithoutPromise) && !forwarded && self.connection.is_some() {
-            let term = self.term_for_bindings();
-            return self
-                .bind(SessionRenewal { leases, term, ..Default::default() }, deadline)
-                .await;
-        }
         if !forwarded && self.may_gather(&leases, deadline) {
             let batcher =
                 self.context.renewals.get_or_init(|| self.renewal_sender().into_batcher());
@@ -73,7 +62,7 @@ impl Gateway {
     /// Whether a renewal may wait for those of other clients. An application waits for the renewal of a plain lease,
     /// whereas sessions are renewed in the background.
     fn may_gather(&self, leases: &[LeaseId], deadline: Instant) -> bool {
-        self.connection.is_some()
+        self.is_remote
             && !self.is_of_member
             && self.context.observation.loads.is_crowded()
             && Instant::now() + TIME_LEFT_MIN <= deadline
@@ -97,7 +86,7 @@ impl Gateway {
     ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
             let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
-            let own = || self.renew_as_leader(&leases, None, deadline).boxed();
+            let own = || self.renew_as_leader(&leases, deadline).boxed();
             let direct = self.on_leader(&own, to_leader, forwarded, deadline);
             // Do not relay another member's renewal, or it could loop among members that cannot
             // reach the leader.
@@ -144,72 +133,14 @@ impl Gateway {
         })
     }
 
-    /// Renews the sessions of a remote client. The response includes the Raft term that the client must send with its
-    /// next renewal, so that the leader binds the sessions to the client's connection.
-    pub(crate) async fn renew_sessions(
-        &self,
-        renewal: SessionRenewal,
-        deadline: Instant,
-    ) -> Result<Response, Error> {
-        let answer = match renewal {
-            SessionRenewal { connection: Some(_), .. } => {
-                return self.bind(renewal, deadline).await;
-            }
-            SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
-            // The client sent no term, so renew its sessions like a plain `KeepAlive`, without binding them. Clients
-            // never have a term while the group's format level (the version of its messages) is `Level::FIRST`, because
-            // the leader may then run a version that does not support `RenewSessions`.
-            SessionRenewal { leases, term: 0, .. } => {
-                self.keep_alive(leases, false, deadline).await?
-            }
-            renewal => self.bind(renewal, deadline).await?,
-        };
-        let Response::KeepAlive(renewed) = answer else {
-            return Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into());
-        };
-        Ok(Response::RenewSessions { renewed, term: self.term_for_bindings() })
-    }
-
-    /// Asks the leader to renew sessions, and to bind them to the client's connection.
-    fn bind(
-        &self,
-        mut renewal: SessionRenewal,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<Response, Error>> {
-        Box::pin(async move {
-            let forwarded = renewal.connection.is_some();
-            if !forwarded {
-                renewal.connection = self.connection.as_ref().map(|connection| connection.renews());
-            }
-            let SessionRenewal { number, term, connection, .. } = renewal;
-            let binding = connection.map(|connection| Binding { connection, number, term });
-            let own = || self.renew_as_leader(&renewal.leases, binding, deadline).boxed();
-            self.on_leader(&own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
-        })
-    }
-
-    /// The term that a client must send to get its sessions bound to its connection, or 0 if binding is not possible.
-    ///
-    /// The result is also 0 while the current term has no known leader. Until a leader is elected, the leader of an
-    /// earlier term can still acknowledge renewals. The new leader would not know of them, and could bind a session to
-    /// the connection of an older renewal.
-    fn term_for_bindings(&self) -> u64 {
-        let leadership = self.context.leader.current();
-        let binds =
-            self.context.level.current() > Level::FIRST && self.context.client_exits.is_on();
-        if binds && leadership.leader.is_some() { leadership.term } else { 0 }
-    }
-
     /// Renews leases, after a quorum has confirmed that this member leads. Without that check, a leader that was just
     /// replaced could acknowledge a renewal, and its successor, unaware of the renewal, would end the lease too early.
     async fn renew_as_leader(
         &self,
         leases: &[LeaseId],
-        binding: Option<Binding>,
         deadline: Instant,
     ) -> Result<Response, Error> {
         point(Point::LeaseRenew);
-        self.context.exits.renewed(self.context.identity.group, leases);
         let confirmed = self.confirm_leader(deadline).await?;
         self.applied(confirmed.index, deadline).await?;
         // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
@@ -219,7 +150,7 @@ impl Gateway {
         }
         point(Point::LeaseConfirmed);
         // A new leader may still be loading the leases. Wait for that: failing would cost the sender two round trips.
-        let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
+        let renew = || self.context.state.lessor.renew(confirmed.term, leases);
         let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
         let mut renewed = renew();
         while renewed.is_none() && self.context.leader.current().is_me && Instant::now() < until {

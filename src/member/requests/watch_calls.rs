@@ -34,7 +34,7 @@ impl Gateway {
         if !watch.added.is_empty() && !self.is_trusted() {
             self.check_new_watches(&watch, deadline).await?;
         }
-        let mut pusher = Pusher::of(&mut watch).filter(|_| self.connection.is_some());
+        let mut pusher = if self.is_remote { Pusher::of(&mut watch) } else { None };
         let mut push = |step: &WatchResponse| {
             pusher
                 .as_mut()

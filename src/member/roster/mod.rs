@@ -300,10 +300,9 @@ impl Roster {
         }
     }
 
-    /// Whether a member has reported other numbers of voters or learners than this replica has, or another time for a
-    /// refounding.
+    /// Whether a member has reported other numbers of voters or learners than this replica has.
     pub(crate) fn options_differ(&self) -> bool {
-        let shared = |it: &ReplicaOptions| (it.voters, it.learners, it.refound_after);
+        let shared = |it: &ReplicaOptions| (it.voters, it.learners);
         self.reports().members.values().any(|it| shared(&it.options) != shared(&self.options))
     }
 

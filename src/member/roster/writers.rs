@@ -97,13 +97,6 @@ impl Roster {
         self.prompted.notify_one();
     }
 
-    /// The group has removed the member. A leader of 0.1.4 removes a member that drains, and would
-    /// do so after each new join. So the replica joins as one that stays.
-    pub(crate) fn note_removal(&self) {
-        let mut own = self.own();
-        own.is_draining &= own.leaving_since.is_some();
-    }
-
     pub(crate) fn note_lost_replica(&self) {
         self.own().lost_replica = Some(Instant::now());
     }

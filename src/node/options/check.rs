@@ -16,17 +16,8 @@ const EXCLUSIVE: [&[&str]; 3] = [
 /// The options that ask for a member in this process.
 const OF_MEMBERS: [&str; 6] = ["solo", "anchor", "peers", "form", "join", "data_dir"];
 /// The options that only a replica uses.
-const OF_REPLICAS: [&str; 9] = [
-    "expect",
-    "voters",
-    "learners",
-    "zone",
-    "host_id",
-    "durable_folder",
-    "leave_within",
-    "refound_after",
-    "permit",
-];
+const OF_REPLICAS: [&str; 8] =
+    ["expect", "voters", "learners", "zone", "host_id", "durable_folder", "leave_within", "permit"];
 /// The options that ask for TLS.
 const OF_TLS: [&str; 8] = [
     "secret",
@@ -66,9 +57,6 @@ impl NodeOptions {
             (of_tls.next(), of_tls.next())
         {
             return Err(self.conflict(one, other));
-        }
-        if self.is_set("peers") && self.detect_exits == Some(true) {
-            return Err(self.conflict("peers", "detect_exits"));
         }
         match self.tls_option() {
             Some(field) if !cfg!(feature = "tls") => Err(self.refuse(

@@ -57,7 +57,6 @@ fields! {
     host_id: text, write_text;
     durable_folder: switch, write_flag;
     leave_within: duration, write_duration;
-    refound_after: duration, write_duration;
     anchor: hidden, write_hidden;
     permit: duration, write_duration;
     revisions_from_clock: switch, write_flag;
@@ -79,7 +78,6 @@ fields! {
     heartbeat: duration, write_duration;
     patience: duration, write_duration;
     slow_request: duration, write_duration;
-    detect_exits: switch, write_switch;
     quota: size, write_size;
     map_size: size, write_size;
     snapshot_every: count, write_count;

@@ -44,7 +44,6 @@ impl NodeOptions {
             .with(self.heartbeat, NodeBuilder::heartbeat)
             .with(self.patience, NodeBuilder::patience)
             .with(self.slow_request, NodeBuilder::slow_request)
-            .with(self.detect_exits, NodeBuilder::detect_exits)
             .with(self.quota, NodeBuilder::quota)
             .with(self.map_size, NodeBuilder::map_size)
             .with(self.snapshot_every, NodeBuilder::snapshot_every)

@@ -60,7 +60,7 @@ pub struct RecordInfo {
     /// The latest recovery that may have lost writes.
     pub lost: Option<LostWrites>,
     /// For how long replicas have seen no renewal of the record. They note that every few seconds,
-    /// unless they have a list of peers, or run a version before 0.1.4.
+    /// unless they have a list of peers.
     pub waited: Duration,
     /// The rest of the wait after `waited`. If no renewal comes, a replica then founds a group.
     pub wait_left: Duration,

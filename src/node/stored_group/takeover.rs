@@ -124,8 +124,7 @@ impl StoredGroup {
 
     /// Lets replicas found a group without waiting for a permit. Call this only if you know that no
     /// group runs: **beside a group that is cut off from the store, it makes two leaders.** So
-    /// it does beside a remote client that still trusts a long session. Replicas of version 0.1.3
-    /// wait nevertheless.
+    /// it does beside a remote client that still trusts a long session.
     ///
     /// The call first watches the record for two renewals, about ten seconds, unless the anchor is
     /// new. Returns `false` if the group has ended in order, so that no replica has to wait.
@@ -293,7 +292,7 @@ impl Takeover {
                 run_blocking(move || restore(&file, &folder, (bump, false), map_bytes, &|| true))
                     .await??;
             }
-            // Replicas of an older version could not restore a backup of a higher level.
+            // Replicas of the release before could not restore a backup of a higher level.
             let builder = Node::builder(folder).hold_format_level();
             let builder = if backup.is_some() { builder } else { builder.revisions_from_clock() };
             Ok(AnchorDraft { block, claim, node: builder.solo().await? })

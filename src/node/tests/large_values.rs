@@ -1,7 +1,7 @@
 //! Tests of values that are as large as a request allows, and of range reads that return such values.
 
 use super::*;
-use crate::types::{OpResult, SortBy, TxnOp, limits};
+use crate::types::{OpResult, SortBy, limits};
 
 fn largest(byte: u8) -> Bytes {
     vec![byte; limits::REQUEST_BYTES_MAX - 2].into()
@@ -37,21 +37,4 @@ async fn a_new_group_accepts_maximum_size_values_and_flags_truncated_range_resul
     let file = group.folder.path().join("backup");
     std::fs::write(&file, backup).unwrap();
     assert_eq!(Backup::inspect(&file).await.unwrap().keys, 4);
-}
-
-/// At format level 1 a member may run version 0.1.0, which would reject the larger value when applying it, and diverge.
-#[tokio::test]
-async fn a_group_at_format_level_1_refuses_a_value_above_one_mebibyte() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).hold_format_level().solo().await.unwrap();
-    let (client, limit) = (node.client(), limits::VALUE_BYTES_MAX);
-    let nested = Op::txn([], [], [Op::put("k", vec![0; limit + 1])]);
-    let error = client.txn().then(nested).timeout(LONG).await.unwrap_err();
-    let reason = Reason::ValueTooLarge { actual: limit as u64 + 1, limit: limit as u64 };
-    assert_eq!((error.reason(), error.may_have_applied()), (&reason, false));
-    let command = Command::Txn(TxnOp::single(Op::put("k", vec![0; limit + 1]).0));
-    let forwarded = Request::Propose { proposals: vec![command.into()], forwarded: true };
-    let error = client.sender().call(forwarded, Some(LONG)).await.unwrap_err();
-    assert_eq!(*error.reason(), reason);
-    client.put("k", vec![0; limit]).await.unwrap();
 }

@@ -1,27 +1,40 @@
 //! Tests of a group's format level: the number that says which formats of log entries, rows and messages it uses.
 
 use super::*;
+use crate::api::level::Level;
 use std::collections::BTreeMap;
 
-/// Enough time for the group to raise its format level, unless a member was started with `hold_format_level`.
+/// Enough time for the group to raise its format level, unless a member holds it.
 const SETTLED: Duration = Duration::from_secs(3);
+const NEWEST: u16 = Level::NEWEST.get();
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_that_holds_its_level_has_the_lowest_served_one_before_its_first_write() {
+    let mut group = Group::start_with(3, |_, builder| builder.hold_format_level()).await;
+    let client = group.node(0).client();
+    client.auth().add_user(crate::auth::User::root()).await.unwrap();
+    client.put("large", vec![0; crate::limits::VALUE_BYTES_MAX + 1]).await.unwrap();
+    client.get("large").await.unwrap();
+    assert_eq!(group.node(0).status().format_level, Level::SERVED_MIN.get());
+    group.shutdown().await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_format_level_rises_once_no_member_sets_hold_format_level_and_never_falls() {
-    let held = |_, builder: NodeBuilder| builder.hold_format_level();
+    let free = |_, builder: NodeBuilder| builder.highest_format_level(NEWEST);
+    let held = move |member, builder| free(member, builder).hold_format_level();
     let mut group = Group::start_with(3, held).await;
     group.node(0).client().put("k", "v").await.unwrap();
     tokio::time::sleep(SETTLED).await;
-    assert_eq!(group.running().map(|it| it.status().format_level).max(), Some(1));
+    assert_eq!(group.running().map(|it| it.status().format_level).max(), Some(NEWEST - 1));
     group.shutdown().await;
 
-    group.options = Box::new(|_, builder| builder);
+    group.options = Box::new(free);
     group.start_all().await;
-    let newest = crate::api::level::Level::NEWEST.get();
-    until("the level stays", || group.running().all(|it| it.status().format_level == newest)).await;
+    until("the level stays", || group.running().all(|it| it.status().format_level == NEWEST)).await;
     let remote =
         Client::connect([group.node(1).local_address().unwrap().to_string()]).await.unwrap();
-    assert_eq!(remote.status().await.unwrap().format_level, newest);
+    assert_eq!(remote.status().await.unwrap().format_level, NEWEST);
     group.node(0).client().put("k", "w").await.unwrap();
     let hashes = || -> Vec<_> {
         group.running().map(Node::status).map(|it| (it.applied_index, it.state_hash)).collect()
@@ -32,13 +45,13 @@ async fn the_format_level_rises_once_no_member_sets_hold_format_level_and_never_
     // Once the level has risen, `hold_format_level` does not lower it.
     group.options = Box::new(held);
     group.start_all().await;
-    assert!(group.running().all(|it| it.status().format_level == newest));
+    assert!(group.running().all(|it| it.status().format_level == NEWEST));
     // A new member begins with an empty state at the first level, and must reach the level of the group.
     group.addresses.push(free_address());
     let joins = group.builder(3).join(&group.addresses[..3]);
     let joins = timeout(LONG, joins).await.expect("it hangs").unwrap();
     timeout(LONG, joins.ready()).await.expect("it hangs").unwrap();
-    assert_eq!(joins.status().format_level, newest);
+    assert_eq!(joins.status().format_level, NEWEST);
     joins.shutdown().await.unwrap();
     group.shutdown().await;
 }

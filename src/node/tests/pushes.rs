@@ -1,7 +1,6 @@
 //! Tests of the watch steps that a member pushes to remote clients.
 
 use super::*;
-use crate::api::level::{Level, Levels};
 use crate::api::{Cursor, CursorId, Position, PushSink, WatchRequest, WatchResponse};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::sleep;
@@ -9,12 +8,12 @@ use tokio::time::sleep;
 /// Well above the pause after which a member pushes a step.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Makes one waiting call at this format level, and writes values of this size until the call is answered. Returns the
+/// Makes one waiting call, and writes values of this size until the call is answered. Returns the
 /// number of pushes before the answer.
-async fn pushes_of_one_call(group: &Group, level: u16, bytes: usize) -> u64 {
+async fn pushes_of_one_call(group: &Group, bytes: usize) -> u64 {
     let writer = group.node(0).client();
     let next = Position::start_of(writer.put("k", "").await.unwrap().next());
-    let caller = Endpoint { levels: Levels::only(Level::new(level)), ..Endpoint::client() };
+    let caller = Endpoint::client();
     let stub =
         RpcClient::new(group.addresses[0].clone(), caller, Security::Loopback, Handle::current());
     let (sink, mut pushed) = unbounded_channel();
@@ -56,12 +55,11 @@ async fn pushes_of_one_call(group: &Group, level: u16, bytes: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_pushes_up_to_16_kib_to_one_call_and_nothing_to_an_older_client() {
+async fn a_member_pushes_up_to_16_kib_to_one_call() {
     let group = Group::start(1, PAUSE).await;
     group.node(0).ready().await.unwrap();
-    assert_eq!(pushes_of_one_call(&group, 3, 6000).await, 2);
-    assert_eq!(pushes_of_one_call(&group, 3, 20_000).await, 0);
-    assert_eq!(pushes_of_one_call(&group, 2, 1).await, 0);
+    assert_eq!(pushes_of_one_call(&group, 6000).await, 2);
+    assert_eq!(pushes_of_one_call(&group, 20_000).await, 0);
 }
 
 /// Each dropped watch interrupts the waiting call, at about the time of a push. The watch `slow` fills its buffer.

@@ -4,9 +4,7 @@
 //! measures time, with a clock that runs while a majority answers it ([`LeaseClock`]). When a lease is due (its deadline
 //! has passed), the leader proposes its expiry. The proposal is valid only in the term in which the leader made it.
 //!
-//! A *session* is a client's handle that holds a lease and renews it in the background. With `detect_exits(true)`,
-//! the leader ends that lease early when the client's process seems to have ended. To notice this for a remote client,
-//! the leader *binds* the lease to the client's connection: the lease ends after that connection has closed.
+//! A *session* is a client's handle that holds a lease and renews it in the background.
 //!
 //! ```text
 //! granted, ended (applied) ─▶ ┌ leadership term 7 ─────────────┐
@@ -15,8 +13,7 @@
 //! ```
 //!
 //! Invariants
-//! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
-//!   exception is the early end with `detect_exits(true)`.
+//! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged.
 //! - A new leader does not know the earlier renewals, so it treats every lease without a logged deadline as renewed
 //!   when its leadership began. Soon after, it shortens the sessions that it has not renewed itself: their time to live
 //!   then counts from the last moment at which an earlier leader could have acknowledged a renewal.
@@ -84,21 +81,8 @@ pub(crate) struct Remaining {
     pub(crate) left: Duration,
 }
 
-/// A remote client's request to end its sessions when a connection closes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Binding {
-    pub(crate) connection: u64,
-    /// The sequence number of the renewal that carries this request. The client numbers its renewals in ascending
-    /// order.
-    pub(crate) number: u64,
-    /// The latest term that the client knew when it sent the renewal.
-    pub(crate) term: u64,
-}
-
 /// A new leader shortens sessions by the time since an earlier leader could have renewed them, but by at most this.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The maximum number of lease ids in one log message.
-const LOGGED_AT_ONCE: usize = 100;
 
 #[derive(Debug)]
 struct TermLeases {
@@ -119,10 +103,6 @@ struct Deadline {
     due: Duration,
     /// Whether this leader has granted or renewed the lease.
     is_renewed: bool,
-    /// The id of the remote client's connection that the lease is bound to. The lease ends when that connection closes.
-    connection: Option<u64>,
-    /// The highest [`Binding::number`] among the renewals of this lease in this term.
-    renewal: u64,
     expiring: bool,
 }
 
@@ -258,16 +238,11 @@ impl Lessor {
 
     /// Renews leases. The caller must have confirmed that this member is the leader, in a round that began after the
     /// request arrived. Returns `None` if this member is not the leader of `term`, or does not know the leases yet.
-    pub(crate) fn renew(
-        &self,
-        term: u64,
-        ids: &[LeaseId],
-        binding: Option<Binding>,
-    ) -> Option<Renewed> {
+    pub(crate) fn renew(&self, term: u64, ids: &[LeaseId]) -> Option<Renewed> {
         let mut term_leases = self.term_leases();
         let term_leases = term_leases.as_mut().filter(|term_leases| term_leases.term == term)?;
         let now = term_leases.clock.now();
-        let results: Vec<_> = ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect();
+        let results: Vec<_> = ids.iter().map(|id| term_leases.renew(*id, now)).collect();
         let renewed = ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).map(|(id, _)| *id);
         let logged = term_leases.long.renew(renewed, now);
         if logged.is_some() {
@@ -355,15 +330,6 @@ impl Lessor {
         self.change(term, |it| it.shorten(|id, _| has_ended(id).then_some(Duration::ZERO)))
     }
 
-    /// Makes each lease due now if it is bound to one of `connections`, and returns these leases. Returns `None` if
-    /// this member is not the leader, or does not know the leases yet.
-    pub(crate) fn end_bound_to(&self, connections: &BTreeSet<u64>) -> Option<Vec<LeaseId>> {
-        let term = self.term_leases().as_ref()?.term;
-        let is_bound =
-            |lease: &Deadline| lease.connection.is_some_and(|it| connections.contains(&it));
-        self.change(term, |it| it.shorten(|_, lease| is_bound(lease).then_some(Duration::ZERO)))
-    }
-
     /// Waits until leases are due, and returns them with the term in which this leader found them due.
     ///
     /// # Cancel safety
@@ -414,40 +380,13 @@ impl Lessor {
     }
 }
 
-/// Logs the sessions that the leader `node` has ended before their time to live has passed.
-pub(crate) fn log_early_end(node: u64, leases: &[LeaseId], why: &str) {
-    for leases in leases.chunks(LOGGED_AT_ONCE) {
-        let leases = leases.iter().map(LeaseId::to_string).collect::<Vec<_>>().join(" ");
-        tracing::warn!(node, leases, "the leader ends sessions early: {why}");
-    }
-}
-
 impl Deadline {
     fn new(ttl: Duration, due: Duration) -> Self {
-        Self { ttl, due, is_renewed: false, connection: None, renewal: 0, expiring: false }
+        Self { ttl, due, is_renewed: false, expiring: false }
     }
 
     fn is_alive(&self, now: Duration) -> bool {
         !self.expiring && now < self.due
-    }
-
-    /// Binds the lease to the connection of a renewal, so that the lease ends when that connection closes. `term` is
-    /// this leader's term.
-    fn bind(&mut self, binding: Option<Binding>, term: u64) {
-        match binding {
-            _ if self.connection.is_some() && bug(Bug::OldConnectionCounts) => {}
-            // This renewal has arrived after a newer one. Ignore its connection, which the client may have closed
-            // since.
-            Some(late) if late.number < self.renewal && !bug(Bug::LateRenewalBinds) => {}
-            Some(binding) => {
-                self.renewal = binding.number;
-                // If the renewal names an earlier term, leave the lease unbound. An earlier leader may have
-                // acknowledged a newer renewal, and the client may have closed this connection since. Binding the lease
-                // to it would then end a session that is still alive.
-                self.connection = (binding.term == term).then_some(binding.connection);
-            }
-            None => self.connection = None,
-        }
     }
 }
 
@@ -485,17 +424,11 @@ impl TermLeases {
         }
     }
 
-    fn renew(
-        &mut self,
-        id: LeaseId,
-        binding: Option<Binding>,
-        now: Duration,
-    ) -> Result<Duration, Reason> {
+    fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Duration, Reason> {
         match self.leases.get_mut(&id) {
             Some(lease) if lease.is_alive(now) => {
                 self.due.remove(&(lease.due, id));
                 (lease.due, lease.is_renewed) = (later(now, lease.ttl), true);
-                lease.bind(binding, self.term);
                 self.due.insert((lease.due, id));
                 Ok(lease.ttl)
             }

@@ -26,7 +26,7 @@ async fn time_without_a_majority_does_not_count_towards_a_lease_ttl() {
     lessor.run_clock(7, second);
     assert!(tokio::time::timeout(TTL * 3, lessor.due()).await.is_err());
     lessor.run_clock(7, TTL);
-    assert_eq!(lessor.renew(7, &[id(2)], None).unwrap().results, [Ok(TTL)]);
+    assert_eq!(lessor.renew(7, &[id(2)]).unwrap().results, [Ok(TTL)]);
     let back = Instant::now();
     assert_eq!(lessor.due().await, (7, vec![id(1)]));
     assert_eq!(back.elapsed(), TTL - second);
@@ -41,30 +41,11 @@ async fn a_new_leader_shortens_unrenewed_sessions_by_the_time_since_the_last_ren
     lessor.note(&[LeaseChange::Granted { id: id(2), ttl: TTL }], LeaseTime::default());
     tokio::time::advance(seconds(1)).await;
     begin(&lessor, 8, (1..=4).map(|number| (id(number), TTL)).collect());
-    lessor.renew(8, &[id(4)], None);
+    lessor.renew(8, &[id(4)]);
     lessor.shorten_sessions(8, seconds(2), |lease| lease != id(3));
     let left = lessor.remaining(None).unwrap();
     let left: Vec<_> = left.into_iter().map(|(_, left)| left.unwrap().left).collect();
     assert_eq!(left, [seconds(3), seconds(4), TTL, TTL]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_closed_connection_ends_a_session_only_if_it_carried_the_latest_renewal() {
-    let lessor = Lessor::default();
-    assert_eq!(lessor.end_bound_to(&BTreeSet::from([7])), None);
-    begin(&lessor, 7, (1..=6).map(|number| (id(number), TTL)).collect());
-    let over = |connection, number, term| Some(Binding { connection, number, term });
-    lessor.renew(7, &[id(1), id(2), id(3), id(6)], over(70, 1, 7));
-    lessor.renew(7, &[id(2), id(4)], over(71, 3, 7));
-    lessor.renew(7, &[id(3)], None);
-    // Neither renewal binds connection 70: the first is older than the last renewal of lease 4, and the second
-    // names an earlier term.
-    lessor.renew(7, &[id(4)], over(70, 2, 7));
-    lessor.renew(7, &[id(5), id(6)], over(70, 4, 6));
-    assert_eq!(lessor.end_bound_to(&BTreeSet::from([70, 72])), Some(vec![id(1)]));
-    assert_eq!(lessor.due().await, (7, vec![id(1)]));
-    lessor.end_bound_to(&BTreeSet::from([71]));
-    assert_eq!(lessor.due().await, (7, vec![id(2), id(4)]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +55,7 @@ async fn a_lease_is_due_one_ttl_after_its_last_renewal() {
     lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }], LeaseTime::default());
     let start = Instant::now();
     tokio::time::advance(Duration::from_secs(4)).await;
-    assert_eq!(lessor.renew(7, &[id(1)], None).unwrap().results, [Ok(TTL)]);
+    assert_eq!(lessor.renew(7, &[id(1)]).unwrap().results, [Ok(TTL)]);
     assert_eq!(lessor.due().await, (7, vec![id(1)]));
     assert_eq!(start.elapsed().as_secs(), 9);
 }
@@ -94,9 +75,9 @@ async fn an_overdue_lease_cannot_be_renewed_even_if_proposing_its_expiry_fails()
     begin(&lessor, 7, vec![(id(1), TTL)]);
     let (term, due) = lessor.due().await;
     let gone = Reason::LeaseNotFound { lease: id(1) };
-    assert_eq!(lessor.renew(7, &[id(1)], None).unwrap().results, [Err(gone.clone())]);
+    assert_eq!(lessor.renew(7, &[id(1)]).unwrap().results, [Err(gone.clone())]);
     lessor.retry(term, &due, Duration::from_millis(200));
-    assert_eq!(lessor.renew(7, &[id(1)], None).unwrap().results, [Err(gone)]);
+    assert_eq!(lessor.renew(7, &[id(1)]).unwrap().results, [Err(gone)]);
     assert_eq!(lessor.due().await, (7, vec![id(1)]));
     lessor.note(&[LeaseChange::Ended { id: id(1) }], LeaseTime::default());
     assert!(!lessor.any_due(&[id(1)]));
@@ -125,7 +106,7 @@ async fn a_lease_that_the_leader_ends_early_expires_at_once_and_cannot_be_renewe
     assert_eq!(lessor.end_early(6, |_| true), None);
     assert_eq!(lessor.end_early(7, |lease| lease != id(2)), Some(vec![id(1), id(3)]));
     let gone = Err(Reason::LeaseNotFound { lease: id(1) });
-    assert_eq!(lessor.renew(7, &[id(1), id(2)], None).unwrap().results, [gone, Ok(TTL)]);
+    assert_eq!(lessor.renew(7, &[id(1), id(2)]).unwrap().results, [gone, Ok(TTL)]);
     let start = Instant::now();
     assert_eq!(lessor.due().await, (7, vec![id(1), id(3)]));
     assert_eq!(start.elapsed(), Duration::ZERO);
@@ -135,11 +116,11 @@ async fn a_lease_that_the_leader_ends_early_expires_at_once_and_cannot_be_renewe
 #[tokio::test(start_paused = true)]
 async fn a_renewal_is_rejected_unless_this_member_is_the_leader_of_the_given_term() {
     let lessor = Lessor::default();
-    assert!(lessor.renew(7, &[id(1)], None).is_none());
+    assert!(lessor.renew(7, &[id(1)]).is_none());
     begin(&lessor, 7, vec![(id(1), TTL)]);
-    assert!(lessor.renew(6, &[id(1)], None).is_none());
+    assert!(lessor.renew(6, &[id(1)]).is_none());
     lessor.end();
-    assert!(lessor.renew(7, &[id(1)], None).is_none());
+    assert!(lessor.renew(7, &[id(1)]).is_none());
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,7 +21,6 @@ use super::addresses::{AddressTable, Addresses};
 use super::commit_delay::delaying_commits;
 use super::connection_log::ConnectionLog;
 use super::group_commit::GroupCommit;
-use super::process_exits::ProcessExits;
 use super::refusals::Refusals;
 use super::reversions::{FollowerLog, Reversions};
 use super::spare_connections::SpareConnections;
@@ -136,7 +135,6 @@ pub(crate) struct Network {
     refusals: Refusals,
     connection_log: ConnectionLog,
     level: GroupLevel,
-    exits: ProcessExits,
     source: SnapshotSource,
     group_commit: GroupCommit,
     pub(crate) reversions: Reversions,
@@ -157,12 +155,7 @@ impl Network {
         identity: Identity,
         timing: Timing,
         (security, addresses): (Security, Addresses),
-        (refusals, connection_log, level, exits): (
-            Refusals,
-            ConnectionLog,
-            GroupLevel,
-            ProcessExits,
-        ),
+        (refusals, connection_log, level): (Refusals, ConnectionLog, GroupLevel),
         source: SnapshotSource,
     ) -> Self {
         Self {
@@ -173,7 +166,6 @@ impl Network {
             refusals,
             connection_log,
             level,
-            exits,
             source,
             group_commit: GroupCommit::default(),
             reversions: Reversions::default(),
@@ -341,7 +333,6 @@ impl PeerConnection {
         point(Point::PeerAnswered);
         self.network.refusals.note(self.target, &answer);
         self.network.connection_log.called(self.target, &self.peer, &answer);
-        self.network.exits.called(self.target, &answer);
         self.network.level.note(self.target, answer.is_ok().then(|| self.client.level()));
         self.client.require_level(self.network.level.current());
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))

@@ -54,7 +54,7 @@ impl HashCheckpoints {
     /// A report of all checkpoints and of `now`, the hash at the last applied index.
     pub(crate) fn report(&self, now: Option<HashCheckpoint>) -> HashReport {
         let checkpoints = self.coarse.iter().chain(&self.fine).copied().chain(now).collect();
-        HashReport { format: HASH_FORMAT, checkpoints, quota: None }
+        HashReport { format: HASH_FORMAT, checkpoints, quota: 0 }
     }
 }
 
@@ -72,21 +72,19 @@ pub(crate) struct HashReport {
     /// The checkpoints, in no particular order. A log index can occur more than once.
     pub(crate) checkpoints: Vec<HashCheckpoint>,
     /// The storage quota in bytes that the reporting member is configured with, and enforces while it is the leader.
-    /// This field must be encoded last, because older versions of quorate send reports without it.
-    pub(crate) quota: Option<u64>,
+    pub(crate) quota: u64,
 }
 
 impl Layout for HashReport {
     fn write(&self, out: &mut Vec<u8>) {
         self.format.write(out);
         self.checkpoints.write(out);
-        self.quota.iter().for_each(|quota| quota.write(out));
+        self.quota.write(out);
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let (format, checkpoints) = (u8::read(input)?, read_list(input, REPORT_MAX)?);
-        let quota = if input.remaining() > 0 { Some(u64::read(input)?) } else { None };
-        Ok(Self { format, checkpoints, quota })
+        Ok(Self { format, checkpoints, quota: u64::read(input)? })
     }
 }
 
@@ -169,7 +167,7 @@ mod tests {
     fn report(checkpoints: &[(u64, u128)]) -> HashReport {
         let checkpoints =
             checkpoints.iter().map(|(index, hash)| HashCheckpoint { index: *index, hash: *hash });
-        HashReport { format: HASH_FORMAT, checkpoints: checkpoints.collect(), quota: None }
+        HashReport { format: HASH_FORMAT, checkpoints: checkpoints.collect(), quota: 0 }
     }
 
     /// The verdict of node 1 in a group with the voters 1 to `voters`. `others` holds the reports of the members that
@@ -261,21 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn a_report_encodes_to_the_expected_bytes_with_and_without_a_quota() {
+    fn a_report_encodes_to_the_expected_bytes() {
         let golden: &[u8] = &[
             4, 0, 0, 0, 1, // format, one checkpoint
             0, 0, 0, 0, 0, 0, 0, 16, // index
             0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, // hash
+            0, 0, 0, 0, 0, 0, 0, 3, // quota
         ];
-        let report = report(&[(16, 258)]);
-        assert_eq!(report.to_bytes(), golden, "as written by a version without the quota");
+        let report = HashReport { quota: 3, ..report(&[(16, 258)]) };
+        assert_eq!(report.to_bytes(), golden);
         assert_eq!(HashReport::from_bytes(Bytes::from_static(golden)).unwrap(), report);
-        let with_quota = HashReport { quota: Some(3), ..report.clone() };
-        let bytes = [golden, &[0, 0, 0, 0, 0, 0, 0, 3]].concat();
-        assert_eq!(with_quota.to_bytes(), bytes);
-        assert_eq!(HashReport::from_bytes(bytes.clone().into()).unwrap(), with_quota);
-        for length in golden.len() + 1..bytes.len() {
-            assert!(HashReport::from_bytes(bytes[..length].to_vec().into()).is_err());
+        for length in 0..golden.len() {
+            assert!(HashReport::from_bytes(golden[..length].to_vec().into()).is_err());
         }
         let many =
             HashReport { checkpoints: vec![report.checkpoints[0]; REPORT_MAX + 1], ..report };

@@ -271,7 +271,7 @@ impl<T> Config<T> {
         self.local.has_written.store(true, Ordering::Relaxed);
         self.history.note_own_write(revision).await;
         self.history.copy_now().await;
-        self.local.client.saved(revision).report_not_saved().await?;
+        self.local.client.saved(revision).await?;
         Ok(revision)
     }
 
@@ -299,7 +299,7 @@ impl<T> Config<T> {
 
     /// Returns `false` for a revision from before a recovery, which the anchor cannot confirm.
     async fn is_saved(&self, revision: Revision) -> Result<bool> {
-        match self.local.client.saved(revision).report_not_saved().await {
+        match self.local.client.saved(revision).await {
             Err(error) if error.kind() == ErrorKind::NotSaved => Err(error),
             saved => Ok(saved.is_ok()),
         }

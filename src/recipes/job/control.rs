@@ -65,7 +65,7 @@ impl Client {
 async fn control(client: &Client, keys: &JobKeys, write: Op) -> Result<bool> {
     let outcome = client.txn().when(Compare::exists(&keys.state)).then(write).await?;
     if outcome.succeeded {
-        client.saved(outcome.revision).report_not_saved().await?;
+        client.saved(outcome.revision).await?;
     }
     Ok(outcome.succeeded)
 }

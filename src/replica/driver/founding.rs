@@ -179,22 +179,16 @@ impl ReplicaDriver {
             .await
     }
 
-    /// Founds the successor of `old` alone, with this replica's copy of the data if it has one.
+    /// Founds the successor of `old` alone, with this replica's copy of the data.
     /// The other replicas recognize the successor by its id, and join it.
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
-        let is_empty = self.presence().member.is_none_or(|member| member.last_entry.is_none());
         self.set_route(RelayRoute::None);
-        let state = if is_empty {
-            self.retire(Disposal::Keep).await?;
-            FirstState::Empty
-        } else {
-            FirstState::OwnCopy(self.read_log(LogRead { tail, saved: None }).await?.revision)
-        };
+        let copy = self.read_log(LogRead { tail, saved: None }).await?;
         let group = GroupOrigin { id: old.successor_id(random_u64()), revision };
         self.machine.note_refounding(old);
-        self.found(group, state, None).boxed().await?;
+        self.found(group, FirstState::OwnCopy(copy.revision), None).boxed().await?;
         let event = GroupEvent::Refounded { group: group.id };
-        tracing::warn!(is_empty, "{event}: the latest writes may be missing");
+        tracing::warn!("{event}: the latest writes may be missing");
         Ok(())
     }
 

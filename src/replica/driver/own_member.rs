@@ -189,7 +189,7 @@ impl ReplicaDriver {
     /// Gives up the member and its files. The replica goes on with an empty folder.
     pub(super) async fn leave_group(&mut self, why: Departure) -> Result<()> {
         match why {
-            Departure::Removed => self.roster.note_removal(),
+            Departure::Removed => {}
             Departure::Unfounded => {
                 let member = self.member();
                 self.stop_member().await?;

@@ -124,14 +124,13 @@ pub(super) fn without_copies(
     seen: &Observed<'_>,
     known: &Round,
 ) -> Option<ReplicaStep> {
-    let may_folders_return =
-        seen.is_folder_durable && seen.has_started && !known.is_due_for_refounding();
+    let may_folders_return = seen.is_folder_durable && seen.has_started;
     if !lost.is_list_settled(seen) || may_folders_return {
         return None;
     }
-    let left = lost.sessions_left(seen.now, known, 0);
+    let left = lost.sessions_left(seen.now, known);
     if !left.is_zero() {
-        return Some(ReplicaStep::Wait(Awaiting::Sessions { left, copies: 0 }));
+        return Some(ReplicaStep::Wait(Awaiting::Sessions { left }));
     }
     give_up("no listed replica has a copy of its data")
 }

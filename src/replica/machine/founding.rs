@@ -6,11 +6,14 @@
 //! |---|---|---|
 //! | at least `expect` listed replicas have answered for 25 heartbeats, none has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
 //! | the first founder has chosen it as a further voter | none | [`as_named`] |
-//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks or `refound_after` has passed on all replicas | its own copy. With `refound_after`, none if no copy is left | [`MajorityLoss::successor`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks | its own copy | [`MajorityLoss::successor`] |
 //!
 //! - Without an operator, a founding begins only if all listed replicas answer.
 //! - Without an operator, no new group begins while a session of the old one can still run, as far
-//!   as the replicas know, unless it has every write. It could lack a lock, and grant it again.
+//!   as the replicas know. It would lack the locks, and grant them again.
+//!
+//! A replica founds nothing, with or without an anchor, while a listed process has a version that
+//! it cannot talk to: see [`version_error`].
 //!
 //! With an anchor, the replica has to win a compare-and-swap of the anchor's record, the [`claim`].
 //! The numbers of rules are those of [`crate::anchor::rules`].
@@ -28,7 +31,7 @@
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
 use super::phases::{LostGroup, Seeking};
-use super::steps::{Awaiting, Claim, FoundingReason, ReplicaStep};
+use super::steps::{Claim, FoundingReason, ReplicaStep};
 use crate::anchor::link::AnchorFailure;
 use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
@@ -36,7 +39,7 @@ use crate::anchor::rules::{
 };
 use crate::api::founding::{EarlierRevisions, Tail, first_revision};
 use crate::api::locate::{LastEntry, Presence};
-use crate::error::Reason;
+use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::backup::for_anchor::verified;
 use crate::member::backup::in_place::StoppedCopy;
@@ -55,6 +58,20 @@ const HIDDEN_BY_COMPARISON: [Bug; 5] = [
     Bug::ClaimsWithOlderCopy,
     Bug::JointStepIsSkipped,
 ];
+
+/// Ends a start that finds no leader, but a process of a version that it cannot talk to. That
+/// process may have the group, so the rollout has to stop at this replica.
+pub(super) fn version_error(seen: &Observed<'_>) -> Option<Error> {
+    // A stale address can belong to another service. That must not end a replica that has served,
+    // or one whose group only needs a moment to elect a leader.
+    if seen.has_started || seen.has_been_ready || seen.leaderless_for() < seen.settled() {
+        return None;
+    }
+    if seen.round.nodes().any(Presence::leads) {
+        return None;
+    }
+    seen.round.other_version.clone()
+}
 
 /// The first founder founds a group when the same replicas have answered for 25 heartbeats: all
 /// that are listed, at least `expect`, and none with a group.
@@ -80,11 +97,12 @@ fn await_survivors(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep
     let round = seen.round;
     let since = seeking.answers.since()?;
     let group = round.nodes().find_map(|node| node.group)?;
-    let copies = round.lost_majority(group)?;
-    let needs_operator = copies > 0 && !round.refounds_by_itself();
-    let is_waiting = seen.now - since < round.session_wait(group, copies);
-    (seen.are_enough_listed() && is_waiting && !needs_operator)
-        .then_some(ReplicaStep::RenewPatience)
+    // With a copy left, the replicas wait for an operator, and not for sessions.
+    if round.lost_majority(group)? > 0 {
+        return None;
+    }
+    let is_waiting = seen.now - since < round.session_wait(group);
+    (seen.are_enough_listed() && is_waiting).then_some(ReplicaStep::RenewPatience)
 }
 
 /// A replica without a group takes part in a founding whose record names its present incarnation.
@@ -104,8 +122,6 @@ pub(super) struct MajorityLoss<'a> {
     pub(super) lost: &'a LostGroup,
     /// The answers, with this replica's own state.
     pub(super) known: Round,
-    /// How many members still have a log.
-    pub(super) copies: u32,
     pub(super) is_survivor: bool,
 }
 
@@ -122,35 +138,23 @@ pub(super) fn copies_without_majority(
 }
 
 impl MajorityLoss<'_> {
-    /// Otherwise the replicas forget the group, and found a first group. That uses a restored
-    /// backup, which an empty successor would not.
-    pub(super) fn needs_successor(&self) -> bool {
-        self.copies > 0 || (self.known.refounds_by_itself() && !self.known.has_restored_backup())
-    }
-
-    /// The step towards a successor of the lost group, if one is due.
+    /// The founding of a successor, if an operator has asked and this replica has the newest log.
     pub(super) fn successor(&self, seen: &Observed<'_>) -> Option<ReplicaStep> {
-        let Self { lost, ref known, copies, is_survivor } = *self;
-        let group = lost.group;
-        let has_every_write = known.has_every_write(group);
-        let is_requested = copies > 0 && known.is_told_to_refound(group);
-        if !is_requested {
-            if !lost.is_list_settled(seen) || !known.is_due_for_refounding() {
-                return None;
-            }
-            let left = lost.sessions_left(seen.now, known, copies);
-            if !left.is_zero() && !has_every_write {
-                return Some(ReplicaStep::Wait(Awaiting::Sessions { left, copies }));
-            }
+        let group = self.lost.group;
+        let has_log = seen.own.member.as_ref().is_some_and(|own| own.last_entry.is_some());
+        if !self.known.is_told_to_refound(group) || !self.is_survivor || !has_log {
+            return None;
         }
         let first_revision = self.successors_revision(seen).ok()?;
-        let tail = Tail::of_log(has_every_write);
-        let reason = FoundingReason::Survivor { group, first_revision, tail };
-        is_survivor.then_some(ReplicaStep::Found(reason))
+        let tail = Tail::of_log(self.known.has_every_write(group));
+        Some(ReplicaStep::Found(FoundingReason::Survivor { group, first_revision, tail }))
     }
 
     /// The first revision of a successor, or why none can be founded and what an operator can do.
     pub(super) fn successors_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
+        if let Some(error) = &seen.round.other_version {
+            return Err(error.to_string());
+        }
         let list = &seen.list_name;
         if let Some((_, leader)) = seen.round.nodes().find_map(Presence::leader) {
             return Err(format!(
@@ -201,6 +205,10 @@ pub(super) fn claim(
 ) -> Option<Claim> {
     let old = rules.current()?;
     if seen.own.address.is_empty() || seen.is_stopping {
+        return None;
+    }
+    // That process may be the other voter, or have a newer copy than this replica can see.
+    if seen.round.other_version.is_some() {
         return None;
     }
     if failure.is_some_and(|failure| seen.now - failure.at < rules.period()) {

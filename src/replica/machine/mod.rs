@@ -79,6 +79,9 @@ impl ReplicaMachine {
     ) -> Vec<ReplicaStep> {
         note_condition(&mut self.disk.full_since, seen.leads_with_full_disk, seen.now);
         self.knows_unanchored_leader = seen.round.unanchored_leader().is_some();
+        if let Some(error) = founding::version_error(seen) {
+            return vec![ReplicaStep::Fail(error)];
+        }
         let steps = match rules {
             Some(rules) => self.next_with_anchor(seen, rules),
             None => self.next_with_list(seen),

@@ -157,12 +157,12 @@ impl LostGroup {
     }
 
     /// How long sessions of the lost group may still run. `known` includes this replica.
-    pub(super) fn sessions_left(&self, now: Instant, known: &Round, copies: u32) -> Duration {
+    pub(super) fn sessions_left(&self, now: Instant, known: &Round) -> Duration {
         if bug(Bug::SessionsAreNotAwaited) {
             return Duration::ZERO;
         }
         let waited = self.lost_since.map_or(Duration::ZERO, |since| now - since);
-        known.session_wait(self.group, copies).saturating_sub(waited)
+        known.session_wait(self.group).saturating_sub(waited)
     }
 
     /// Returns whether this replica has the most recent log, also compared with replicas that have

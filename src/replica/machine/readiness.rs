@@ -119,7 +119,8 @@ pub(super) fn by_record(
         let releases = holds && seen.knows_store && has_only_copy;
         return releases.then_some(ReplicaStep::SetRollout(Released));
     }
-    if unserved.is_abandoned {
+    // The rollout would delete a process whose group this replica cannot see.
+    if unserved.is_abandoned && seen.round.other_version.is_none() {
         // If the backup lacks saved writes, the rollout could delete the last folder that has them.
         let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
         return is_due.then_some(ReplicaStep::ReleaseIfSaved);

@@ -97,7 +97,6 @@ pub(crate) enum Awaiting {
     /// The sessions of a lost group, of which so many copies are left.
     Sessions {
         left: Duration,
-        copies: u32,
     },
 }
 

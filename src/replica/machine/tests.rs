@@ -5,6 +5,7 @@ mod anchored;
 mod copies;
 mod phases;
 mod rig;
+mod versions;
 
 use crate::api::locate::Instruction::{Join, Stop, Wait};
 use rig::{GROUP, OTHER, Transcript, client, leader, member, silent, vacant};

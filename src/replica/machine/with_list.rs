@@ -71,10 +71,10 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
         return steps.extend(folder::give_up("another group of its name has a leader"));
     }
     let is_survivor = lost.note_survivor(seen, &known);
-    let loss = MajorityLoss { lost, known, copies, is_survivor };
+    let loss = MajorityLoss { lost, known, is_survivor };
     let obstacle = loss.successors_revision(seen).err();
     steps.push(ReplicaStep::Report(Conclusion::NoMajority { copies, obstacle }));
-    if loss.needs_successor() {
+    if copies > 0 {
         steps.extend(loss.successor(seen));
     } else {
         steps.extend(folder::without_copies(lost, seen, &loss.known));

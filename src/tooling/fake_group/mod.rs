@@ -12,7 +12,7 @@ use super::runtime::RuntimeHandle;
 use super::sender::Service;
 use crate::api::{
     Applied, Call, Command, Cursor, CursorId, EncodedProposal, Query, Request, Response,
-    SessionRenewal, WatchRequest, WatchResponse,
+    WatchRequest, WatchResponse,
 };
 use crate::error::{Error, Reason, Result};
 use crate::types::{
@@ -175,7 +175,7 @@ impl Fake {
             leader: Some(NodeId::from(1)),
             term: 1,
             revision: Revision::from(revision),
-            ..Status::of_first_version()
+            ..Status::blank()
         }
     }
 
@@ -345,8 +345,7 @@ impl Fake {
                 Response::Queries(queries.into_iter().map(read).collect())
             }
             Request::Watch(watch) => Response::Watch(self.watch(watch).await?),
-            Request::KeepAlive { leases, .. }
-            | Request::RenewSessions(SessionRenewal { leases, .. }) => {
+            Request::KeepAlive { leases, .. } => {
                 let mut world = self.world();
                 let renew = |lease: LeaseId| match world.leases.get_mut(&lease.get()) {
                     Some((ttl, until)) => {
@@ -371,7 +370,6 @@ impl Fake {
             Request::Status => Response::Status(Arc::new(Self::status_of(self.world().revision))),
             Request::Anchor { .. } => Response::Anchor(None),
             Request::ReadIndex
-            | Request::EndSessions { .. }
             | Request::Bootstrap(_)
             | Request::Join { .. }
             | Request::Members { .. }
@@ -449,8 +447,7 @@ fn describe(request: &Request) -> (Kind, usize) {
         Request::Query(query) => (Kind::Query, query.txn.then.len()),
         Request::Queries(queries) => (Kind::Query, queries.len()),
         Request::Watch(watch) => (Kind::Watch, watch.added.len()),
-        Request::KeepAlive { leases, .. }
-        | Request::RenewSessions(SessionRenewal { leases, .. }) => (Kind::KeepAlive, leases.len()),
+        Request::KeepAlive { leases, .. } => (Kind::KeepAlive, leases.len()),
         Request::Leases { .. } => (Kind::Leases, 1),
         _ => (Kind::Status, 1),
     }

@@ -4,7 +4,7 @@ use super::{Codec, Heap, MIB, TARGETS, Target, target};
 use crate::api::level::Level;
 use crate::api::{
     Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
-    Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest, WatchResponse,
+    Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
 };
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
@@ -272,16 +272,6 @@ fn requests() -> Seeds {
         ),
         ("follow", Request::Watch(follow)),
         ("keep-alive", Request::KeepAlive { leases: leases.clone(), forwarded: false }),
-        (
-            "renew-sessions",
-            Request::RenewSessions(SessionRenewal {
-                leases: leases.clone(),
-                number: 3,
-                term: 2,
-                connection: Some(9),
-            }),
-        ),
-        ("end-sessions", Request::EndSessions { connections: vec![9], forwarded: true }),
         ("leases", Request::Leases { only: Some(leases), keys: true, forwarded: false }),
         ("leases-all", Request::Leases { only: None, keys: false, forwarded: true }),
         ("read-index", Request::ReadIndex),
@@ -380,7 +370,7 @@ fn responses() -> Seeds {
         members: vec![(NodeId::from(1), "a:1".into())],
         states_differ_at: Some(9),
         format_level: 2,
-        ..Status::of_first_version()
+        ..Status::blank()
     };
     let member = Member {
         id: NodeId::from(1030),
@@ -398,7 +388,6 @@ fn responses() -> Seeds {
         ("queries", Ok(Response::Queries(vec![Ok(outcome()), Err(Reason::NoLeader.into())]))),
         ("follow", Ok(Response::Watch(followed))),
         ("follow-unknown", Ok(Response::Watch(WatchResponse::UnknownStream))),
-        ("renew-sessions", Ok(Response::RenewSessions { renewed: alive.clone(), term: 2 })),
         ("keep-alive", Ok(Response::KeepAlive(alive))),
         (
             "leases",

@@ -63,7 +63,8 @@ pub(crate) fn peer_call(input: &[u8]) {
             check_vote::<TransferLeaderRequest<Types>>(body, |it| *it.from_leader());
         }
         (method::TRANSFER, true) => drop(round_trips::<bool>(body)),
-        (method::SNAPSHOT_BEGIN | method::SNAPSHOT_RESUME, false) => drop(round_trips::<u64>(body)),
+        (method::SNAPSHOT_BEGIN, false) => drop(round_trips::<(u64, u64)>(body)),
+        (method::SNAPSHOT_RESUME, false) => drop(round_trips::<u64>(body)),
         (method::SNAPSHOT_RESUME, true) => drop(round_trips::<Option<u64>>(body)),
         (method::SNAPSHOT_CHUNK, false) => {
             let mut input = Input::new(body);
@@ -215,7 +216,7 @@ pub(crate) mod seeds {
         let report = HashReport {
             format: HASH_FORMAT,
             checkpoints: vec![mark(1024), mark(1040)],
-            quota: Some(8 << 30),
+            quota: 8 << 30,
         };
         vec![
             seed(1, "append", &append.to_bytes()),

@@ -21,9 +21,7 @@
 //! - The task of an old connection never changes the state of a newer one.
 //! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
-use super::renewals::{Channel, OpenConnection, RenewalConnections};
 use crate::api::auth::{AuthRequest, LoginRequest};
-use crate::api::level::Level;
 use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::Tasks;
@@ -43,9 +41,10 @@ use crate::wire::transport::{
     ClientTransport, OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout,
 };
 use crate::wire::unsent::Unsent;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
-use std::future::{Future, pending};
+use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -55,6 +54,9 @@ use tokio::time::{Instant, timeout};
 
 /// The limit of calls in flight on one connection, equal to the server's default. Further calls wait in the client.
 const CALLS_IN_FLIGHT_MAX: usize = 1024;
+
+/// tarpc's handle for making calls on one connection.
+type Channel = tarpc::client::Channel<OutgoingCall, Bytes>;
 
 /// The server that a client calls. All connections of the client share it.
 #[derive(Debug)]
@@ -72,8 +74,6 @@ pub(super) struct RemoteServer {
 #[derive(Debug)]
 pub(super) struct LazyConnection {
     server: Arc<RemoteServer>,
-    /// Tracks this connection and reports when it closes. `None` without `detect_exits`.
-    renewals: Option<RenewalConnections>,
     state: Arc<watch::Sender<State>>,
     tasks: Mutex<Tasks>,
 }
@@ -82,12 +82,7 @@ pub(super) struct LazyConnection {
 #[derive(Clone)]
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
-    /// The format level that the handshake has agreed on.
-    pub(super) level: Level,
     received: ReceiveCounter,
-    /// The id under which [`RenewalConnections`] tracks this connection, in order to notice when it closes. `None` if
-    /// the connection never carries a `RenewSessions` request.
-    pub(super) renewals: Option<u64>,
     generation: u64,
     state: Arc<watch::Sender<State>>,
 }
@@ -126,19 +121,15 @@ struct State {
 enum Phase {
     Idle,
     Connecting,
-    /// The connection is open. The last field is the id under which [`RenewalConnections`] tracks it.
-    Up(Channel, Level, ReceiveCounter, Option<u64>),
-    Down {
-        error: Error,
-        until: Instant,
-    },
+    Up(Channel, ReceiveCounter),
+    Down { error: Error, until: Instant },
 }
 
 impl LazyConnection {
-    pub(super) fn new(server: Arc<RemoteServer>, renewals: Option<RenewalConnections>) -> Self {
+    pub(super) fn new(server: Arc<RemoteServer>) -> Self {
         let state = State { generation: 0, failures: 0, phase: Phase::Idle };
         let state = Arc::new(watch::Sender::new(state));
-        Self { server, renewals, state, tasks: Mutex::default() }
+        Self { server, state, tasks: Mutex::default() }
     }
 
     /// Returns the open connection, and opens it first if necessary.
@@ -153,12 +144,10 @@ impl LazyConnection {
             let settled = state.wait_for(|state| !matches!(state.phase, Phase::Connecting)).await;
             let settled = settled.map_err(|_| Error::from(Reason::Closed))?;
             match &settled.phase {
-                Phase::Up(channel, level, received, renewals) => {
+                Phase::Up(channel, received) => {
                     return Ok(OpenChannel {
                         channel: channel.clone(),
-                        level: *level,
                         received: received.clone(),
-                        renewals: *renewals,
                         generation: settled.generation,
                         state: Arc::clone(&self.state),
                     });
@@ -172,7 +161,7 @@ impl LazyConnection {
 
     /// [`OpenChannel::received`] of the open connection, if any.
     pub(super) fn received(&self) -> Option<u64> {
-        let Phase::Up(_, _, received, _) = &self.state.borrow().phase else { return None };
+        let Phase::Up(_, received) = &self.state.borrow().phase else { return None };
         Some(received.count())
     }
 
@@ -209,7 +198,7 @@ impl LazyConnection {
         });
         if let Some(generation) = generation {
             let attempt = Attempt { state: self.state.clone(), generation };
-            self.spawn(run(self.server.clone(), attempt, self.renewals.clone()), runtime);
+            self.spawn(run(self.server.clone(), attempt), runtime);
         }
     }
 }
@@ -274,8 +263,8 @@ fn back_off(failures: u32) -> Duration {
 }
 
 /// The task of one connection: connects, and then sends requests and receives answers until the connection ends.
-async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<RenewalConnections>) {
-    let (connection, callee) = match connect(&server).await {
+async fn run(server: Arc<RemoteServer>, attempt: Attempt) {
+    let connection = match connect(&server).await {
         Ok(connection) => connection,
         Err(error) => return attempt.failed(error),
     };
@@ -289,9 +278,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let transport = ClientTransport::new(connection, goodbye);
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
     let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
-    // A member of an older version has no users, and serves every client.
-    let credentials = server.credentials.as_ref().filter(|_| callee.levels.highest >= Level::AUTH);
-    if let Some(credentials) = credentials {
+    if let Some(credentials) = &server.credentials {
         let send = |login| send_login(&server, &client, login);
         let login =
             timeout(STEP_TIMEOUT, Box::pin(credentials.log_in(&server.dialer.address, &send)));
@@ -303,22 +290,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
             return attempt.failed(error);
         }
     }
-    // Track the connection only if the member supports `RenewSessions`, which format level (protocol version) 1 lacks.
-    let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
-    let mut open =
-        renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
-    attempt.set(Phase::Up(
-        client,
-        callee.levels.highest,
-        received,
-        open.as_ref().map(|open| open.number),
-    ));
-    let pings = async {
-        match &mut open {
-            Some(open) => open.keep_pinging().await,
-            None => pending().await,
-        }
-    };
+    attempt.set(Phase::Up(client, received));
     let mut goodbye = None;
     let ended = select_biased! {
         ended = dispatch.as_mut().fuse() => Some(ended),
@@ -326,13 +298,12 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
             goodbye = payload.ok();
             None
         }
-        _ = pings.fuse() => None,
     };
     // New calls open a new connection from now on.
     let was_in_use = retire(&attempt.state, |state| state.generation == attempt.generation);
     // The goodbye and the end of the connection can arrive together.
     let goodbye = goodbye.or_else(|| drained.try_recv().ok());
-    if let Some(payload) = goodbye.or_else(|| was_in_use.then(bytes::Bytes::new))
+    if let Some(payload) = goodbye.or_else(|| was_in_use.then(Bytes::new))
         && let Some(sink) = server.goodbyes.get()
     {
         sink.push(payload);
@@ -342,7 +313,6 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
         None => {
             // The server has announced its shutdown. Keep running the connection for the
             // outstanding answers. It ends when the last caller drops its clone of the `Channel`.
-            open.into_iter().for_each(OpenConnection::note_goodbye);
             dispatch.await
         }
     };
@@ -373,8 +343,8 @@ fn send_login<'a>(
     })
 }
 
-/// Connects to the server and makes the handshake. Returns the connection and the server's identity.
-fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, Endpoint), Error>> {
+/// Connects to the server and makes the handshake.
+fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<Connection<Socket>, Error>> {
     Box::pin(async move {
         let group = server.group.get().copied().unwrap_or(server.caller.group);
         let caller = Endpoint { group, ..server.caller };
@@ -384,6 +354,6 @@ fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, E
         }
         let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
         let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
-        Ok((Connection::new(socket, limits, timeouts), callee))
+        Ok(Connection::new(socket, limits, timeouts))
     })
 }

@@ -1,7 +1,6 @@
 //! Sends single requests to one server, without batching. Each error says whether the request may have been handled.
 
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
-use super::renewals::RenewalConnections;
 use super::sharing::Sharing;
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
@@ -44,8 +43,6 @@ pub(super) struct CallSender {
     runtime: Handle,
     connections: [LazyConnection; 2],
     sharing: Sharing,
-    /// Tracks the connections over which sessions are renewed. `None` if this client does not track them.
-    renewals: Option<RenewalConnections>,
     is_probing: AtomicBool,
 }
 
@@ -55,7 +52,6 @@ impl CallSender {
         caller: Endpoint,
         (security, credentials): (Security, Option<Arc<ClientLogin>>),
         runtime: Handle,
-        renewals: Option<RenewalConnections>,
     ) -> Self {
         let dialer = Dialer { address, security };
         let server = Arc::new(RemoteServer {
@@ -65,9 +61,9 @@ impl CallSender {
             group: OnceLock::new(),
             goodbyes: OnceLock::new(),
         });
-        let connections = [(); 2].map(|()| LazyConnection::new(server.clone(), renewals.clone()));
+        let connections = [(); 2].map(|()| LazyConnection::new(server.clone()));
         let sharing = Sharing::new(caller.node == 0);
-        Self { server, runtime, connections, sharing, renewals, is_probing: AtomicBool::new(false) }
+        Self { server, runtime, connections, sharing, is_probing: AtomicBool::new(false) }
     }
 
     /// From now on, accepts only servers of this group.
@@ -143,12 +139,7 @@ impl CallSender {
                     Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
                     Err(reason) => return Err(reason.into()),
                 };
-                let mut method = call.request.method();
-                let renewal = self.renewal_over(&open, &call.request);
-                if let Some(adapted) = renewal.or_else(|| call.request.at_level(open.level)) {
-                    method = adapted.method();
-                    payload = encode(&adapted)?;
-                }
+                let method = call.request.method();
                 let left = deadline.saturating_duration_since(Instant::now());
                 put_timeout(&mut payload, left);
                 let received = open.received();
@@ -212,20 +203,6 @@ impl CallSender {
                 return Err(failure.unknown_outcome_if(call.request.is_write() && !is_unsent));
             }
             Err(self.server.dialer.unreachable("the connection broke"))
-        })
-    }
-
-    /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` in its place. That is
-    /// the same renewal with its sequence number and term filled in, or a `KeepAlive` for a member of an older version.
-    fn renewal_over(&self, open: &OpenChannel, request: &Request) -> Option<Request> {
-        let (Request::RenewSessions(renewal), Some(renewals)) = (request, &self.renewals) else {
-            return None;
-        };
-        let leases = renewal.leases.clone();
-        Some(match open.renewals {
-            Some(number) => Request::RenewSessions(renewals.prepare(leases, number, &open.channel)),
-            // The member's version does not support `RenewSessions`.
-            None => Request::KeepAlive { leases, forwarded: false },
         })
     }
 

@@ -12,20 +12,18 @@
 //!   backlog is full too, the server replaces a large response by an error, although it has handled the request.
 //! - The same happens while all clients together have used up the server's [`ClientMemory`].
 
-use crate::api::level::Level;
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::Tasks;
-use crate::error::phrases::UNKNOWN_REQUEST;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
 use crate::poison::IgnorePoison;
 use crate::wire::connection::{Connection, ConnectionError};
-use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked};
+use crate::wire::handler::{Service, ShutdownSignal, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::memory::{ClientMemory, SMALL_BYTES};
 use crate::wire::overload::NewClients;
-use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
+use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause};
 use crate::wire::turns::Turns;
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -43,6 +41,8 @@ use tokio::task::coop::has_budget_remaining;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
+/// The refusal of a request that cannot be decoded. Clients of version 0.1.5 look for these words.
+const UNKNOWN_REQUEST: &str = "request, or one of a newer version";
 /// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
 /// tokio takes the number of permits to acquire as a `u32`.
 const BUDGET_UNIT: usize = 1024;
@@ -80,8 +80,6 @@ impl Budget {
 /// The state that all call handlers of one connection share.
 struct ConnectionContext {
     service: Service,
-    /// The format level (protocol version) agreed in the handshake. Answers omit the fields that higher levels add.
-    level: Level,
     budget: Budget,
     /// Limits the memory of finished responses that are waiting for space in `budget`.
     backlog: Budget,
@@ -101,8 +99,7 @@ struct ConnectionContext {
 /// Dropping the future cancels all running handlers.
 pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>(
     connection: Connection<S>,
-    level: Level,
-    (service, end, traffic): (Service, SilentEnd, Traffic),
+    (service, traffic): (Service, Traffic),
     bounds: &ServerLimits,
     turns: &Turns,
     new_clients: Option<Arc<NewClients>>,
@@ -110,7 +107,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
 ) {
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
     let (pushes, pushed) = unbounded();
-    let goodbye = shutdown.clone().goodbye(level);
+    let goodbye = shutdown.clone().goodbye();
     // Clients must not use up the memory for the requests that members forward.
     let shared = connection
         .memory
@@ -123,7 +120,6 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         .requests();
     let context = Arc::new(ConnectionContext {
         service,
-        level,
         budget: Budget::new(bounds.bytes_in_flight),
         backlog: Budget::new(bounds.bytes_in_flight),
         shared,
@@ -164,9 +160,6 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
             }
             Some(Err(error)) => {
                 log_end(&error);
-                if is_silence(&error) {
-                    end.set();
-                }
                 break;
             }
             None => break,
@@ -217,8 +210,7 @@ impl ConnectionContext {
             Ok(admitted) => (admitted.call.request.is_write(), self.handle(admitted).await),
             Err(reason) => (false, Err(reason.into())),
         };
-        let answer = answer.map(|response| response.at_level(self.level));
-        let payload = encode(&answer.map_err(|error| error.at_level(self.level)));
+        let payload = encode(&answer);
         if payload.len() <= RPC_RESPONSE_BYTES_MAX {
             return (is_write, payload);
         }
@@ -234,7 +226,7 @@ impl ConnectionContext {
             what: format!("{UNKNOWN_REQUEST}: method {method}"),
         })?;
         if let Request::Watch(watch) = &mut request {
-            watch.pushes = (self.level >= Level::PUSHES).then(|| self.push_sink(id));
+            watch.pushes = Some(self.push_sink(id));
         }
         let follow = matches!(request, Request::Watch(_));
         let slots = if follow { &self.follows } else { &self.calls };

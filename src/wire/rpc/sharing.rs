@@ -104,8 +104,8 @@ impl Sharing {
 
     /// Chooses the connection for a request. The call is in flight until the result is dropped.
     pub(super) fn begin(&self, request: &Request) -> PlacedCall<'_> {
-        use Request::{KeepAlive, RenewSessions, Watch};
-        let is_ordinary = !matches!(request, Watch(_) | KeepAlive { .. } | RenewSessions(_));
+        use Request::{KeepAlive, Watch};
+        let is_ordinary = !matches!(request, Watch(_) | KeepAlive { .. });
         let mut usage = self.usage();
         let follows = usage.follows;
         let connection = match follows {
@@ -117,7 +117,7 @@ impl Sharing {
             Request::Propose { proposals, .. } => {
                 proposals.iter().any(|it| it.summary.kind == CommandKind::Grant)
             }
-            _ => matches!(request, KeepAlive { .. } | RenewSessions(_)),
+            _ => matches!(request, KeepAlive { .. }),
         };
         if is_ordinary {
             usage.are_calls_light = is_light(request, usage.has_lease)

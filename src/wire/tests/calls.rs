@@ -376,20 +376,6 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
 }
 
 #[tokio::test]
-async fn a_member_counts_as_exited_only_if_it_refuses_connections_while_another_answers() {
-    let (port, other) = (quorate_test_kit::free_port(), Kit::new().await);
-    let (ended, connections) =
-        (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));
-    connections.set_members([(1, ended.clone()), (SERVER, other.address.clone())].into());
-    assert!(connections.has_ended(1, &ended).await);
-    assert!(connections.has_ended(1, &format!("localhost:{port}")).await);
-    assert!(!connections.has_ended(1, &format!("127.0.0.2:{port}")).await, "a tunnel");
-    assert!(!connections.has_ended(3, &ended).await, "an unknown member");
-    other.server.shutdown(TIMEOUT).await;
-    assert!(!connections.has_ended(1, &ended).await, "the client's own sidecar may refuse");
-}
-
-#[tokio::test]
 async fn a_task_of_the_server_waits_behind_few_calls_of_clients_but_behind_all_of_members() {
     const CALLS: usize = 50;
     for (caller, ahead) in [(Endpoint::client(), 4), (MEMBER, CALLS)] {

@@ -31,8 +31,6 @@ const BOOTSTRAP_POINTS: [Point; 3] =
 /// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other point fires
 /// first.
 const LEADER_POINT: Point = Point::LevelRaised;
-/// Only a leader with `detect_exits(true)` reaches this point, so it also has a group of its own.
-const EXIT_POINT: Point = Point::SessionsEnd;
 /// Only replicas and the tools for their anchor reach these points, and this test runs neither.
 const OF_REPLICAS: [Point; 13] = [
     Point::FoundingReserved,
@@ -67,7 +65,6 @@ fn pausing_or_killing_a_member_at_each_fault_injection_point_loses_no_data() {
     let all_points = |action| {
         let mut fired = Run::of(action).finish();
         fired.extend(Run::of(action).found_and_lead());
-        fired.extend(Run::of(action).detect_an_exit());
         fired
     };
     let [stopped, killed] = [Action::Stop, Action::Kill].map(all_points);
@@ -121,9 +118,7 @@ impl Run {
         let mut group = Group::new(3);
         group.snapshot_every = SNAPSHOT_EVERY;
         group.shrinks_early = true;
-        let is_dealt = |point: &Point| {
-            ![LEADER_POINT, EXIT_POINT].contains(point) && !OF_REPLICAS.contains(point)
-        };
+        let is_dealt = |point: &Point| *point != LEADER_POINT && !OF_REPLICAS.contains(point);
         let left = Point::ALL.iter().copied().filter(is_dealt).collect();
         let member = Member::starting();
         let (dealt, fired, members) = (BTreeMap::new(), BTreeMap::new(), [member; 3]);
@@ -139,22 +134,6 @@ impl Run {
         });
         let fired = self.end();
         fired.into_iter().filter(|(point, _)| *point == LEADER_POINT).collect()
-    }
-
-    /// Kills a follower, so that the leader reaches [`EXIT_POINT`]. Returns how often it did.
-    fn detect_an_exit(mut self) -> BTreeMap<Point, u64> {
-        self.left.clear();
-        self.group.detects_exits = true;
-        (0..3).for_each(|member| self.start(member, &[EXIT_POINT]));
-        self.bring_up(&[0, 1, 2]);
-        self.wait_for_writes(20);
-        let follower = (self.leader() + 1) % 3;
-        self.take_down(follower);
-        self.until("the leader ends the sessions of the follower", |run| {
-            run.fired.contains_key(&EXIT_POINT).then_some(())
-        });
-        self.bring_up(&[follower]);
-        self.end()
     }
 
     /// Runs rounds until all points have fired. Returns how often each one did.
@@ -382,7 +361,7 @@ impl Run {
         let dealt = self.dealt.entry(point).or_default();
         let passes = match *dealt {
             _ if BOOTSTRAP_POINTS.contains(&point) => 0,
-            _ if [LEADER_POINT, EXIT_POINT].contains(&point) => 0,
+            _ if point == LEADER_POINT => 0,
             0 => self.dice.roll(30),
             1 => self.dice.roll(4),
             _ => 0,

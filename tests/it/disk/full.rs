@@ -62,8 +62,7 @@ async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     const NAME: &str = "disk::full::many_readers_on_a_full_disk_do_not_crash_the_process";
     let Some(disk) = enter(NAME, "16m") else { return };
     let data = disk.folder("data");
-    // A leader raises the format level a second after its start, and that write would fail on the full disk.
-    let start = || builder(&data).hold_format_level().solo();
+    let start = || builder(&data).solo();
     let node = start().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     fill_when_flushed(&disk, &node).await;

@@ -186,8 +186,7 @@ async fn without_descriptors_writes_go_on_until_the_log_file_is_full_and_then_wa
         return;
     }
     let (warnings, folder) = (Warnings::record(), tempfile::tempdir().unwrap());
-    // A higher format level needs a new file of the log, and would make the writes wait at once.
-    let start = || builder(folder.path()).snapshot_every(20).hold_format_level().solo();
+    let start = || builder(folder.path()).snapshot_every(20).solo();
     let node = start().await.unwrap();
     let client = node.client();
     write_much(&client).await;
@@ -224,7 +223,7 @@ async fn the_installation_of_a_snapshot_waits_for_descriptors() {
     }
     let (warnings, folder, at) = (Warnings::record(), tempfile::tempdir().unwrap(), addresses(2));
     let first = builder(&folder.path().join("a")).snapshot_every(20).snapshot_rate(1 << 20);
-    let first = first.hold_format_level().listen(&at[0]).form([&at[0]]).await.unwrap();
+    let first = first.listen(&at[0]).form([&at[0]]).await.unwrap();
     // The snapshot of this state takes three seconds.
     for key in 0..80 {
         first.client().put(format!("k{key}"), vec![7; 40_000]).timeout(PATIENCE).await.unwrap();

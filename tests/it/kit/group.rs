@@ -14,7 +14,6 @@ pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Option<Node>>,
     snapshot_every: u64,
     heartbeat: Duration,
-    detects_exits: bool,
 }
 
 impl Nodes {
@@ -41,11 +40,6 @@ impl Nodes {
         Self::at(sorted(3), CALM).started().await
     }
 
-    /// Like [`Self::calm`], with `detect_exits(true)`.
-    pub(crate) async fn detecting_exits() -> Self {
-        Self { detects_exits: true, ..Self::at(sorted(3), CALM) }.started().await
-    }
-
     pub(crate) async fn start_at(addresses: Vec<String>, heartbeat: Duration) -> Self {
         Self::at(addresses, heartbeat).started().await
     }
@@ -53,7 +47,7 @@ impl Nodes {
     fn at(addresses: Vec<String>, heartbeat: Duration) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let nodes = addresses.iter().map(|_| None).collect();
-        Self { folder, addresses, nodes, snapshot_every: 20_000, heartbeat, detects_exits: false }
+        Self { folder, addresses, nodes, snapshot_every: 20_000, heartbeat }
     }
 
     async fn started(mut self) -> Self {
@@ -89,7 +83,6 @@ impl Nodes {
 
     pub(crate) fn builder(&self, node: usize) -> NodeBuilder {
         let builder = Node::builder(self.data(node));
-        let builder = if self.detects_exits { builder.detect_exits(true) } else { builder };
         builder
             .listen(&self.addresses[node])
             .heartbeat(self.heartbeat)

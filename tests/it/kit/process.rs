@@ -78,7 +78,6 @@ pub(crate) struct Group {
     pub(crate) snapshot_every: u64,
     /// Whether members defragment their files as soon as a little space is free. Only in a member with a hook.
     pub(crate) shrinks_early: bool,
-    pub(crate) detects_exits: bool,
     /// The command that starts the work of a member.
     pub(crate) order: &'static str,
     pub(crate) heard: Arc<Mutex<Heard>>,
@@ -94,7 +93,6 @@ impl Group {
             addresses: super::addresses(count),
             snapshot_every: 500,
             shrinks_early: false,
-            detects_exits: false,
             order: "work 4",
             heard: Arc::default(),
             members: (0..count).map(|_| None).collect(),
@@ -322,7 +320,6 @@ impl Process {
             .env(member::SNAPSHOT, group.snapshot_every.to_string())
             .env(member::POINTS, points)
             .env(member::SHRINKS, group.shrinks_early.to_string())
-            .env(member::EXITS, group.detects_exits.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut child = ChildProcess::spawn(&mut command);

@@ -18,7 +18,7 @@ async fn an_idle_remote_client_follows_when_all_members_are_replaced_at_once() {
 
 #[tokio::test]
 async fn a_remote_client_learns_of_a_refounding_although_an_endpoint_is_a_client_replica() {
-    let service = Service::new(|it| it.learners(0).refound_after(Duration::from_secs(1)));
+    let service = Service::new(|it| it.learners(0));
     let mut pods = service.start(3).await;
     pods.extend(service.start(1).await);
     let remote = Client::connect(pods.iter().map(|pod| &pod.address)).await.unwrap();
@@ -27,6 +27,7 @@ async fn a_remote_client_learns_of_a_refounding_although_an_endpoint_is_a_client
     let lost: Vec<_> =
         pods.drain(..2).map(|pod| (pod.address.clone(), service.kill(pod))).collect();
     until_majority_is_lost(&pods[0]).await;
+    pods[0].replica.client().refound().await.unwrap();
     let places = lost.into_iter().map(|(at, it)| service.place_in(it.join("new"), at));
     pods.extend(join_all(places.map(|place| service.run(place))).await);
     eventually("GroupMismatch", async || {
@@ -93,22 +94,8 @@ async fn client_replicas_on_other_hosts_get_the_votes_of_a_crowded_host() {
 }
 
 #[tokio::test]
-async fn a_refounding_from_one_of_three_voters_waits_until_a_held_lock_is_lost() {
-    let service = Service::new(|it| it.refound_after(Duration::from_secs(1)));
-    let mut pods = service.start(3).await;
-    let session = pods[0].replica.client().session(Duration::from_secs(10)).await.unwrap();
-    let _lock = session.lock("job").await.unwrap();
-    // A replica that joins has got a report of the leader after the grant.
-    pods.extend(service.start(1).await);
-    pods.drain(1..3).for_each(|pod| drop(service.kill(pod)));
-    until_majority_is_lost(&pods[0]).await;
-    pods.extend(service.start(1).await);
-    assert!(!session.is_alive());
-}
-
-#[tokio::test]
-async fn a_refounding_from_one_of_two_voters_has_every_lock_and_waits_for_no_session() {
-    let service = Service::new(|it| it.refound_after(Duration::from_secs(1)));
+async fn a_refounding_from_one_of_two_voters_has_every_lock() {
+    let service = Service::new(|it| it);
     let start = async || {
         let (builder, address, folder) = service.place();
         Pod { replica: builder.autopilot(service.autopilot(2)).await.unwrap(), address, folder }
@@ -120,6 +107,7 @@ async fn a_refounding_from_one_of_two_voters_has_every_lock_and_waits_for_no_ses
     let lock = session.lock("job").await.unwrap();
     service.kill(lost);
     until_majority_is_lost(&left).await;
+    left.replica.client().refound().await.unwrap();
     let new = start().await;
     assert!(new.replica.client().txn().when(lock.held()).await.unwrap().succeeded);
 }
@@ -141,9 +129,9 @@ async fn a_dropped_replica_gives_its_vote_back_whether_it_follows_or_leads() {
 }
 
 #[tokio::test]
-async fn a_client_replica_refounds_a_protected_group_if_all_members_are_lost_right_after_enable() {
+async fn a_new_group_is_protected_if_all_members_are_lost_right_after_enable() {
     use quorate::auth::{Policy, User};
-    let service = Service::new(|it| it.learners(0).refound_after(Duration::from_secs(1)));
+    let service = Service::new(|it| it.learners(0));
     let members = service.start(3).await;
     members[0].replica.client().auth().apply(Policy::new().user(User::root())).await.unwrap();
     let survivor = service.start(1).await.remove(0);

@@ -10,7 +10,7 @@
 //! | variable | |
 //! |---|---|
 //! | `FAULTS_TTL`, `FAULTS_SESSIONS` | the time to live of sessions in seconds, and how many a process has beside its candidate's |
-//! | `FAULTS_DETECT_EXITS`, `FAULTS_ONLY_ENDPOINTS` | set these options |
+//! | `FAULTS_ONLY_ENDPOINTS` | sets that option |
 //! | `FAULTS_LOG` | the library logs to standard error |
 //!
 //! Orders are lines on standard input: `lead` (Raft), `shutdown`, `return` and `panic`. The work runs in a task of its own
@@ -78,11 +78,8 @@ fn orders() -> UnboundedReceiver<String> {
 
 async fn member(name: &str, folder: &str, founders: &[&str]) -> Result<()> {
     let mut orders = orders();
-    let mut builder =
+    let builder =
         Node::builder(folder).listen("0.0.0.0:7401").advertise(format!("{name}:7401")).plaintext();
-    if is_set("FAULTS_DETECT_EXITS") {
-        builder = builder.detect_exits(true);
-    }
     let node = builder.form(founders.iter().copied()).await?;
     log!("started");
     node.ready().await?;
@@ -125,9 +122,6 @@ async fn report_raft(node: &Node) -> std::convert::Infallible {
 async fn client(name: &str, endpoints: &[&str]) -> Result<()> {
     let mut orders = orders();
     let mut builder = Client::builder().endpoints(endpoints.iter().copied()).plaintext();
-    if is_set("FAULTS_DETECT_EXITS") {
-        builder = builder.detect_exits(true);
-    }
     if is_set("FAULTS_ONLY_ENDPOINTS") {
         builder = builder.only_endpoints();
     }

@@ -42,7 +42,7 @@ impl Net {
     /// Has connections to a host refused, although its port is open, until [`Self::accept_all`]. Also resets all its
     /// connections with other members. In half of the cases only the others get the resets, and this host does not notice.
     ///
-    /// The connections of clients stay: `detect_exits` excludes a network that closes these and refuses new ones as well.
+    /// The connections of clients stay.
     ///
     /// If `is_mute`, the host never notices: the network also drops the resets that answer its next messages.
     pub fn refuse(&self, host: HostId, is_mute: bool) {
@@ -89,12 +89,6 @@ impl Net {
         inner.refusing.clear();
         inner.refused.clear();
         inner.muted.clear();
-    }
-
-    /// Whether everything that a host sends arrives soon, and all that is sent to it.
-    pub fn is_good_for(&self, host: HostId) -> bool {
-        let inner = self.inner();
-        inner.weather.loss == 0 && !inner.cut.iter().any(|(from, to)| [*from, *to].contains(&host))
     }
 
     /// Resets the connections of clients to a member, each on both sides or on one of them.

@@ -48,8 +48,6 @@ pub struct Fleet {
     pub net: Net,
     pub book: Book,
     pub traps: Traps,
-    /// Whether the replicas have `refound_after`.
-    pub refounds: bool,
     /// Set if the replicas have an anchor in place of a list.
     pub anchored: Option<AnchoredWork>,
     pub learners: usize,
@@ -110,7 +108,6 @@ impl Fleet {
             net,
             book,
             traps,
-            refounds: false,
             anchored: None,
             leave_within: HEARTBEAT * 40,
             may_keep_votes: false,
@@ -179,12 +176,9 @@ impl Fleet {
         let process = Process { host: id, is_outsider, book, shared, seen: Arc::clone(&seen) };
         match self.anchored.clone() {
             Some(work) => host.start().spawn(work.run(process, folder.clone(), self.learners)),
-            None => host.start().spawn(process.run(
-                folder.clone(),
-                self.learners,
-                self.refounds,
-                self.leave_within,
-            )),
+            None => {
+                host.start().spawn(process.run(folder.clone(), self.learners, self.leave_within))
+            }
         };
         let pod = Pod {
             host,

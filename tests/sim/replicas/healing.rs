@@ -50,7 +50,6 @@ impl Run {
     /// the last moment, so that the leader cannot report it. Some lookups of the holder fail.
     pub(super) fn no_copy_left(&mut self) {
         self.fleet.learners = 0;
-        self.fleet.refounds = self.dice.percent(50);
         let members = self.found(3);
         let holder = self.found(1)[0];
         let is_long = self.dice.percent(50);

@@ -72,20 +72,11 @@ fn address(host: HostId) -> String {
 
 impl Process {
     /// Starts the replica, and writes every few heartbeats.
-    pub async fn run(
-        self,
-        folder: PathBuf,
-        learners: usize,
-        refounds: bool,
-        leave_within: Duration,
-    ) {
+    pub async fn run(self, folder: PathBuf, learners: usize, leave_within: Duration) {
         let resolver = self.clone();
-        let mut autopilot = Autopilot::from_fn(move || resolver.clone().look_up(), EXPECT)
+        let autopilot = Autopilot::from_fn(move || resolver.clone().look_up(), EXPECT)
             .learners(learners)
             .leave_within(leave_within);
-        if refounds {
-            autopilot = autopilot.refound_after(HEARTBEAT * 40);
-        }
         let replica = match self.builder(folder).autopilot(autopilot).await {
             Ok(replica) => replica,
             Err(error) => return self.seen.lock().unwrap().ended = Some(Err(error)),

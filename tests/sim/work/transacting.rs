@@ -105,9 +105,6 @@ impl Worker {
             Ok(Some(what)) => (*what, Some(true)),
             Ok(None) => ("calls that only read", None),
             Err(error) if error.may_have_applied() => ("calls with an unknown outcome", None),
-            Err(error) if matches!(error.reason(), Reason::VersionsDiffer { .. }) => {
-                ("calls that an old group refused", Some(false))
-            }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Conflict) {
                     self.book.violation(format!("closures: {plan:?} has failed: {error}"));

@@ -30,7 +30,6 @@ fn requests_and_watches_end_at_a_working_member_and_stay_there() {
         let mut rig = Rig::new(seed, configured, members);
         let clients = [1, 3000][below(2)];
         rig.connections = members.chars().map(|it| (it, clients)).collect();
-        rig.routing.detects_exits = below(4) == 0;
         for _ in 0..below(40) {
             let victim = &all[below(all.len())];
             rig.set(victim, BEHAVIOURS[below(7)]);

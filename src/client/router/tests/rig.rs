@@ -197,7 +197,6 @@ impl Rig {
             RouterAction::Reconnect(link) => {
                 self.transcript.push(format!("reconnect to {}", link.address()))
             }
-            RouterAction::SetMembers(_) => {}
         }
     }
 

@@ -8,8 +8,7 @@ use crate::raft::state::tests::empty_state;
 use crate::raft::{Entry, EntryPayload};
 use crate::types::{Member, NodeId};
 use crate::wire::{
-    Handler, Hello, Preamble, PreambleStatus, Security, Server, Service, SilentEnd, Welcome, bind,
-    serve,
+    Handler, Hello, Preamble, PreambleStatus, Security, Server, Service, Welcome, bind, serve,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
@@ -176,7 +175,7 @@ impl Handler for Seeder {
     }
 
     /// Answers with a member list that contains only the fake member.
-    fn service(&self, _: u64, _: crate::wire::Shown, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, _: crate::wire::Shown) -> Service {
         let member = Member {
             id: NodeId::from(self.node),
             address: self.address.get().cloned().unwrap_or_default(),

@@ -1,7 +1,6 @@
 //! The rule for each request, and the checks with which the gateway enforces the rules.
 
 use crate::api::auth::{AuthRequest, AuthResponse, Caller};
-use crate::api::level::Level;
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
 use crate::member::credentials::proof::CallerProof;
@@ -40,7 +39,6 @@ pub(crate) fn rule(request: &Request) -> Rule {
         Request::Bootstrap(_)
         | Request::Join { .. }
         | Request::ReadIndex
-        | Request::EndSessions { .. }
         | Request::Introduce(_)
         | Request::Locate(_) => Rule::MembersOnly,
         Request::Propose { .. }
@@ -50,7 +48,7 @@ pub(crate) fn rule(request: &Request) -> Rule {
         | Request::Leases { .. }
         | Request::Anchor { save: Some(_), .. }
         | Request::Auth(_) => Rule::ByHandler,
-        Request::KeepAlive { .. } | Request::RenewSessions(_) => Rule::Leases,
+        Request::KeepAlive { .. } => Rule::Leases,
         Request::Events | Request::Autopilot { .. } | Request::Anchor { save: None, .. } => {
             Rule::Needs(Permission::Monitor)
         }
@@ -162,8 +160,6 @@ impl Gateway {
                 Request::Events
                 | Request::Autopilot { .. }
                 | Request::Backup { offset: 1.., .. } => {}
-                // A state below this level has nothing that was written under a policy.
-                Request::Backup { .. } if self.context.level.current() < Level::AUTH => {}
                 _ => drop(self.context.catch_up_if_possible(deadline).await?),
             }
             self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
@@ -182,10 +178,6 @@ impl Gateway {
                 Ok(!matches!(&*it, AuthResponse::Status(it) if !it.is_enabled))
             }
             Ok(_) => Ok(true),
-            // A leader of an older version does not know the request. The caller has confirmed that it leads.
-            Err(error) if matches!(error.reason(), Reason::Malformed { .. }) => {
-                Ok(self.context.level.current() >= Level::AUTH)
-            }
             Err(error) => Err(error),
         }
     }
@@ -216,7 +208,7 @@ impl Gateway {
     pub(crate) fn check_login(&self) -> Result<(), Error> {
         let Ok(version) = self.context.state.version() else { return Ok(()) };
         match self.rights(version.policy()) {
-            Err(reason) if reason == LoginRefusal::Ended.into() && self.connection.is_some() => {
+            Err(reason) if reason == LoginRefusal::Ended.into() && self.is_remote => {
                 Err(reason.into())
             }
             _ => Ok(()),
@@ -334,7 +326,7 @@ impl Gateway {
             Ok(Response::Queries(all)) => {
                 all.iter().filter_map(|it| it.as_ref().err()).for_each(of_error)
             }
-            Ok(Response::KeepAlive(all) | Response::RenewSessions { renewed: all, .. }) => {
+            Ok(Response::KeepAlive(all)) => {
                 all.iter().filter_map(|it| it.as_ref().err()).for_each(audit);
             }
             Ok(

@@ -19,7 +19,7 @@
 //! - No check depends on the mark `forwarded`, which any caller can set.
 //! - A member that lags catches up before it denies, if the group has a majority. Without one, it uses its last policy.
 //! - A change of the members or of the leader is checked by a policy that a quorum has confirmed since the call began.
-//! - While authentication is off, a write is not changed, and its log entry is that of level 1.
+//! - While authentication is off, a write is not changed, and its log entry names no caller.
 
 pub(crate) mod checks;
 pub(crate) mod login;

@@ -8,7 +8,6 @@ use crate::api::auth::{Caller, PolicyChange};
 use crate::api::{Applied, Command, CommandKind, EncodedProposal};
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::fault::{Bug, bug};
-use crate::member::raise_level::wait_for_auth;
 use crate::member::requests::gateway::Gateway;
 use crate::member::requests::record::RequestTimes;
 use crate::mvcc::PolicyState;
@@ -48,7 +47,6 @@ impl Gateway {
         Box::pin(async move {
             let deadline = self.before_answer(times.deadline);
             if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
-                wait_for_auth(&self.context, deadline).await?;
                 for command in proposals.iter().filter_map(|it| it.command().ok()) {
                     if let Command::Policy(change) = command {
                         self.prepare_change(&change, deadline).await?;
@@ -132,7 +130,7 @@ impl Gateway {
 
     fn is_from_member(&self, proposal: &EncodedProposal) -> bool {
         // All clients of a node share its client id.
-        (self.connection.is_none() && proposal.summary.kind == CommandKind::Register)
+        (!self.is_remote && proposal.summary.kind == CommandKind::Register)
             || (self.is_trusted() && proposal.caller.is_none_or(|it| it == Caller::Member))
     }
 
@@ -148,7 +146,7 @@ impl Gateway {
         proposals: &mut [EncodedProposal],
     ) -> Result<(), Reason> {
         let own = self.caller(policy)?;
-        if self.connection.is_some() {
+        if self.is_remote {
             policy.rights(own)?;
             proposals.iter_mut().for_each(|proposal| proposal.caller = Some(own));
             return Ok(());

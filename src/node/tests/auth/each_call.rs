@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::api::auth::{AuthRequest, Caller, LoginRequest, PolicyChange, TokenChange};
-use crate::api::level::{Level, Levels};
+use crate::api::level::Level;
 use crate::api::{
     Cursor, CursorId, CursorUpdate, EncodedProposal, Join, MembershipChange, Position,
-    SessionRenewal, WatchRequest, WatchResponse,
+    WatchRequest, WatchResponse,
 };
 use crate::codec::layout::Layout;
 use crate::member::requests::auth::checks::{Rule, rule};
@@ -56,7 +56,6 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         pushes: None,
     };
     let (leases, unknown) = (vec![lease], NodeId::from(99));
-    let renewal = SessionRenewal { leases: leases.clone(), ..SessionRenewal::default() };
     let join = Join {
         address: "127.0.0.1:1".into(),
         incarnation: 1,
@@ -95,11 +94,6 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Queries(vec![query(single(Op::get("a/1")), local)]), Served::Ann),
         (Request::Watch(watch), Served::Ann),
         (Request::KeepAlive { leases: leases.clone(), forwarded }, Served::Ann),
-        (Request::RenewSessions(renewal.clone()), Served::Ann),
-        (
-            Request::RenewSessions(SessionRenewal { connection: Some(1), ..renewal }),
-            Served::Members,
-        ),
         (Request::Leases { only: Some(leases.clone()), keys: false, forwarded }, Served::Users),
         (own(forwarded), Served::Ann),
         (Request::Leases { only: None, keys: false, forwarded }, Served::AnnOrMonitor),
@@ -121,7 +115,6 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::ReadIndex, Served::Members),
         (Request::Bootstrap(Bytes::new()), Served::Members),
         (Request::Join { join, forwarded }, Served::Members),
-        (Request::EndSessions { connections: vec![], forwarded }, Served::Members),
         (Request::Introduce(Arc::new(MemberProfile::empty())), Served::Members),
         (auth(AuthRequest::Status), Served::All),
         (auth(AuthRequest::Policy), Served::Root),
@@ -140,9 +133,7 @@ fn is_refused(answer: &Result<Response>, served: Served) -> bool {
         Err(error) => Some(error.reason()),
         Ok(Response::Propose(all)) => all[0].as_ref().err().map(Error::reason),
         Ok(Response::Queries(all)) => all[0].as_ref().err().map(Error::reason),
-        Ok(Response::KeepAlive(all) | Response::RenewSessions { renewed: all, .. }) => {
-            all[0].as_ref().err()
-        }
+        Ok(Response::KeepAlive(all)) => all[0].as_ref().err(),
         Ok(
             Response::Watch(WatchResponse::Step { updates, .. })
             | Response::StaleWatch(WatchResponse::Step { updates, .. }),
@@ -209,39 +200,32 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
     let token = it.ann(0).await.auth().token().await.unwrap();
     let named = |name: &str| it.authority.as_named(name, Some(name), &[]);
     let (anonymous, jwt) = (|| it.authority.anonymous(), sign(&logins::claims("pod")));
-    let (new, old) = (Level::NEWEST, Level::new(2));
     let callers = [
-        ("anonymous", anonymous(), None, new),
-        ("bob", named("bob"), None, new),
-        ("ann", named("ann"), None, new),
-        ("ann", anonymous(), Some(Credentials::password("ann", PASSWORD)), new),
-        ("ann", named("root"), Some(Credentials::token(token)), new),
-        ("ann", anonymous(), Some(Credentials::token(jwt)), new),
-        ("ann", it.authority.as_named("pod", None, &["spiffe://example.org/pod"]), None, new),
-        ("monitor", named("monitor"), None, new),
-        ("operate", named("operate"), None, new),
-        ("backup", named("backup"), None, new),
-        ("root", named("root"), None, new),
-        ("member", it.authority.as_one("member"), None, new),
-        ("anonymous", anonymous(), None, old),
-        ("bob", named("bob"), None, old),
+        ("anonymous", anonymous(), None),
+        ("bob", named("bob"), None),
+        ("ann", named("ann"), None),
+        ("ann", anonymous(), Some(Credentials::password("ann", PASSWORD))),
+        ("ann", named("root"), Some(Credentials::token(token))),
+        ("ann", anonymous(), Some(Credentials::token(jwt))),
+        ("ann", it.authority.as_named("pod", None, &["spiffe://example.org/pod"]), None),
+        ("monitor", named("monitor"), None),
+        ("operate", named("operate"), None),
+        ("backup", named("backup"), None),
+        ("root", named("root"), None),
+        ("member", it.authority.as_one("member"), None),
     ];
     let (leader, follower) = (it.group.leader().await, it.group.follower());
     for (member, forwarded) in [(leader, false), (leader, true), (follower, false)] {
-        for (role, tls, login, level) in callers.clone() {
+        for (role, tls, login) in callers.clone() {
             let lease = it.trusted().lease_grant(LONG).await.unwrap().id;
             it.trusted().put("a/leased", "").lease(lease).await.unwrap();
             it.group.node(member).ready().await.unwrap();
-            let endpoint = Endpoint { levels: Levels::only(level), ..Endpoint::client() };
             let login = login.map(crate::wire::ClientLogin::new).map(Arc::new);
             let (address, security) =
                 (it.group.addresses[member].clone(), (Security::Tls(tls), login));
             let stub =
-                RpcClient::with_renewals(address, endpoint, security, Handle::current(), None);
+                RpcClient::with_login(address, Endpoint::client(), security, Handle::current());
             for (request, served) in requests(lease, forwarded) {
-                if level == old && matches!(request, Request::Anchor { .. }) {
-                    continue; // The stub sends `Status` in its place.
-                }
                 let is_served = match served {
                     Served::None => false,
                     Served::All => true,
@@ -255,10 +239,8 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
                 };
                 // The chunk of an unknown backup is retryable, and a member answers it at once.
                 let answer = stub.call(Call { request: request.clone(), timeout: LONG }).await;
-                let what = format!("{role} at {member}, level {level}: {request:?}: {answer:?}");
+                let what = format!("{role} at {member}: {request:?}: {answer:?}");
                 assert_eq!(is_refused(&answer, served), !is_served, "{what}");
-                let is_new = what.contains("PermissionDenied") || what.contains("Unauthenticated");
-                assert!(level == new || !is_new, "an older client would retry: {what}");
             }
         }
     }

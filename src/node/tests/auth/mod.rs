@@ -43,8 +43,6 @@ impl Protected {
         let tls = authority.as_new("member", &[MEMBER]).anonymous_clients();
         let options = move |_, builder: NodeBuilder| builder.map_size(64 << 20).tls(tls.clone());
         let it = Self { group: Group::start_with(members, options).await, authority };
-        // The group reaches the level of users after a second, and later on a busy machine.
-        until("level 3", || it.group.running().all(|node| node.status().format_level >= 3)).await;
         it.auth().apply(policy).await.unwrap();
         it.auth().set_password("ann", PASSWORD).await.unwrap();
         it

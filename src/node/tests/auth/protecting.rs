@@ -3,7 +3,7 @@
 use super::*;
 use crate::node::Login;
 use crate::types::Alarm;
-use crate::types::{Consistency, Op};
+use crate::types::Consistency;
 
 /// A remote client without credentials, and such a caller of a server in the member's process.
 async fn strangers(group: &Group) -> [Client; 2] {
@@ -60,20 +60,5 @@ async fn a_member_that_requires_authentication_serves_no_client_until_it_is_on()
         stranger.put("a/1", "").await.unwrap();
     }
     until("no alarm", || !node.status().alarms.contains(&Alarm::AuthIsOff)).await;
-    group.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_level_4_stay_out_of_the_log_of_a_lower_level() {
-    let held = |_, it: NodeBuilder| it.initial_policy(policy()).hold_format_level();
-    let mut group = Group::start_with(1, held).await;
-    let nested = || Op::txn([], (0..128).map(|key| Op::put(key.to_string(), "")), []);
-    let error = group.node(0).client().txn().then(nested()).await.unwrap_err();
-    assert!(error.to_string().contains("0.1.3"), "{error}");
-    assert_eq!(group.node(0).client().auth().status().await.unwrap().revision, 0);
-    group.shutdown().await;
-    group.options = Box::new(|_, it| it);
-    group.start_all().await;
-    group.node(0).client().txn().then(nested()).await.unwrap();
     group.shutdown().await;
 }

@@ -272,17 +272,6 @@ async fn a_restored_or_recovered_group_still_denies_unless_it_is_restored_withou
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_refused_while_a_member_holds_an_older_level() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut builder = Node::builder(folder.path());
-    builder.level.is_held = true;
-    let node = builder.solo().await.unwrap();
-    let error = node.client().auth().add_user(User::root()).await.unwrap_err();
-    assert!(matches!(error.reason(), Reason::VersionsDiffer { .. }), "{error}");
-    node.shutdown().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_a_write_from_before_a_revocation_gets_its_result() {
     let mut it = Protected::start(1, policy()).await;
     let tls = Security::Tls(it.authority.as_named("ann", Some("ann"), &[]));

@@ -10,7 +10,7 @@ use crate::raft::state::state_machine::meta;
 use crate::raft::state::tests::{damage, empty_state, entry_with, op_entry};
 use crate::types::Op;
 use crate::wire::{
-    Handler, Preamble, PreambleStatus, Security, Server, Service, SilentEnd, Welcome, bind, serve,
+    Handler, Preamble, PreambleStatus, Security, Server, Service, Welcome, bind, serve,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
@@ -100,7 +100,7 @@ impl Handler for Peer {
         Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, 2) }
     }
 
-    fn service(&self, _: u64, _: crate::wire::Shown, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, _: crate::wire::Shown) -> Service {
         Service::new(tower::service_fn(|_: Call| pending()))
     }
 
@@ -163,7 +163,7 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     let source = SnapshotSource { rate_limiter, state };
     let timing = Timing { heartbeat: BEATS };
     let log = ConnectionLog::new(identity.node, timing, Default::default());
-    let said = (Refusals::default(), log, level, ProcessExits::default());
+    let said = (Refusals::default(), log, level);
     let network =
         Network::new(identity, timing, (Security::Plaintext, Default::default()), said, source);
     let peer = super::Peer { address, ..super::Peer::default() };

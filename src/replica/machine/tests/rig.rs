@@ -35,7 +35,7 @@ fn options() -> ReplicaOptions {
 #[derive(Clone)]
 pub(super) struct Described {
     answer: Located,
-    is_silent: bool,
+    error: Option<Reason>,
     offered: Option<u64>,
 }
 
@@ -43,11 +43,17 @@ pub(super) fn vacant(process: u64) -> Described {
     let replica = Some(ReplicaPresence { options: options(), clock: 5000, ..Default::default() });
     let callee =
         Presence { process, address: format!("h{process}:1"), replica, ..Default::default() };
-    Described { answer: Located { callee, ..Default::default() }, is_silent: false, offered: None }
+    Described { answer: Located { callee, ..Default::default() }, error: None, offered: None }
 }
 
 pub(super) fn silent(process: u64) -> Described {
-    Described { is_silent: true, ..vacant(process) }
+    Described { error: Some(Reason::ConnectionLost), ..vacant(process) }
+}
+
+/// A process of a version that the replica cannot talk to.
+pub(super) fn too_old(process: u64) -> Described {
+    let detail = "too old".to_owned();
+    Described { error: Some(Reason::VersionsDiffer { detail }), ..vacant(process) }
 }
 
 pub(super) fn client(process: u64) -> Described {
@@ -299,8 +305,8 @@ impl Transcript {
     fn round(&self, others: Vec<Described>) -> Round {
         let ask = |replica: Described| {
             let address = replica.answer.callee.address.clone();
-            if replica.is_silent {
-                return (address, Err(Reason::ConnectionLost.into()));
+            if let Some(reason) = replica.error.clone() {
+                return (address, Err(reason.into()));
             }
             (address, Ok(self.answer(replica)))
         };
@@ -382,7 +388,7 @@ fn show(step: &ReplicaStep) -> String {
         ReplicaStep::ReleaseIfSaved => "Released if saved".into(),
         ReplicaStep::FollowBackup => "follow the backup".into(),
         ReplicaStep::GiveUpCopy(_) => "give up the copy".into(),
-        ReplicaStep::Wait(Awaiting::Sessions { left, .. }) => format!("wait {left:?} for sessions"),
+        ReplicaStep::Wait(Awaiting::Sessions { left }) => format!("wait {left:?} for sessions"),
         ReplicaStep::Wait(awaiting) => format!("wait for {awaiting:?}"),
         ReplicaStep::RenewPatience => "renew the patience".into(),
         ReplicaStep::Report(Conclusion::Leader(_)) => "leader".into(),

@@ -19,7 +19,6 @@ pub(super) const ADDRESSES: &str = "QUORATE_TEST_ADDRESSES";
 pub(super) const SNAPSHOT: &str = "QUORATE_TEST_SNAPSHOT";
 pub(super) const POINTS: &str = "QUORATE_TEST_POINTS";
 pub(super) const SHRINKS: &str = "QUORATE_TEST_SHRINKS";
-pub(super) const EXITS: &str = "QUORATE_TEST_EXITS";
 
 /// Not a test: this runs in the member's process. It does nothing unless its environment variables are set.
 #[test]
@@ -50,7 +49,6 @@ async fn run(member: usize) {
         .listen(&addresses[member])
         .heartbeat(HEARTBEAT)
         .snapshot_every(told(SNAPSHOT).parse().unwrap())
-        .detect_exits(told(EXITS).parse().unwrap())
         .form(addresses)
         .await;
     let node = match started {

@@ -31,9 +31,8 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let old = match client.ask_to_step_down(name).await {
         Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
             out.note(format!("{:?} has not resigned yet", leader.name));
-            return Err(Failure::from(error).hint(
-                "if it hangs, ignores the request or is older than 0.1.4, use `quorate leases force-out`",
-            ));
+            return Err(Failure::from(error)
+                .hint("if it hangs or ignores the request, use `quorate leases force-out`"));
         }
         asked => asked?.ok_or_else(|| no_leader(name))?,
     };

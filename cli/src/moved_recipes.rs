@@ -163,8 +163,8 @@ impl RecipeNeeds {
         if !queues.is_empty() {
             out.note(format!(
                 "new tasks in {} can come before the imported ones, and repeat the ids of finished \
-                 ones. Until the imported tasks are done, producers need version 0.1.3 or newer \
-                 and the right to read. A group with --revisions-from-clock avoids all that",
+                 ones. Until the imported tasks are done, producers need \
+                 the right to read. A group with --revisions-from-clock avoids all that",
                 named(&queues)
             ));
         }

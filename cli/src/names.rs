@@ -30,15 +30,7 @@ impl Names {
     }
 }
 
-/// Whether the member knows the request for the name of the group.
-pub(crate) fn tells_group_name(status: &Status) -> bool {
-    !["0.1.0", "0.1.1"].contains(&status.version.as_str())
-}
-
-/// Asks the member that has answered with `status`. `None` if the group has no name, or the member does not tell it.
-pub(crate) async fn of_group(client: &Client, status: &Status) -> Option<String> {
-    if !tells_group_name(status) {
-        return None;
-    }
+/// `None` if the group has no name, or the member does not tell it.
+pub(crate) async fn of_group(client: &Client, _: &Status) -> Option<String> {
     client.group_name().await.ok().filter(|name| !name.is_empty())
 }

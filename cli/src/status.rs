@@ -44,8 +44,8 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
         None => failure,
     })?;
     let names = Names::of(survey.answers().map(|answer| &answer.status));
-    let group_name = match survey.answers().find(|it| names::tells_group_name(&it.status)) {
-        Some(Answer { client, status }) => names::of_group(client, status).await,
+    let group_name = match survey.answers().next() {
+        Some(answer) => names::of_group(&answer.client, &answer.status).await,
         None => None,
     };
     let autopilot = autopilot(&survey).await;
@@ -137,8 +137,7 @@ fn anchor_json(status: &AnchorStatus) -> Value {
 /// If this host does not reach the leader, another member forwards a request.
 fn nearest_to_leader(survey: &Survey) -> Option<&Answer> {
     let leader = survey.leader()?;
-    let asked = survey.answers().filter(|it| names::tells_group_name(&it.status));
-    asked.max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))
+    survey.answers().max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))
 }
 
 fn autopilot_json((status, decisions): &(AutopilotStatus, Vec<RecentEvent>)) -> Value {
@@ -266,9 +265,6 @@ fn summary(survey: &Survey) -> String {
     let Status { group, voters, quorum, .. } = &survey.newest;
     let leader = survey.leader().map_or("no leader".to_owned(), |id| format!("member {id} leads"));
     let line = format!("group {}: {leader}", hex(*group));
-    if voters.is_empty() {
-        return line; // version 0.1.0 does not report them
-    }
     let answering = survey.answers().filter(|it| voters.contains(&it.status.id)).count();
     format!("{line}; {answering} of {} voters answer, and a majority is {quorum}", voters.len())
 }

@@ -36,7 +36,7 @@ pub(crate) enum Action {
     ///
     /// The command watches the record for ten seconds, and refuses if that is renewed.
     ///
-    /// No remote client may hold a lock, and the replicas need version 0.1.4.
+    /// No remote client may hold a lock.
     EndWait,
 }
 

@@ -19,7 +19,7 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// How many processes an error names.
 const NAMED_MAX: usize = 10;
-const NO_PROCESS: &str = "check the spelling, and that a service of version 0.1.4 or newer runs, \
+const NO_PROCESS: &str = "check the spelling, and that a service runs, \
                           opens it with `App::config`, and may write its report";
 
 #[derive(Debug, clap::Args)]

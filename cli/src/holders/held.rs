@@ -20,8 +20,6 @@ use std::time::Duration;
 
 /// A younger hold counts as just begun. That spares most reads of the history of busy locks.
 const RESOLUTION: Duration = Duration::from_secs(1);
-/// These versions refuse the request for the marks, and the client would then leave the member.
-const VERSIONS_WITHOUT_MARKS: [&str; 5] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4"];
 
 /// For how long a holder has been the head of its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,9 +76,6 @@ impl Search {
 impl Timeline {
     /// `member` is the status of the client's member. Without its marks, no time is known.
     pub(crate) async fn read(client: &Client, member: &Status, revision: Revision) -> Self {
-        if VERSIONS_WITHOUT_MARKS.contains(&member.version.as_str()) {
-            return Self::default();
-        }
         let mut marks = client.revision_marks().await.unwrap_or_default();
         let Some(end) = marks.iter().position(|mark| mark.revision >= revision) else {
             return Self::default();

@@ -16,7 +16,6 @@ use super::survey::Survey;
 use super::view;
 use super::work::{self, Work};
 use crate::failure::{Failure, is_denial};
-use crate::names;
 use axum::body::Bytes;
 use quorate::{
     AnchorUsage, AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent,
@@ -39,8 +38,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const AWAKE_FOR: Duration = Duration::from_secs(5);
 /// The maximum age of a view that is served, and also how long a request waits for a fresh one.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
-/// The format level from which a group can have users.
-const LEVEL_OF_USERS: u16 = 3;
 
 /// What a round has published.
 #[derive(Clone, Debug)]
@@ -223,9 +220,7 @@ impl Monitor {
         let Some((address, source)) = self.survey.source() else { return };
         let Some(client) = self.clients.get(address).cloned() else { return };
         let (source, group, now) = (source.clone(), source.group, Instant::now());
-        if source.format_level < LEVEL_OF_USERS {
-            self.survey.has_auth.get_or_insert(false);
-        } else if self.start(Question::Auth) {
+        if self.start(Question::Auth) {
             let auth = client.auth();
             self.requests.spawn(async move {
                 Answer::Auth(group, auth.status().await.map(|it| it.is_enabled))
@@ -255,10 +250,7 @@ impl Monitor {
             }
         }
         let leader = (group, source.term);
-        if names::tells_group_name(&source)
-            && self.unmanaged != Some(leader)
-            && self.start(Question::Autopilot)
-        {
+        if self.unmanaged != Some(leader) && self.start(Question::Autopilot) {
             let client = client.clone();
             self.requests.spawn(async move {
                 let (status, anchor) =
@@ -378,14 +370,11 @@ async fn report(
         None => builder.connect().await?,
     };
     let status = (client.status().await?, Instant::now());
-    // Version 0.1.0 has neither health nor events. If this request fails, the next one brings the same events.
-    let events = match status.0.health {
-        Some(_) => client.recent_events().await,
-        None => Ok(Vec::new()),
-    };
+    // If this request fails, the next one brings the same events.
+    let events = client.recent_events().await;
     let denial = events.as_ref().err().filter(|error| is_denial(error)).cloned();
     let events = (events.unwrap_or_default(), Instant::now());
-    let group_name = match named != Some(status.0.group) && names::tells_group_name(&status.0) {
+    let group_name = match named != Some(status.0.group) {
         true => client.group_name().await.ok(),
         false => None,
     };

@@ -222,7 +222,7 @@ function work({ work }) {
   ]]);
   if (!work.last || !list) return list;
   return [...list, silent_members.length > 0 &&
-    note("neutral", ["Not reporting, as with version 0.1.4: the members at ", isolated(silent_members.join(", "))])];
+    note("neutral", ["Not reporting: the members at ", isolated(silent_members.join(", "))])];
 }
 
 function shards({ shards }) {

@@ -185,11 +185,7 @@ impl Survey {
                 ),
                 _ => (None, None),
             };
-            // Version 0.1.0 does not report the voters.
-            let is_voter = match roster.voters.is_empty() {
-                true => listed.is_none_or(|(member, _)| member.is_voter),
-                false => roster.voters.contains(id),
-            };
+            let is_voter = roster.voters.contains(id);
             // The leader knows what the log of the member lacks, and the member knows what it has not applied.
             let behind = listed.and_then(|(member, _)| member.behind).max(own_behind);
             MemberState { id: *id, address, is_voter, contact, behind, rate }
@@ -289,8 +285,7 @@ impl Survey {
 
     fn count_requests(&mut self, status: &Status, at: Instant) {
         let before = self.counters.get(&status.id);
-        // Version 0.1.0 reports neither health nor requests.
-        if status.health.is_none() || before.is_some_and(|it| at - it.at < RATE_INTERVAL_MIN) {
+        if before.is_some_and(|it| at - it.at < RATE_INTERVAL_MIN) {
             return;
         }
         // A restart sets the counter back. That gives no rate.

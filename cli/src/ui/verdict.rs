@@ -42,10 +42,7 @@ pub(super) fn alarms(members: &[MemberState<'_>]) -> BTreeMap<Alarm, BTreeSet<No
         let is_quota = |alarm: &&Alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. });
         let highest_quota = status.alarms.iter().filter(is_quota).max();
         let others = status.alarms.iter().filter(|alarm| !is_quota(alarm));
-        // Version 0.1.0 has no alarms, but reports these two conditions.
-        let no_space = status.is_short_of_room.then_some(Alarm::NoSpace);
-        let differs = status.states_differ_at.map(|_| Alarm::StatesDiffer);
-        for alarm in others.chain(highest_quota).copied().chain(no_space).chain(differs) {
+        for alarm in others.chain(highest_quota).copied() {
             alarms.entry(alarm).or_default().insert(status.id);
         }
     }

@@ -87,18 +87,12 @@ fn member(member: &MemberState<'_>, leader: Option<NodeId>, names: &Names) -> Va
             (Level::Neutral, "reached only by the group", Some(why.clone()), None)
         }
         Contact::Answers(status) => match &status.health {
-            None => (
-                Level::Neutral,
-                "answers",
-                Some("its version reports no health".into()),
-                Some(status),
-            ),
-            Some(health) if health.is_ready => (Level::Good, "ready", None, Some(status)),
-            Some(health) => {
+            Some(health) if !health.is_ready => {
                 let problems: Vec<_> = health.problems.iter().map(ToString::to_string).collect();
                 let level = if health.is_alive { Level::Warning } else { Level::Bad };
                 (level, "not ready", Some(problems.join("; ")), Some(status))
             }
+            _ => (Level::Good, "ready", None, Some(status)),
         },
     };
     let is_silent = matches!(member.contact, Contact::Silent { .. });

@@ -2,7 +2,7 @@
 //! does not. `health`, `elections` and the page use the same verdicts.
 //!
 //! The processes report their own states. The keys of the recipe add which process has the work,
-//! because a process of version 0.1.4 has work without a report.
+//! because a process can have work without the right to report it.
 
 mod verdict;
 
@@ -25,10 +25,10 @@ const READS_AT_ONCE: usize = 16;
 const MEMBERS_TRIED: usize = 2;
 /// How many pieces of work `health` names.
 const NAMED_MAX: usize = 10;
-/// `monitor` does not include this right, because members of version 0.1.4 would not agree.
+/// `monitor` does not include this right, because members of version 0.1.5 would not agree.
 pub(crate) const TO_GRANT: &str =
     "root can allow it with `quorate role grant ROLE read prefix quorate/work-report/`";
-const NOT_REPORTING: &str = "it has version 0.1.4 or older, has no work, or is starting or down";
+const NOT_REPORTING: &str = "it has no work, or is starting or down";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -150,7 +150,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             Some(name) => format!("no process reports work with the name {name:?}"),
             None => "no process reports work".to_owned(),
         };
-        let hint = "only an `App` of version 0.1.5 or newer does: for other processes, see \
+        let hint = "only an `App` does: for other processes, see \
                     `quorate elections`, `jobs` and `shards`";
         return Err(Failure::new(Exit::NotFound, text).hint(hint));
     }

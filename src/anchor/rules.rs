@@ -316,7 +316,9 @@ impl AnchorRules {
         let is_later = record.group.is_some_and(|named| named < group);
         let mut has_proof =
             self.is_adopting || self.held.is_some_and(|held| held.group == group.id);
-        has_proof |= bug(Bug::LaterGroupCounts);
+        if bug(Bug::LaterGroupCounts) {
+            has_proof = true;
+        }
         if is_related && (!is_later || has_proof) {
             CopyOrigin::Counts
         } else {
@@ -446,14 +448,20 @@ impl AnchorRules {
             CopyOrigin::Unknown => has_permit,
             CopyOrigin::Foreign => false,
         };
-        let may_write = match old.record.group {
-            _ if self.missing_data.is_some() => false,
-            None if bug(Bug::BlankNeedsNoPermit) => true,
-            Some(named) if bug(Bug::RenewsOtherGroup) && named != group => true,
+        if self.missing_data.is_some() {
+            return None;
+        }
+        let mut may_write = match old.record.group {
             None => may_replace,
             Some(named) if named == group => old.record.phase != RecordPhase::Closed,
             Some(named) => named < group && may_replace,
         };
+        if bug(Bug::BlankNeedsNoPermit) {
+            may_write |= old.record.group.is_none();
+        }
+        if bug(Bug::RenewsOtherGroup) {
+            may_write |= old.record.group.is_some_and(|named| named != group);
+        }
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Serving);
         swap.record.group = Some(group);
         may_write.then_some(swap)
@@ -490,14 +498,18 @@ impl AnchorRules {
         let period = record.period();
         // Under rule 14, the replicas still need a moment to find the newest copy.
         let permit = if is_ended { self.period / 6 } else { record.permit() };
-        let wait = match outranked {
-            _ if bug(Bug::ClaimsEarly) => permit / 2,
-            _ if bug(Bug::BlankIsClaimedAtOnce) && record.group.is_none() => Duration::ZERO,
+        let mut wait = match outranked {
             Some(at) if now - *at < period * 2 => {
                 permit + (period * PERIODS).max(permit / CLOCK_PART + period)
             }
             _ => permit + permit / CLOCK_PART,
         };
+        if bug(Bug::BlankIsClaimedAtOnce) {
+            wait = if record.group.is_none() { Duration::ZERO } else { wait };
+        }
+        if bug(Bug::ClaimsEarly) {
+            wait = permit / 2;
+        }
         let left = wait.saturating_sub(*watched);
         match self.leaders_permit_ends {
             Some(ends) if !is_ended => Some(left.max(ends - now)),
@@ -547,7 +559,9 @@ impl AnchorRules {
         record.members.insert(0, address);
         let has_served = predecessor.is_some() || old.record.revision > 0;
         let mut may_lack_writes = has_waited;
-        may_lack_writes |= bug(Bug::ClaimEndsLiveSessions);
+        if bug(Bug::ClaimEndsLiveSessions) {
+            may_lack_writes = true;
+        }
         if has_served && may_lack_writes {
             record.lost = Some(LostWrites { after: kept.into(), before: first_revision.into() });
         }
@@ -562,9 +576,14 @@ pub(crate) fn choose_source(
     own: Option<CopyPosition>,
     backup: Result<Option<CopyPosition>, AnchorError>,
 ) -> Result<ClaimSource, AnchorError> {
+    if bug(Bug::ClaimsWithOlderCopy) {
+        // Any copy of the claimant wins, however old.
+        if own.is_some() {
+            return Ok(ClaimSource::OwnCopy);
+        }
+    }
     let has_saved_writes = record.saved.is_some() && own >= record.saved;
     let backup = match backup {
-        _ if bug(Bug::ClaimsWithOlderCopy) && own.is_some() => return Ok(ClaimSource::OwnCopy),
         Err(AnchorError::DamagedBackup) if has_saved_writes => None,
         backup => backup?,
     };

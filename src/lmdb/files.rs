@@ -59,7 +59,10 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
 /// Syncs a folder that an earlier process has used. That process may have ended after it renamed a file and before it
 /// synced the folder. Without this sync a loss of power could undo the rename.
 pub(crate) fn sync_existing_names(folder: &Path) -> Result<(), Fault> {
-    if bug(Bug::FoundNamesNotSynced) { Ok(()) } else { sync_folder(folder) }
+    if bug(Bug::FoundNamesNotSynced) {
+        return Ok(());
+    }
+    sync_folder(folder)
 }
 
 /// Syncs a folder, so that its directory entries survive a loss of power.

@@ -110,9 +110,10 @@ impl LocalMember {
 
     /// Whether this member may serve clients as the leader. Without an anchor it always may.
     pub(crate) fn has_permit(&self) -> bool {
-        self.anchor().is_none_or(|anchor| {
-            !anchor.permit_left(self.identity.group).is_zero() || bug(Bug::ServesWithoutPermit)
-        })
+        if bug(Bug::ServesWithoutPermit) {
+            return true;
+        }
+        self.anchor().is_none_or(|anchor| !anchor.permit_left(self.identity.group).is_zero())
     }
 
     /// A client for Raft messages to another member, with a connection of its own.

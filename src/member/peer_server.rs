@@ -413,9 +413,11 @@ impl PeerServer {
         point(Point::SnapshotEnd);
         let guard = self.blocking(move || incoming_snapshots::finish(guard, finish)).await?;
         let (mut meta, loaded) = self.snapshots.take(from, guard).ok_or_else(not_begun)?;
-        if let Some(last) = meta.last_log_id.as_mut().filter(|_| bug(Bug::SnapshotWithOtherMeta)) {
-            // A deliberate bug, injected by tests: the metadata claims one more entry than the snapshot contains.
-            last.index += 1;
+        if bug(Bug::SnapshotWithOtherMeta) {
+            // The metadata claims one more entry than the snapshot contains.
+            if let Some(last) = &mut meta.last_log_id {
+                last.index += 1;
+            }
         }
         if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {
             return Err(malformed("snapshot: its last entry is of a later leader than its sender"));

@@ -128,10 +128,10 @@ fn dead_changes(
     rows_max: usize,
 ) -> Result<Vec<(Position, KeyChange)>, Fault> {
     let head: Head = tables.meta(txn)?;
-    let first_kept = match bug(Bug::CompactionOneTooFar) {
-        false => head.compact_revision,
-        true => head.compact_revision.next().min(head.revision),
-    };
+    let mut first_kept = head.compact_revision;
+    if bug(Bug::CompactionOneTooFar) {
+        first_kept = first_kept.next().min(head.revision);
+    }
     let end = tables::position_key(Position::start_of(first_kept));
     let rows = tables.range(txn, Table::Events, Bound::Unbounded, Bound::Excluded(&end))?;
     let dead = rows.take(rows_max).map(|row| {

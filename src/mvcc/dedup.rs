@@ -272,7 +272,11 @@ impl Clients {
         if !origin.is_possible() {
             return refused(Reason::Malformed { what: "number of a write".to_owned() });
         }
-        if sequence < client.lowest_outstanding && !bug(Bug::DuplicateApplied) {
+        let mut is_answered = sequence < client.lowest_outstanding;
+        if bug(Bug::DuplicateApplied) {
+            is_answered = false;
+        }
+        if is_answered {
             return refused(Reason::AlreadyAnswered);
         }
         let lowest = client.lowest_outstanding.max(lowest_outstanding);
@@ -286,7 +290,11 @@ impl Clients {
             self.bytes -= cost(&answer.bytes);
             client.answers.pop_front();
         }
-        if let Some(at) = client.find(sequence).ok().filter(|_| !bug(Bug::DuplicateApplied)) {
+        let mut kept_at = client.find(sequence).ok();
+        if bug(Bug::DuplicateApplied) {
+            kept_at = None;
+        }
+        if let Some(at) = kept_at {
             let kept = Outcome::from_bytes(Bytes::copy_from_slice(&client.answers[at].bytes));
             // The answer was encoded by `keep`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));

@@ -91,7 +91,11 @@ impl Writer<'_> {
         leases: &[LeaseId],
     ) -> Result<Applied, OpError> {
         point(Point::MvccExpire);
-        if term != deciding_term && !bug(Bug::ExpireOutlivesTerm) {
+        let mut is_of_other_term = term != deciding_term;
+        if bug(Bug::ExpireOutlivesTerm) {
+            is_of_other_term = false;
+        }
+        if is_of_other_term {
             return Err(Reason::LeaderChanged.into());
         }
         if leases.len() > limits::EXPIRE_LEASES_MAX {

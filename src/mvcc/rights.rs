@@ -39,8 +39,11 @@ pub(crate) struct Rights<'a> {
 
 /// The owner that the client id in a caller's write must have. `None` if the caller may use any id.
 pub(super) fn client_owner(caller: Caller) -> Option<u64> {
+    if bug(Bug::ClientIdWithoutOwner) {
+        return None;
+    }
     match caller {
-        _ if caller.is_local() || bug(Bug::ClientIdWithoutOwner) => None,
+        _ if caller.is_local() => None,
         Caller::User { id, .. } if id > ANONYMOUS => Some(id),
         _ => Some(ANONYMOUS),
     }
@@ -132,10 +135,10 @@ impl<'a> Rights<'a> {
             return Ok(());
         }
         if let Some(put) = proposal.plain_put() {
-            return match bug(Bug::PlainPutUnchecked) {
-                false => self.require_key(&put.key, Access::Write),
-                true => Ok(()),
-            };
+            if bug(Bug::PlainPutUnchecked) {
+                return Ok(());
+            }
+            return self.require_key(&put.key, Access::Write);
         }
         let malformed = |_| Reason::Malformed { what: "command".to_owned() };
         match &proposal.command().map_err(malformed)? {

@@ -57,24 +57,30 @@ impl View {
         loop {
             // Get the version before beginning the read transaction. In the opposite order, a change that is flushed
             // between the two steps could be missing from both the transaction and the version's memtables.
-            let mut version = newest()?;
+            let version = newest()?;
             let store = version.store.clone();
             let permit = store.permit()?;
-            if !bug(Bug::ViewAfterTransaction) {
-                point(Point::ViewBegins);
-            }
-            let txn = store.env.clone().static_read_txn()?;
             if bug(Bug::ViewAfterTransaction) {
+                let txn = store.env.clone().static_read_txn()?;
                 point(Point::ViewBegins);
-                version = newest()?;
+                let version = newest()?;
+                if Self::is_ahead(&store, &txn, &version)? {
+                    continue;
+                }
+                return Ok(Self { version, txn, _permit: permit });
             }
-            let flushed = store.newest.of(&store.env, &txn, store.tables)?;
-            let is_ahead =
-                flushed.applied.map(|at| at.index) > version.head.applied.map(|at| at.index);
-            if !is_ahead {
+            point(Point::ViewBegins);
+            let txn = store.env.clone().static_read_txn()?;
+            if !Self::is_ahead(&store, &txn, &version)? {
                 return Ok(Self { version, txn, _permit: permit });
             }
         }
+    }
+
+    /// Whether `txn` sees entries that `version` has not applied.
+    fn is_ahead(store: &Store, txn: &OwnedReadTxn, version: &StateVersion) -> Result<bool, Fault> {
+        let flushed = store.newest.of(&store.env, txn, store.tables)?;
+        Ok(flushed.applied.map(|at| at.index) > version.head.applied.map(|at| at.index))
     }
 
     /// Whether the view contains only flushed data.

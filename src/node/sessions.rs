@@ -95,9 +95,11 @@ async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<u
     let noted = context.roster.as_ref().and_then(|roster| roster.own().earlier_process.clone());
     let noted = noted.filter(|earlier| earlier.incarnation == context.identity.incarnation);
     let is_earlier = |lease: &_| {
+        if bug(Bug::StartEndsOtherSessions) {
+            return true;
+        }
         noted.as_ref().is_some_and(|earlier| earlier.sessions.contains(lease))
             || client.sender().runtime().is_of_earlier_process(*lease)
-            || bug(Bug::StartEndsOtherSessions)
     };
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
     let mut count = 0;

@@ -168,13 +168,16 @@ impl BootstrapRecord {
             let detail = format!("{address} is not among the founders of the group: {known}");
             return Err(Reason::FoundersDiffer { detail }.into());
         };
-        match owner {
-            Some((owner, _)) if owner == node => {
-                Ok(Identity { group: self.group, node, incarnation })
-            }
-            None if bug(Bug::WipedFounderVotes) => {
+        if bug(Bug::WipedFounderVotes) {
+            // A founder with an empty folder passes for its earlier incarnation.
+            if owner.is_none() {
                 let peer = self.members().find(|(member, _)| *member == node);
                 let incarnation = peer.map_or(incarnation, |(_, peer)| peer.incarnation);
+                return Ok(Identity { group: self.group, node, incarnation });
+            }
+        }
+        match owner {
+            Some((owner, _)) if owner == node => {
                 Ok(Identity { group: self.group, node, incarnation })
             }
             // The folder belongs to another founder, so the node was started at the wrong address. No data is lost.

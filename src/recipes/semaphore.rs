@@ -106,7 +106,10 @@ impl Semaphore {
     /// A stale copy is safe here: it can list older entries that are gone, but cannot miss one.
     fn admits(&self, key: &SessionKey, queue: &RangeCopy) -> Result<bool> {
         queue.require(key)?;
-        let permits = self.queue.size as usize + usize::from(bug(Bug::OnePermitTooMany));
+        let mut permits = self.queue.size as usize;
+        if bug(Bug::OnePermitTooMany) {
+            permits += 1;
+        }
         let older = queue.below(&self.queue.prefix).filter(|kv| kv.create_revision < key.created());
         Ok(older.take(permits).count() < permits)
     }

@@ -112,10 +112,10 @@ impl WaitQueue {
         };
         while let Some((key, revision)) = predecessor {
             wait_until_deleted(session, &key, revision).await?;
-            predecessor = match bug(Bug::LockWithoutRecheck) {
-                false => self.predecessor(&entry, &mut notes).await?,
-                true => None,
-            };
+            if bug(Bug::LockWithoutRecheck) {
+                break;
+            }
+            predecessor = self.predecessor(&entry, &mut notes).await?;
         }
         Ok((entry.watched()?, notes.found))
     }

@@ -188,8 +188,10 @@ impl<'a> RecordTask<'a> {
             Some(entry) => leader.has_entry(entry).await,
             None => Some(true),
         };
+        if bug(Bug::RevertedFolderCounts) {
+            return true;
+        }
         let missing_data = match has_saved {
-            _ if bug(Bug::RevertedFolderCounts) => return true,
             None => return false,
             Some(false) => MissingData::SavedWrites,
             Some(true) if leader.progress().revision.get() < record.revision => {

@@ -56,11 +56,22 @@ impl Round {
         let lacks_list = failure.is_some();
         let mut round = Self { gaps: Vec::from_iter(failure), lacks_list, ..Self::default() };
         for (address, answer) in asked {
+            if bug(Bug::FoundsBesideSilent) {
+                // A replica that does not answer is overlooked.
+                if answer.is_err() {
+                    continue;
+                }
+            }
+            if bug(Bug::FoundsBesideMember) {
+                // A member without a leader is overlooked.
+                if let Ok(Located { callee, founding: None, .. }) = &answer
+                    && callee.member.is_some()
+                    && callee.leader().is_none()
+                {
+                    continue;
+                }
+            }
             match answer {
-                Ok(Located { callee, founding: None, .. })
-                    if bug(Bug::FoundsBesideMember)
-                        && callee.member.is_some()
-                        && callee.leader().is_none() => {}
                 Ok(located) if located.callee.name == name => {
                     round.answers.insert(located.callee.process, Answer { address, located });
                 }
@@ -71,7 +82,6 @@ impl Round {
                         callee.name
                     ));
                 }
-                Err(_) if bug(Bug::FoundsBesideSilent) => {}
                 Err(error) => {
                     round.gaps.push(match error.reason() {
                         Reason::Unreachable { detail } => detail.clone(),

@@ -85,10 +85,10 @@ impl RequestSender {
         if consistency == Consistency::Serializable {
             // Members apply the log at different speeds. So the read demands the newest revision that the client has
             // seen. Otherwise a lagging member could return an older state than an earlier read did.
-            let seen = match bug(Bug::SeenRevisionNotSent) {
-                true => 0,
-                false => self.0.revision_seen.load(Ordering::Relaxed),
-            };
+            let mut seen = self.0.revision_seen.load(Ordering::Relaxed);
+            if bug(Bug::SeenRevisionNotSent) {
+                seen = 0;
+            }
             revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));
         }
         let txn = self.0.namespace.txn(txn)?;

@@ -332,8 +332,11 @@ impl MultiplexerLoop {
             self.cursor_by_plan.insert(entry.plan.clone(), cursor);
             let WatchPlan { range, puts, deletes, prev } = entry.plan.clone();
             bytes += range.bytes();
-            if self.call > 1 && self.after == 0 && bug(Bug::WatchSkipsWhenItResumes) {
-                next = Position { revision: next.revision.next(), sub: 0 };
+            if bug(Bug::WatchSkipsWhenItResumes) {
+                // A watch that resumes on a new stream skips a revision.
+                if self.call > 1 && self.after == 0 {
+                    next = Position { revision: next.revision.next(), sub: 0 };
+                }
             }
             added.push((cursor, Cursor { range, next, puts, deletes, prev }));
             joining.push(cursor);

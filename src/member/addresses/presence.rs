@@ -26,6 +26,10 @@ impl LocalMember {
             true => address.clone(),
             false => leadership.address.as_deref().unwrap_or_default().to_owned(),
         };
+        let mut has_no_writes = last.is_none_or(|id| id.index <= FIRST_ELECTION);
+        if bug(Bug::FounderWithWritesWithdraws) {
+            has_no_writes = true;
+        }
         let member = MemberPresence {
             id: self.identity.node,
             leader: leadership.leader.filter(|_| !has_failed).map(|id| (id, leader_address)),
@@ -41,8 +45,7 @@ impl LocalMember {
                 .collect(),
             is_blank: !self.bootstrap.has_joined()
                 && self.bootstrap.founding().and_then(|it| it.base).is_none_or(Base::is_empty)
-                && (last.is_none_or(|id| id.index <= FIRST_ELECTION)
-                    || bug(Bug::FounderWithWritesWithdraws)),
+                && has_no_writes,
             has_failed,
         };
         let process = || Presence {
@@ -101,7 +104,10 @@ impl LocalMember {
 
     /// If `node` is another member of this group, dials it at its present address from now on.
     pub(crate) fn note_address(&self, node: &Presence) {
-        if self.peer(node).is_some() && !bug(Bug::OldAddressIsKept) {
+        if bug(Bug::OldAddressIsKept) {
+            return;
+        }
+        if self.peer(node).is_some() {
             self.addresses.note(node.incarnation, &node.address);
         }
     }
@@ -137,10 +143,14 @@ impl LocalMember {
 
 /// Fails if `new` and `running` are two processes with the same data folder.
 fn check_not_twins(new: &Presence, running: &Presence) -> Result<(), Error> {
-    let is_copy = new.incarnation == running.incarnation && new.process != running.process;
-    let Some(id) = new.member_id().filter(|_| is_copy && !bug(Bug::CopiedFolderIsAccepted)) else {
+    if bug(Bug::CopiedFolderIsAccepted) {
         return Ok(());
-    };
+    }
+    let is_copy = new.incarnation == running.incarnation && new.process != running.process;
+    if !is_copy {
+        return Ok(());
+    }
+    let Some(id) = new.member_id() else { return Ok(()) };
     let detail = format!(
         "this data folder is a copy: member {id} runs at {} with the same one, and two processes must not vote as one \
          member. Start this node with an empty folder",

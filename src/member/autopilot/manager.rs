@@ -121,7 +121,10 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     // If a member has never answered this leader, its silence under earlier leaders counts too.
     // Otherwise a dead learner would stay for as long as the leader changes once a minute.
     let silence = |id: u64, known_for: Duration| {
-        let earlier = reports.silences().find(|it| it.0 == id && !bug(Bug::SilenceBeginsAnew));
+        let mut earlier = reports.silences().find(|(member, _)| *member == id);
+        if bug(Bug::SilenceBeginsAnew) {
+            earlier = None;
+        }
         lag(own, metrics, id).1.unwrap_or(earlier.map_or(known_for, |it| it.1.max(known_for)))
     };
     let silences = ages.iter().map(|(id, known_for)| (*id, silence(*id, *known_for)));

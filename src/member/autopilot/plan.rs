@@ -189,13 +189,16 @@ impl Situation {
     /// Whether the member has just crashed. Its crash no longer counts when it has kept running
     /// through later crashes of all other voters.
     fn has_crashed(&self, seat: &Seat) -> bool {
+        if bug(Bug::CrashingVotersStay) {
+            return false;
+        }
         let Some(own) = seat.faults().crashed_ago else { return false };
         // Reports differ in age. With a single limit, a vote could be taken and given in turns.
         let apart =
             SEPARATE_HEARTBEATS / if self.voters().count() < self.wanted().0 { 2 } else { 1 };
         let later = own.saturating_sub(self.heartbeat * apart);
         let is_later = |it: &Seat| it.faults().crashed_ago.is_some_and(|ago| ago < later);
-        !self.voters().all(|it| it.id == seat.id || is_later(it)) && !bug(Bug::CrashingVotersStay)
+        !self.voters().all(|it| it.id == seat.id || is_later(it))
     }
 
     /// Whether `voters` would have to wait for a permit if those crash again that have just
@@ -277,7 +280,10 @@ impl Situation {
     }
 
     fn hand_over_for_store(&self) -> Option<(Step, String)> {
-        if !self.lacks_store || bug(Bug::LeaderWithoutStoreStays) {
+        if bug(Bug::LeaderWithoutStoreStays) {
+            return None;
+        }
+        if !self.lacks_store {
             return None;
         }
         let can_lead = |it: &&Seat| {
@@ -342,9 +348,12 @@ impl Situation {
         // the group would stop as soon as the leaving member ends.
         let is_silent = |seat: &Seat| self.is_silent(seat, SILENT_HEARTBEATS);
         let remaining = self.voters().filter(|seat| seat.id != id);
-        if remaining.clone().filter(|seat| is_silent(seat)).count() * 2 >= remaining.count()
-            && !bug(Bug::SilentVotersOutnumber)
-        {
+        let mut lacks_majority =
+            remaining.clone().filter(|seat| is_silent(seat)).count() * 2 >= remaining.count();
+        if bug(Bug::SilentVotersOutnumber) {
+            lacks_majority = false;
+        }
+        if lacks_majority {
             let why = format!("{why}, and the votes of the silent members");
             return Some((self.set_voters(None, |seat| seat.id == id || is_silent(seat)), why));
         }
@@ -442,7 +451,10 @@ impl Situation {
         let may_be_dead =
             |it: &Seat| it.silent_for > known_for && self.stays(it, ABSENT_HEARTBEATS);
         let waits = fit < voters || self.is_changing || self.voters().any(may_be_dead);
-        (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)
+        if bug(Bug::ReadyWithoutVote) {
+            return None;
+        }
+        waits.then_some(Instruction::Wait)
     }
 
     /// The instruction for a replica whose disk has no room for a copy. If it were always ready, a
@@ -466,7 +478,10 @@ impl Situation {
             lacks_voters && !learner.is_leaving() && self.may_vote(learner)
         };
         let waits = self.is_changing || self.learners().any(|it| it.id == id && is_needed(it));
-        (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)
+        if bug(Bug::ReadyWithoutVote) {
+            return None;
+        }
+        waits.then_some(Instruction::Wait)
     }
 
     /// The learner that should become a client, if the group has too many members.

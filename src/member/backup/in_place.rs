@@ -86,10 +86,10 @@ impl ReplicaFiles {
     pub(crate) fn restored_revisions(&self) -> Result<EarlierRevisions, Fault> {
         let found = RestoredState::in_folder(&self.data, self.map_bytes)?.earlier_revisions()?;
         let earlier = found.ok_or_else(|| Fault::assertion("the folder has a restored state"))?;
-        match bug(Bug::RestoreIgnoresClock) {
-            false => Ok(earlier),
-            true => Ok(EarlierRevisions { last: u64::MAX, ..earlier }),
+        if bug(Bug::RestoreIgnoresClock) {
+            return Ok(EarlierRevisions { last: u64::MAX, ..earlier });
         }
+        Ok(earlier)
     }
 
     /// Makes the restored state in the folder begin at the revision `first`.
@@ -210,10 +210,12 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
         retire(data, None, Disposal::Delete)?;
     }
     // A claim can go on without its copy, and leave an incomplete file.
-    if retire::is_empty(data)?
-        && (clock.is_some() || inspect(&path, &|| true).is_ok())
-        && !bug(Bug::InterruptedRefoundingIsEmpty)
-    {
+    let mut is_interrupted =
+        retire::is_empty(data)? && (clock.is_some() || inspect(&path, &|| true).is_ok());
+    if bug(Bug::InterruptedRefoundingIsEmpty) {
+        is_interrupted = false;
+    }
+    if is_interrupted {
         tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
         let bump = match clock {

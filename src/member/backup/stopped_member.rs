@@ -118,8 +118,10 @@ impl StoppedMember {
         let done = self.origin().and_then(|origin| {
             let (store, before_tail) = self.with_log(&draft, tail, go_on)?;
             let view = store.view()?;
-            let is_doubtful =
-                tail == Tail::Renumber && !self.is_needed(&view)? && !bug(Bug::TailKeepsRevisions);
+            let mut is_doubtful = tail == Tail::Renumber && !self.is_needed(&view)?;
+            if bug(Bug::TailKeepsRevisions) {
+                is_doubtful = false;
+            }
             let confirmed = before_tail.filter(|it| is_doubtful && *it < view.revision());
             work(view, &BackupOrigin { confirmed, ..origin })
         });

@@ -265,9 +265,10 @@ impl StateRepair {
     /// Returns a repair if the state in `folder` is marked as untrusted.
     pub(crate) fn find(folder: &Path, map_bytes: usize) -> Result<Option<Self>, Fault> {
         let content = Generations::untrusted(folder)?;
-        let Some(content) = content.filter(|_| !bug(Bug::UntrustedIsOpened)) else {
+        if bug(Bug::UntrustedIsOpened) {
             return Ok(None);
-        };
+        }
+        let Some(content) = content else { return Ok(None) };
         let generations = Generations::open(folder)?;
         let (why, members) = DistrustReason::read(content);
         Ok(Some(Self { generations, map_bytes, why, members }))
@@ -407,12 +408,14 @@ impl StateRepair {
         raise_vote(log, at).await?;
         if bug(Bug::TrustedTooEarly) {
             self.generations.trust()?;
+            point(Point::RepairLogFits);
+            loaded.become_current(&self.generations)?;
+            point(Point::RepairTrusted);
+            return Ok(at);
         }
         point(Point::RepairLogFits);
         loaded.become_current(&self.generations)?;
-        if !bug(Bug::TrustedTooEarly) {
-            self.generations.trust()?;
-        }
+        self.generations.trust()?;
         point(Point::RepairTrusted);
         Ok(at)
     }

@@ -34,11 +34,14 @@ pub(super) const ELECTION_HEARTBEATS: u32 = 15;
 /// have renewed them. Call this only after a quorum has confirmed this member as the leader of `term`.
 pub(super) fn shorten_sessions(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
     Box::pin(async move {
-        let unrenewed_for = match unrenewed_for(local, term).await {
-            _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
-            outage if outage > local.timing.heartbeat * ELECTION_HEARTBEATS => return,
-            election => election,
-        };
+        let unrenewed_for = unrenewed_for(local, term).await;
+        if bug(Bug::EarlierRenewalsIgnored) {
+            local.state.lessor.shorten_sessions(term, Duration::MAX, local.sessions());
+            return;
+        }
+        if unrenewed_for > local.timing.heartbeat * ELECTION_HEARTBEATS {
+            return;
+        }
         local.state.lessor.shorten_sessions(term, unrenewed_for, local.sessions());
     })
 }

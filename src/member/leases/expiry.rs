@@ -96,8 +96,11 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         };
         // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
-        // Tests can inject a bug that runs the clock without a majority, so that a partitioned leader expires leases.
-        if (has_majority && local.has_permit()) || bug(Bug::ExpireOutlivesTerm) {
+        let mut may_expire = has_majority && local.has_permit();
+        if bug(Bug::ExpireOutlivesTerm) {
+            may_expire = true;
+        }
+        if may_expire {
             local.state.lessor.run_clock(term, heartbeat * 2);
         }
         local.cadence.next(heartbeat / 2).await;
@@ -113,8 +116,11 @@ pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
             let command = Command::Expire { deciding_term, leases: leases.clone() };
             let is_done = apply(&local, command).await;
             point(Point::LeaseExpired);
-            if !is_done && bug(Bug::ExpireOutlivesTerm) {
-                expire_on_next_leader(&local, deciding_term, &leases).await;
+            if bug(Bug::ExpireOutlivesTerm) {
+                // A deposed leader insists on its decision.
+                if !is_done {
+                    expire_on_next_leader(&local, deciding_term, &leases).await;
+                }
             }
             // Retry even after success: a lease with many keys needs several commands.
             let pause = if is_done { Duration::ZERO } else { local.timing.heartbeat };

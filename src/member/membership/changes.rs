@@ -465,7 +465,10 @@ fn propose_retaining<'a>(
 fn required_joint(members: &Membership, change: &ChangeMembers<u64, Peer>) -> Option<Membership> {
     let ChangeMembers::ReplaceAllVoters(new) = change else { return None };
     let [old] = &members.get_joint_config()[..] else { return None };
-    if old == new || bug(Bug::JointStepIsSkipped) {
+    if bug(Bug::JointStepIsSkipped) {
+        return None;
+    }
+    if old == new {
         return None;
     }
     let nodes: BTreeMap<_, _> = members.nodes().map(|(id, peer)| (*id, peer.clone())).gather();

@@ -81,13 +81,19 @@ impl Gateway {
                 confirmed => confirmed?,
             };
             self.applied(confirmed.index, deadline).await?;
-            let is_own =
+            let mut is_own =
                 (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
-            if !is_own && !bug(Bug::SavedInEarlierGroup) {
+            if bug(Bug::SavedInEarlierGroup) {
+                is_own = true;
+            }
+            if !is_own {
                 return Err(Reason::GroupReplaced.into());
             }
             let wanted = CopyPosition::new(group, last_entry(self.context.version()?.applied()));
             anchor.saving.send_modify(|it| it.wanted = it.wanted.max(Some(wanted)));
+            if bug(Bug::SavedDoesNotWait) {
+                return Ok(());
+            }
             let covers = |at: Option<CopyPosition>| {
                 at.is_some_and(|at| at >= wanted && at.group == wanted.group)
             };
@@ -96,10 +102,14 @@ impl Gateway {
             let mut waits_ended = self.context.waits_ended.subscribe();
             loop {
                 let now = *progress.borrow_and_update();
-                if covers(now.saved) || bug(Bug::SavedDoesNotWait) {
+                if covers(now.saved) {
                     return Ok(());
-                } else if covers(now.too_large) {
-                    return if bug(Bug::TooLargeIsOk) { Ok(()) } else { Err(unsaved(true)) };
+                }
+                if covers(now.too_large) {
+                    if bug(Bug::TooLargeIsOk) {
+                        return Ok(());
+                    }
+                    return Err(unsaved(true));
                 }
                 select_biased! {
                     _ = progress.changed().fuse() => {}
@@ -144,10 +154,10 @@ impl Gateway {
         &self,
         leases: impl IntoIterator<Item = (LeaseId, &'a mut Duration)>,
     ) -> Result<(), Error> {
-        let Some(anchor) = self.context.anchor().filter(|_| !bug(Bug::SessionOutlivesPermit))
-        else {
+        if bug(Bug::SessionOutlivesPermit) {
             return Ok(());
-        };
+        }
+        let Some(anchor) = self.context.anchor() else { return Ok(()) };
         let left = anchor.permit_left(self.context.identity.group);
         if left < self.context.timing.session_ttl_floor() {
             return Err(Reason::NoLeader.into());

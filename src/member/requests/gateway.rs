@@ -322,7 +322,11 @@ impl Gateway {
     ) -> Result<Vec<Result<Applied, Error>>, Error> {
         // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
         let is_of_leader = |it: &EncodedProposal| it.summary.kind == CommandKind::OfLeader;
-        if proposals.iter().any(is_of_leader) && !bug(Bug::ExpireOutlivesTerm) {
+        let mut is_forbidden = proposals.iter().any(is_of_leader);
+        if bug(Bug::ExpireOutlivesTerm) {
+            is_forbidden = false;
+        }
+        if is_forbidden {
             return Err(Reason::Malformed {
                 what: "proposal: only the leader may expire leases, clients and history".into(),
             }
@@ -489,10 +493,10 @@ impl Gateway {
         let late = || {
             let waited = started.elapsed();
             let error = Error::from(Reason::DeadlinePassed { waited });
-            Attempt::Answered(Err(match bug(Bug::RefusedMayHaveHappened) {
-                false => error.unknown_outcome(),
-                true => error,
-            }))
+            if bug(Bug::RefusedMayHaveHappened) {
+                return Attempt::Answered(Err(error));
+            }
+            Attempt::Answered(Err(error.unknown_outcome()))
         };
         let stopped = || Attempt::Answered(Err(self.context.stopped().unknown_outcome()));
         point(Point::Proposed);

@@ -99,7 +99,11 @@ impl Gateway {
         record: &mut RequestRecord<'_>,
     ) -> Result<(), Error> {
         let (started, deadline) = (record.times.arrived, record.times.deadline);
-        if consistency == Consistency::Linearizable && !bug(Bug::ReadWithoutIndex) {
+        let mut needs_index = consistency == Consistency::Linearizable;
+        if bug(Bug::ReadWithoutIndex) {
+            needs_index = false;
+        }
+        if needs_index {
             point(Point::ReadRound);
             let position = self.confirm_leader(deadline).await?;
             point(Point::ReadConfirmed);

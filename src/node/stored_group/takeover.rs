@@ -225,7 +225,10 @@ impl RecordBlock {
     /// Waits for the end of the old group's permit. New nonces keep replicas from claiming first.
     async fn outlast_permit(&mut self) -> Result<()> {
         self.reason = ClaimReason::Expired;
-        while Instant::now() < self.permit_ends && !bug(Bug::TakeoverDoesNotWait) {
+        if bug(Bug::TakeoverDoesNotWait) {
+            return Ok(());
+        }
+        while Instant::now() < self.permit_ends {
             sleep_until(self.permit_ends.min(Instant::now() + self.link.period())).await;
             let old = self.read().await?;
             let phase = old.record.phase;

@@ -109,10 +109,10 @@ impl ReadIndexContext {
     /// Confirms with a quorum that this member leads. Returns the position up to which the log is committed, which is
     /// in the current term.
     async fn confirm(&self) -> Result<LogPosition, Error> {
-        let policy = match bug(Bug::LeaseReadWithoutConditions) {
-            false => ReadPolicy::ReadIndex,
-            true => ReadPolicy::LeaseRead,
-        };
+        let mut policy = ReadPolicy::ReadIndex;
+        if bug(Bug::LeaseReadWithoutConditions) {
+            policy = ReadPolicy::LeaseRead;
+        }
         match calls::get_read_log_id(&self.raft, policy).await {
             Ok(read) => Ok(position(&read)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {

@@ -149,8 +149,10 @@ impl Lessor {
         };
         begun.long.grants = logged.grants;
         for StoredLease { id, ttl, deadline } in leases.iter().copied() {
-            // Only the bug that tests inject shortens the time to live.
-            let left = if bug(Bug::NewLeaderShortensLeases) { ttl / 8 } else { ttl };
+            let mut left = ttl;
+            if bug(Bug::NewLeaderShortensLeases) {
+                left /= 8;
+            }
             let due = later(now, left).min(deadline.unwrap_or(Duration::MAX));
             begun.put(id, Deadline::new(ttl, due));
             begun.long.inherit(id, ttl, due, deadline);

@@ -166,9 +166,11 @@ impl Disk {
         segment::remove_draft(folder)?;
         let last = last_entry(&index, &values)?;
         let next = index.next();
-        if let Some(End { newest, last, .. }) = &end
-            && !bug(Bug::TailNotRewritten)
-        {
+        let mut tail = end.as_ref();
+        if bug(Bug::TailNotRewritten) {
+            tail = None;
+        }
+        if let Some(End { newest, last, .. }) = tail {
             // Write the last batch again and sync it. If the previous process failed to sync it, the batch may be in
             // the page cache only. A sync alone would not write it, because a failed sync marks the pages as clean.
             newest.segment.rewrite(*last..newest.block)?;

@@ -60,10 +60,13 @@ impl RaftLogStorage<Types> for LogStore {
         let (done, written) = oneshot::channel();
         let vote = *vote;
         self.submit(&mut self.shared(), |_| LogJob::Vote { vote, done }).map_err(io_error)?;
-        if !bug(Bug::VoteNotSynced) {
-            let written = written.await.unwrap_or_else(|_| Err(self.cause()));
-            written.map_err(io_error)?;
+        if bug(Bug::VoteNotSynced) {
+            point(Point::LogVoteSaved);
+            self.shared().vote = Some(vote);
+            return Ok(());
         }
+        let written = written.await.unwrap_or_else(|_| Err(self.cause()));
+        written.map_err(io_error)?;
         point(Point::LogVoteSaved);
         self.shared().vote = Some(vote);
         Ok(())

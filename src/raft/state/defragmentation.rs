@@ -249,15 +249,16 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     while let Some((flush, _)) = state.flush_recorder.next()? {
         write_next(&flush, &store)?;
     }
-    if !bug(Bug::DefragmentNotSynced) {
-        store.force_sync().map_err(DefragmentError::Disk)?;
-    }
+    sync_copy(&store)?;
     point(Point::DefragmentSynced);
     // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
     // coming from the current tables, so that the member does not repair tables that may be intact.
     let is_same = store.has_state_of(source);
-    let is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
-    if !is_same && !bug(Bug::DefragmentLosesFlush) {
+    let mut is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
+    if bug(Bug::DefragmentLosesFlush) {
+        is_same = true;
+    }
+    if !is_same {
         return Err(DefragmentError::Differs("their revisions or log positions differ"));
     }
     let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
@@ -270,9 +271,20 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     Ok(store)
 }
 
+fn sync_copy(copy: &Store) -> Result<(), DefragmentError> {
+    if bug(Bug::DefragmentNotSynced) {
+        return Ok(());
+    }
+    copy.force_sync().map_err(DefragmentError::Disk)
+}
+
 /// Replays a recorded flush on the copy. Fails if the copy lacks an earlier flush.
 fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
-    if !flush.is_next_for(copy).map_err(DefragmentError::Disk)? && !bug(Bug::DefragmentLosesFlush) {
+    let mut is_next = flush.is_next_for(copy).map_err(DefragmentError::Disk)?;
+    if bug(Bug::DefragmentLosesFlush) {
+        is_next = true;
+    }
+    if !is_next {
         return Err(DefragmentError::Differs("a flush is missing"));
     }
     flush.write_to(copy).map_err(DefragmentError::Disk)

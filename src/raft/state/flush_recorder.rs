@@ -120,8 +120,11 @@ impl FlushRecorder {
             if tail.is_too_long() {
                 return Err(DefragmentError::Overtaken);
             }
-            if bug(Bug::DefragmentLosesFlush) && tail.flushes.len() > 1 {
-                tail.flushes.pop_front();
+            if bug(Bug::DefragmentLosesFlush) {
+                // A flush is skipped if another one follows it.
+                if tail.flushes.len() > 1 {
+                    tail.flushes.pop_front();
+                }
             }
             let Some(flush) = tail.flushes.pop_front() else { return Ok(None) };
             tail.bytes = tail.flushes.iter().map(|flush| flush.bytes()).sum();

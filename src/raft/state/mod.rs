@@ -273,8 +273,11 @@ impl State {
 
     /// Calls `then` when the log is on the disk up to `index`.
     fn when_durable(&self, index: u64, then: impl FnOnce(Result<(), Fault>) + Send + 'static) {
+        if bug(Bug::StateAheadOfLog) {
+            return then(Ok(()));
+        }
         let log = self.log.lock().ignore_poison().clone();
-        match log.filter(|_| !bug(Bug::StateAheadOfLog)) {
+        match log {
             Some(log) => log.when_flushed(index, then),
             None => then(Ok(())),
         }

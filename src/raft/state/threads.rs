@@ -163,9 +163,10 @@ impl State {
 
     fn sync_tables(&self) -> Result<View, Fault> {
         let store = self.store()?;
-        if !bug(Bug::PurgePastDurableState) {
-            store.force_sync()?;
+        if bug(Bug::PurgePastDurableState) {
+            return store.view();
         }
+        store.force_sync()?;
         store.view()
     }
 

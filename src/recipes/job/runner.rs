@@ -450,7 +450,10 @@ impl Runner<'_> {
         } else {
             vec![Compare::absent(KeyRange::prefix(&keys.running))]
         };
-        conditions.extend((!bug(Bug::JobOnlyLocks)).then(|| copy.unchanged(&keys.state)));
+        conditions.push(copy.unchanged(&keys.state));
+        if bug(Bug::JobOnlyLocks) {
+            conditions.pop();
+        }
         let mut key = SessionKey::new(&self.session, &keys.running);
         writes.push(key.put(self.process.clone().into()));
         let unused = |revision, is_newest| UnusedStart {
@@ -471,7 +474,7 @@ impl Runner<'_> {
         let is_newest = Compare::mod_revision(&keys.state).equals(key.created());
         *self.unused_start() = Some(unused(Some(key.created()), is_newest));
         // After a recovery from an older backup, another process would run this slot again.
-        if !bug(Bug::JobStartIsNotSaved) && !self.save_start(&key).await? {
+        if !self.save_start(&key).await? {
             return Ok(None);
         }
         if let Some(precondition) = &self.precondition {
@@ -532,6 +535,9 @@ impl Runner<'_> {
     /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
     /// recovery has lost the start.
     async fn save_start(&self, key: &SessionKey) -> Result<bool> {
+        if bug(Bug::JobStartIsNotSaved) {
+            return Ok(true);
+        }
         let client = self.session.client();
         let mut revision = key.token().get().into();
         loop {

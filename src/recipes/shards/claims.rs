@@ -152,11 +152,16 @@ impl<'a> ShardClaims<'a> {
 
     fn note_deletion(&mut self, key: &Bytes) {
         let Some(index) = number_after(&self.keys.owners, key) else { return };
-        match self.running.get(&index) {
-            Some(shard) if shard.key.key() == key => shard.key.set_lost(),
-            _ if bug(Bug::FreedShardIsNotClaimed) => {}
-            _ => self.may_be_free(index),
+        if let Some(shard) = self.running.get(&index)
+            && shard.key.key() == key
+        {
+            shard.key.set_lost();
+            return;
         }
+        if bug(Bug::FreedShardIsNotClaimed) {
+            return;
+        }
+        self.may_be_free(index);
     }
 
     /// The owner keys from the lowest to the highest shard that is assigned or runs. It grows only in `assign`.
@@ -191,9 +196,11 @@ impl<'a> ShardClaims<'a> {
         for &index in self.to_claim.iter().take(BATCH_MAX) {
             let prefix = self.keys.owners.clone() + &owner_prefix(index);
             let key = SessionKey::new(self.session(), &prefix);
-            let is_free = (!bug(Bug::ShardFollowsPlanAlone))
-                .then(|| Compare::absent(KeyRange::prefix(prefix)));
-            txn = txn.then(Op::txn(is_free, [key.put(self.name.clone())], []));
+            let mut conditions = vec![Compare::absent(KeyRange::prefix(prefix))];
+            if bug(Bug::ShardFollowsPlanAlone) {
+                conditions.clear();
+            }
+            txn = txn.then(Op::txn(conditions, [key.put(self.name.clone())], []));
             batch.push((index, key));
         }
         // After an unknown outcome, the destructors of the keys delete them in the background.

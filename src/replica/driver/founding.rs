@@ -141,7 +141,10 @@ impl ReplicaDriver {
         let mut requests = Vec::new();
         for (process, answer) in &round.answers {
             let old = answer.located.callee.incarnation;
-            let new = if bug(Bug::FoundsWithoutReservation) { old } else { random_incarnation() };
+            let mut new = random_incarnation();
+            if bug(Bug::FoundsWithoutReservation) {
+                new = old;
+            }
             reserved.insert(*process, new);
             let request = Locate { caller: own.clone(), reserve: Some((old, new)) };
             requests.push((answer.address.clone(), request));

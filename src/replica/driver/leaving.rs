@@ -7,7 +7,7 @@
 
 use super::{ReplicaDriver, now};
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorError, CopyPosition};
+use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
 use crate::anchor::rules::is_needed;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
@@ -55,8 +55,11 @@ impl ReplicaDriver {
             if let Some(error) = member.failure() {
                 return error.is_removal();
             }
-            if bug(Bug::ShutdownGivesUpEarly) && self.presence().leader().is_none() {
-                return true;
+            if bug(Bug::ShutdownGivesUpEarly) {
+                // An election passes for the removal.
+                if self.presence().leader().is_none() {
+                    return true;
+                }
             }
             let mut leadership = member.leader.changes();
             let round = select_biased! {
@@ -113,11 +116,7 @@ impl ReplicaDriver {
         }
         let position = CopyPosition::new(group, copy.last_entry);
         let backup = anchor.backup_at(position, data);
-        if !bug(Bug::ClosesWithoutBackup) {
-            while let Err(error) = anchor.store_backup(&backup, true).await {
-                pause_after(anchor, error).await?;
-            }
-        }
+        store_last_backup(anchor, &backup).await?;
         point(Point::ClosingStored);
         // The record stays open, so that a successor waits until those sessions have ended.
         if !has_sessions {
@@ -142,5 +141,16 @@ async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
         return Err(Reason::BadOption { detail: anchor.explain(error).to_string() }.into());
     };
     sleep(anchor.short_pause()).await;
+    Ok(())
+}
+
+/// Stores the backup of a group that closes. Tries again during an outage of the store.
+async fn store_last_backup(anchor: &AnchorLink, backup: &AnchorBackup) -> Result<()> {
+    if bug(Bug::ClosesWithoutBackup) {
+        return Ok(());
+    }
+    while let Err(error) = anchor.store_backup(backup, true).await {
+        pause_after(anchor, error).await?;
+    }
     Ok(())
 }

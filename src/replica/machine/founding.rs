@@ -50,15 +50,6 @@ use bytes::Bytes;
 /// One voter of two replaces its group when it has lacked a leader for this many heartbeats.
 const ALONE_HEARTBEATS: u32 = 5;
 
-/// The known bugs that the comparison of a copy with the record would hide from the simulation.
-const HIDDEN_BY_COMPARISON: [Bug; 5] = [
-    Bug::RevertedFolderCounts,
-    Bug::AnyVoterClaims,
-    Bug::VoterClaimsOtherGroup,
-    Bug::ClaimsWithOlderCopy,
-    Bug::JointStepIsSkipped,
-];
-
 /// Ends a start that finds no leader, but a process of a version that it cannot talk to. That
 /// process may have the group, so the rollout has to stop at this replica.
 pub(super) fn version_error(seen: &Observed<'_>) -> Option<Error> {
@@ -356,7 +347,20 @@ impl Claim {
 
     /// The folder may have been put back to an older state, so its log is compared with the record.
     fn compared_record(&self) -> Option<&AnchorRecord> {
-        if HIDDEN_BY_COMPARISON.into_iter().any(bug) {
+        // The comparison is a second guard against these bugs, and would hide them from the simulation.
+        if bug(Bug::RevertedFolderCounts) {
+            return None;
+        }
+        if bug(Bug::AnyVoterClaims) {
+            return None;
+        }
+        if bug(Bug::VoterClaimsOtherGroup) {
+            return None;
+        }
+        if bug(Bug::ClaimsWithOlderCopy) {
+            return None;
+        }
+        if bug(Bug::JointStepIsSkipped) {
             return None;
         }
         Some(&self.old.record)

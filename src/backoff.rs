@@ -1,4 +1,4 @@
-//! Random, growing pauses between attempts.
+//! Random numbers, and random, growing pauses between attempts.
 //!
 //! When a leader fails, all its clients notice that at once. With equal pauses they would all retry at once, too. So
 //! each pause is a random time between `span / 2` and `span`, and `span` doubles after each attempt, up to a maximum.
@@ -105,9 +105,11 @@ fn shortened(span: Duration, random: u64) -> Duration {
     half + half.mul_f64((random % 1024) as f64 / 1024.0)
 }
 
-/// Returns a random number. It is good enough to spread load and to make ids unique, but it is not secret.
+/// Returns a random number for pauses, ids and the seeds of hash tables. Do not make secrets of it.
 pub(crate) fn random() -> u64 {
-    // If the OS random source fails, fall back to `RandomState`: each new instance has different hash keys.
+    // Without its system call, `getrandom` opens a file, which fails while the host has used up its
+    // descriptors. That must not panic, and a constant would make ids collide. Each `RandomState`
+    // has other keys, which are derived from earlier randomness.
     getrandom::u64().unwrap_or_else(|_| RandomState::new().build_hasher().finish())
 }
 

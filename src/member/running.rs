@@ -40,6 +40,7 @@ use super::space::full_leader::hand_over_when_full;
 use super::space::history::{compact_history, forget_clients};
 use super::space::log_limits::bound_log;
 use super::space::quota::{Space, compact_for_space, watch_space};
+use crate::backoff::random;
 use crate::erased::{Gather, Tasks};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
@@ -47,7 +48,7 @@ use crate::raft::cadence::Cadence;
 use crate::raft::calls;
 use crate::raft::config::{History, Quota, Retention, Timing, config};
 use crate::raft::group_level::{GroupLevel, LevelOption};
-use crate::raft::identity::{Identity, random_u64};
+use crate::raft::identity::Identity;
 use crate::raft::leadership::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
 use crate::raft::leadership::tracker::{LeaderTracker, follow_leadership};
 use crate::raft::log::LogStore;
@@ -196,7 +197,7 @@ impl RaftMember {
                 Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
             let local = Arc::new(LocalMember {
                 identity,
-                process: roster.as_ref().map_or_else(random_u64, |roster| roster.process),
+                process: roster.as_ref().map_or_else(random, |roster| roster.process),
                 bootstrap,
                 addresses,
                 roster,

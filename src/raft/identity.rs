@@ -14,6 +14,7 @@
 
 use crate::api::address;
 use crate::api::locate::GroupOrigin;
+use crate::backoff::random;
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
@@ -343,7 +344,7 @@ fn read<T: serde::de::DeserializeOwned>(log: &LogStore, name: Meta) -> Result<Op
 
 /// Draws an incarnation. It is never 0, which means "unknown incarnation" in the handshake of a connection.
 pub(crate) fn random_incarnation() -> u64 {
-    random_u64().max(1)
+    random().max(1)
 }
 
 /// The wall clock in microseconds since 1970, or 0 if it is set to an earlier time.
@@ -356,12 +357,8 @@ pub(crate) fn wall_clock() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn random_u64() -> u64 {
-    getrandom::u64().expect("the system has randomness")
-}
-
 pub(crate) fn random_u128() -> u128 {
-    u128::from(random_u64()) << 64 | u128::from(random_u64())
+    u128::from(random()) << 64 | u128::from(random())
 }
 
 #[cfg(test)]

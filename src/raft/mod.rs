@@ -58,6 +58,7 @@ mod shortage;
 pub(crate) mod state;
 
 use crate::api::{Applied, EncodedProposal, Proposal};
+use crate::backoff::random;
 use crate::erased::spawn_blocking;
 use crate::error::{Error, Fault, Reason};
 use crate::telemetry::trace::{PortableSpan, WriteTrace};
@@ -211,10 +212,9 @@ pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
     drop(spawn_blocking(move || drop(old)));
 }
 
-/// A random duration below `time`, so that the members do not all begin a task at once. Zero if the system's random
-/// number generator fails.
+/// A random duration below `time`, so that the members do not all begin a task at once.
 pub(crate) fn random_part_of(time: Duration) -> Duration {
-    let part = (getrandom::u64().unwrap_or(0) % 1024) as u32;
+    let part = (random() % 1024) as u32;
     time / 1024 * part
 }
 

@@ -45,7 +45,7 @@ use super::process_name::process_name;
 use super::range_copy::{from_json, number_after};
 use super::retry::{report_retry, until_answered};
 use super::session_key::SessionKey;
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, random};
 use crate::client::{Client, Codec, Session};
 use crate::erased::Gather;
 use crate::error::{ErrorKind, Reason, Result};
@@ -270,9 +270,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
             let mut free = self.without_undecodable(&listed, from..end);
             free.retain(|id| !claimed.contains(id));
             while !free.is_empty() {
-                let id = free.remove(
-                    getrandom::u32().unwrap_or(0) as usize % free.len().min(choice as usize),
-                );
+                let id = free.remove(random() as usize % free.len().min(choice as usize));
                 let task = client.get(keys.of("task", id)).at(read.revision).await?;
                 if let Some(task) = task.filter(|task| self.can_decode(id, task)) {
                     return Ok((Some((id, task)), read.revision));

@@ -5,11 +5,11 @@ use super::saver::save_while_leading;
 use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::MissingData;
+use crate::backoff::random;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
-use crate::raft::identity::random_u64;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
@@ -152,7 +152,7 @@ impl<'a> RecordTask<'a> {
         // Replicas without an anchor may have renewed sessions for longer than a permit.
         let ends_sessions =
             !anchor.is_adopting && own.is_some_and(|own| own.has_only_dead_sessions());
-        let swap = anchor.rules().renewal(Instant::now(), group.into(), random_u64());
+        let swap = anchor.rules().renewal(Instant::now(), group.into(), random());
         let Some(mut swap) = swap else { return Ok(false) };
         let Ok(Some(term)) = timeout(anchor.period(), confirmed_term(leader)).await else {
             return Ok(false);

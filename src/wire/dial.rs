@@ -14,6 +14,7 @@ use super::security::Security;
 use super::socket::Socket;
 use super::tcp;
 use crate::api::level::Levels;
+use crate::backoff::random;
 use crate::error::{Error, Reason};
 use futures::future::BoxFuture;
 use std::io;
@@ -115,7 +116,7 @@ impl Dialer {
 fn begin_at_random(candidates: &mut [SocketAddr]) {
     let mut by_version = candidates.chunk_by_mut(|one, next| one.is_ipv4() == next.is_ipv4());
     if let Some(preferred @ [_, _, ..]) = by_version.next() {
-        preferred.rotate_left(getrandom::u32().unwrap_or(0) as usize % preferred.len());
+        preferred.rotate_left(random() as usize % preferred.len());
     }
 }
 

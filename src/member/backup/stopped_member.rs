@@ -22,6 +22,7 @@ use super::for_anchor::{has_entry, last_entry};
 use crate::anchor::rules::is_needed;
 use crate::api::founding::Tail;
 use crate::api::locate::LastEntry;
+use crate::backoff::random;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::lmdb::{FolderLock, MAP_STEP};
@@ -30,7 +31,7 @@ use crate::raft::Entry;
 use crate::raft::config::Retention;
 use crate::raft::folders::{MemberFolders, refusal};
 use crate::raft::format::{entry_bytes, log_id, position};
-use crate::raft::identity::{Base, Records, random_u64};
+use crate::raft::identity::{Base, Records};
 use crate::raft::log::LogStore;
 use crate::raft::state::state_machine::{applied, plain};
 use crate::types::{BackupInfo, Revision};
@@ -204,7 +205,7 @@ impl StoppedMember {
         if missing.is_empty() {
             return Ok((self.store.clone(), None));
         }
-        let mut core = Core::new(self.store.copy_to(draft, self.map_bytes)?, random_u64())?;
+        let mut core = Core::new(self.store.copy_to(draft, self.map_bytes)?, random())?;
         let committed = self.log.committed();
         let mut before_tail = None;
         'log: while !missing.is_empty() {

@@ -51,6 +51,7 @@
 //! - The vote is only raised, and its term is at least that of the new state before that state becomes current.
 
 use crate::api::{Call, Request, Response};
+use crate::backoff::random;
 use crate::codec::layout::Layout;
 use crate::erased::{Gather, join_all, sort_by_key};
 use crate::error::{Error, Fault, Reason};
@@ -61,9 +62,7 @@ use crate::raft::config::Timing;
 use crate::raft::format::log_id;
 use crate::raft::identity::{Identity, Records};
 use crate::raft::log::LogStore;
-use crate::raft::replication::network::{
-    CHUNK_TIMEOUT, client, method, new_transfer_id, read_answer,
-};
+use crate::raft::replication::network::{CHUNK_TIMEOUT, client, method, read_answer};
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::{EntryPayload, LogId, Membership, Peer, Vote, run_blocking};
 use crate::wire::{Endpoint, PeerClient, PeerKind, RpcClient, Security};
@@ -390,7 +389,7 @@ impl StateRepair {
         // level that the group uses is unknown here: it is stored in the state, which is not open.
         let own = (identity, move || Endpoint::new(identity.group, identity.node));
         let mut client = client(PeerKind::Snapshot, own, timing, security.clone(), from);
-        let transfer = new_transfer_id().map_err(Refused::Now)?;
+        let transfer = random();
         let said = call(&mut client, method::REPAIR_BEGIN, transfer.to_bytes()).await?;
         let at: LogId = read_answer(said).map_err(Refused::Now)?;
         // Before the transfer, check that the log can continue from `at`. A useless transfer would be costly: it can be

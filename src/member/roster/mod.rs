@@ -13,8 +13,9 @@ use crate::api::locate::{
     AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaFaults, ReplicaOptions,
     ReplicaPresence,
 };
+use crate::backoff::random;
 use crate::poison::IgnorePoison;
-use crate::raft::identity::{random_incarnation, random_u64, wall_clock};
+use crate::raft::identity::{random_incarnation, wall_clock};
 use crate::types::Alarm;
 use crate::vec_map::VecMap;
 use place::Place;
@@ -126,7 +127,7 @@ impl Roster {
         let own = OwnState { address, incarnation: random_incarnation(), ..OwnState::default() };
         Self {
             name,
-            process: random_u64(),
+            process: random(),
             options,
             host,
             anchor,

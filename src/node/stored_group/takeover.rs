@@ -14,11 +14,12 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
 use crate::anchor::rules::{ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord};
 use crate::api::founding::EarlierRevisions;
+use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::backup::running_member::{inspect, restore};
 use crate::node::{Node, map_size};
-use crate::raft::identity::{random_u64, random_u128, wall_clock};
+use crate::raft::identity::{random_u128, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::BackupInfo;
 use futures::future::BoxFuture;
@@ -160,7 +161,7 @@ impl StoredGroup {
                 }
                 if (is_new && record.group.is_none()) || old.since.elapsed() > record.period() * 2 {
                     let mut swap =
-                        link.rules().swap_over(Instant::now(), &old, random_u64(), record.phase);
+                        link.rules().swap_over(Instant::now(), &old, random(), record.phase);
                     swap.record.notes.period_ms = record.notes.period_ms;
                     swap.record.notes.is_wait_ended = true;
                     if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
@@ -182,7 +183,7 @@ async fn read_or_mend(link: &AnchorLink) -> Result<Option<SeenRecord>, AnchorErr
     let version = link.fetch(AnchorSlot::Record).await?.map(|it| it.version);
     // Another process may have mended the record before this one has read the version.
     if link.fetch_record().await == Err(AnchorError::DamagedRecord) {
-        let blank = RecordSwap { version, ..link.rules().blank(random_u64()) };
+        let blank = RecordSwap { version, ..link.rules().blank(random()) };
         link.swap_record(&blank).await?;
     }
     Ok(None)
@@ -232,7 +233,7 @@ impl RecordBlock {
             sleep_until(self.permit_ends.min(Instant::now() + self.link.period())).await;
             let old = self.read().await?;
             let phase = old.record.phase;
-            let swap = self.link.rules().swap_over(Instant::now(), &old, random_u64(), phase);
+            let swap = self.link.rules().swap_over(Instant::now(), &old, random(), phase);
             self.write(&swap).await?;
         }
         Ok(())
@@ -335,7 +336,7 @@ impl AnchorDraft {
                 block.link.store_backup(&backup, true).await.map_err(|it| block.group.error(it))?;
                 point(Point::ClosingStored);
                 block.read().await?;
-                let swap = block.link.rules().closing(Instant::now(), position, random_u64());
+                let swap = block.link.rules().closing(Instant::now(), position, random());
                 block.write(&swap.ok_or_else(taken)?).await
             };
             closed.await.map_err(Error::unknown_outcome)

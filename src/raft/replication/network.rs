@@ -24,6 +24,7 @@ use super::group_commit::GroupCommit;
 use super::refusals::Refusals;
 use super::reversions::{FollowerLog, Reversions};
 use super::spare_connections::SpareConnections;
+use crate::backoff::random;
 use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Point, point};
@@ -419,7 +420,7 @@ impl PeerConnection {
             self.follow_address();
             point(Point::SnapshotSend);
             let sending = self.state().sending.begin();
-            let transfer = new_transfer_id()?;
+            let transfer = random();
             let begin = [transfer.to_bytes(), self.state().bytes_of_rows().to_bytes()].concat();
             let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
             if let Err(error) = begun {
@@ -550,14 +551,6 @@ impl PeerConnection {
         }
         None
     }
-}
-
-/// Returns a random id for a transfer.
-pub(crate) fn new_transfer_id() -> Result<u64, Error> {
-    getrandom::u64().map_err(|error| {
-        let error = std::io::Error::other(error.to_string());
-        Fault::disk("cannot draw a random number", error).into()
-    })
 }
 
 /// Whether the connection has failed, as opposed to a refusal by the receiver.

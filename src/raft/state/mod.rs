@@ -61,6 +61,7 @@ use super::identity::Base;
 use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
+use crate::backoff::random;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, has_hook, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
@@ -218,7 +219,8 @@ impl State {
         // `verify` has just read all pages, so none of them can crash the process.
         let starting = (!is_verified).then_some(starting);
         let (used, (_, free)) = (store.bytes_in_use()?, store.free()?);
-        let core = Core::new(store, seed()?)?;
+        // A client that knew the seed of the memtable could choose keys that collide.
+        let core = Core::new(store, random())?;
         let version = core.state_version();
         let progress = StateProgress::of(&version);
         let applier = Applier::new(core);
@@ -604,7 +606,7 @@ impl State {
     fn publish(&self, loaded: Loaded) -> Result<Core, Fault> {
         self.check()?;
         let _mine = self.lock_for_change()?;
-        let core = Core::new(loaded.store, seed()?)?;
+        let core = Core::new(loaded.store, random())?;
         #[cfg(feature = "sim")]
         let _ = self
             .installed
@@ -674,14 +676,6 @@ impl WatchedState for State {
 /// the state can still be read.
 fn is_wrong(fault: &Fault) -> bool {
     matches!(fault.reason(), Reason::StateDiffers { .. } | Reason::MemberRemoved { .. })
-}
-
-/// A random seed for the hash of the memtable: a client that knew it could choose keys that collide.
-fn seed() -> Result<u64, Fault> {
-    let failed = |error: getrandom::Error| {
-        Fault::disk("cannot draw a random number", std::io::Error::other(error.to_string()))
-    };
-    getrandom::u64().map_err(failed)
 }
 
 impl StateProgress {

@@ -21,7 +21,7 @@
 
 use super::open_configs::SavedKeys;
 use super::seen_writes::SeenWrites;
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, random};
 use crate::client::{Client, Codec};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
@@ -196,7 +196,7 @@ impl ValueHistory {
             }
             // The backup of an anchor has no other history, and its replicas are few.
             if !has_anchor {
-                self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
+                self.client.sleep(delay(random() as u32)).await;
             }
             let mut pauses = Backoff::outage();
             let copied = loop {

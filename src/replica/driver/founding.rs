@@ -32,13 +32,14 @@ use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
 use crate::anchor::rules::{ClaimReason, Claimant};
 use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, Locate, Presence};
+use crate::backoff::random;
 use crate::client::relay::RelayRoute;
 use crate::error::Result;
 use crate::fault::{Bug, Point, bug, point};
 use crate::node::Entrance;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::{
-    Base, BootstrapRecord, Founder, random_incarnation, random_u64, random_u128, wall_clock,
+    Base, BootstrapRecord, Founder, random_incarnation, random_u128, wall_clock,
 };
 use crate::raft::run_blocking;
 use crate::replica::machine::folder::is_foreign;
@@ -187,7 +188,7 @@ impl ReplicaDriver {
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         self.set_route(RelayRoute::None);
         let copy = self.read_log(LogRead { tail, saved: None }).await?;
-        let group = GroupOrigin { id: old.successor_id(random_u64()), revision };
+        let group = GroupOrigin { id: old.successor_id(random()), revision };
         self.machine.note_refounding(old);
         self.found(group, FirstState::OwnCopy(copy.revision), None).boxed().await?;
         let event = GroupEvent::Refounded { group: group.id };

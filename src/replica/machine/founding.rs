@@ -347,7 +347,7 @@ impl Claim {
 
     /// The folder may have been put back to an older state, so its log is compared with the record.
     fn compared_record(&self) -> Option<&AnchorRecord> {
-        // The comparison is a second guard against these bugs, and would hide them from the simulation.
+        // The comparison is a second guard, which would hide these bugs from the simulation.
         if bug(Bug::RevertedFolderCounts) {
             return None;
         }

@@ -11,6 +11,13 @@
 //! | `anchor-crashed` | 0.1.3 | an anchor that lacks the last write, and the killed replica |
 //! | `anchor-with-notes` | 0.1.4 | a closed anchor with a permit of 36 s, whose record has notes |
 //! | `recovered.backup` | 0.1.4 | format 2, from a leader whose last write no follower had |
+//! | `log-dir/*` | 0.1.5 | a killed group of one, with its log in a folder of its own |
+//! | `held/*` | 0.1.5 | a group of three at level 1. The third member lacks the last lease |
+//! | `raised/*` | 0.1.5 | the same, but only the third member stopped before the rise to level 5 |
+//! | `anchor-created` | 0.1.5 | an anchor at level 1, as `quorate config set --create` leaves it |
+//!
+//! A grant counts only from level 3 on, and the count is in the hash of the state. So the members of
+//! `held` and `raised` differ if one applies a grant at another level than the others did.
 
 #[path = "../released/member/src/anchor.rs"]
 mod anchor;
@@ -19,13 +26,18 @@ mod anchor_data;
 #[path = "../released/member/src/data.rs"]
 mod data;
 mod forms;
+mod groups;
 #[path = "../released/member/src/replica_data.rs"]
 mod replica_data;
 mod stored;
 
-use crate::kit::{PATIENCE, wait_for};
-use anchor_data::{AnchorNotes, CLOSED, CRASHED, PERMIT, WITH_NOTES, next_token, start_anchored};
-use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_three};
+use crate::kit::{PATIENCE, free_address, wait_for};
+use anchor_data::{
+    AnchorNotes, CLOSED, CRASHED, CREATED, FIRST_VALUE, PERMIT, WITH_NOTES, next_token,
+    start_anchored, start_on_anchor,
+};
+use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_with_log_dir};
+use groups::{assert_equal_states, join};
 use quorate::auth::Credentials;
 use quorate::recipes::job::RunOutcome;
 use quorate::{Backup, Client, ErrorKind, Node, Replica, Revision};
@@ -40,14 +52,16 @@ use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
-/// The archives in `tests/released`: one for each level of formats.
-const VERSIONS: [&str; 5] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7"];
+/// The archives in `tests/released`: one for each release.
+const VERSIONS: [&str; 6] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7", "ed280927"];
 /// The archives that also have a group of replicas, with users and the records of recipes.
-const WITH_REPLICAS: [&str; 3] = ["1a65871d", "159d9de4", "9b011ff7"];
+const WITH_REPLICAS: [&str; 4] = ["1a65871d", "159d9de4", "9b011ff7", "ed280927"];
 /// The archives that also have the records and backups of anchors.
-const WITH_ANCHORS: [&str; 2] = ["159d9de4", "9b011ff7"];
+const WITH_ANCHORS: [&str; 3] = ["159d9de4", "9b011ff7", "ed280927"];
 /// The archives that also have a backup of format 2, and a record with notes.
-const SINCE_LEVEL_5: [&str; 1] = ["9b011ff7"];
+const SINCE_LEVEL_5: [&str; 2] = ["9b011ff7", "ed280927"];
+/// The archives that also have a log folder, and an anchor that a tool has created.
+const WITH_LOG_DIR: [&str; 1] = ["ed280927"];
 /// A restart may add one tick of 10 s to the stored lease. Starting its time again would add 90 s.
 const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
@@ -66,19 +80,14 @@ async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_group_of_an_earlier_release_restarts_with_all_its_data() {
-    let _ports = reserve_ports().await;
-    for folder in VERSIONS.map(unpack) {
-        let expected = noted(&folder.path().join("three.json"));
+async fn a_killed_member_with_a_log_folder_restarts_with_all_its_data() {
+    for folder in WITH_LOG_DIR.map(unpack) {
+        let expected = noted(&folder.path().join("log-dir.json"));
         for _ in 0..2 {
-            let nodes = timeout(PATIENCE, start_three(folder.path())).await.unwrap().unwrap();
-            for node in &nodes {
-                check(&node.client(), &expected).await;
-            }
-            nodes[0].client().put(AFTER, "the upgrade").await.unwrap();
-            for node in nodes {
-                node.shutdown().await.unwrap();
-            }
+            let node = start_with_log_dir(folder.path()).await.unwrap();
+            check(&node.client(), &expected).await;
+            node.client().put(AFTER, "the upgrade").await.unwrap();
+            node.shutdown().await.unwrap();
         }
     }
 }
@@ -97,12 +106,17 @@ async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
         assert_eq!((info.revision.get(), info.keys), (revision - 1, expected.keys.len() as u64));
         let restored = Backup::restore(&path, &data).await.unwrap();
         assert_eq!(restored.backup, info);
-        let node = Node::builder(&data).solo().await.unwrap();
-        let (revision, keys) = read_keys(&node.client()).await.unwrap();
-        assert_eq!(revision, restored.revision.get());
-        assert_same(keys, expected.keys);
-        assert_same(read_leases(&node.client()).await.unwrap(), expected.leases);
-        node.shutdown().await.unwrap();
+        let address = free_address();
+        let founder = Node::builder(&data).listen(&address).form([&address]).await.unwrap();
+        let nodes = [join(&folder.path().join("joiner"), &address).await, founder];
+        assert_equal_states(nodes.iter().map(Node::client)).await;
+        for node in nodes {
+            let (revision, keys) = read_keys(&node.client()).await.unwrap();
+            assert_eq!(revision, restored.revision.get());
+            assert_same(&keys, &expected.keys);
+            assert_same(&read_leases(&node.client()).await.unwrap(), &expected.leases);
+            node.shutdown().await.unwrap();
+        }
     }
 }
 
@@ -127,9 +141,25 @@ async fn replicas_of_an_earlier_release_restart_with_their_users_leases_and_reci
             if is_last {
                 timeout(PATIENCE, continue_recipes(&client, &notes)).await.unwrap();
             }
+            assert_equal_states(replicas.iter().map(Replica::client)).await;
             for replica in replicas {
                 replica.shutdown().await.unwrap();
             }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_replica_joins_those_of_an_earlier_release_and_gets_their_state() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(folder.path());
+        fs::remove_dir_all(folder.path().join("replicas/3")).unwrap();
+        let replicas = timeout(PATIENCE, start_replicas(folder.path())).await.unwrap().unwrap();
+        assert_equal_states(replicas.iter().map(Replica::client)).await;
+        check_keys_and_users(&replicas[2].client(), ADDRESSES[2], &notes).await;
+        for replica in replicas {
+            replica.shutdown().await.unwrap();
         }
     }
 }
@@ -187,6 +217,27 @@ async fn a_record_with_the_notes_of_an_earlier_release_opens_with_all_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_anchor_that_a_tool_of_an_earlier_release_has_created_opens_with_its_value() {
+    let _ports = reserve_ports().await;
+    for folder in WITH_LOG_DIR.map(unpack) {
+        let store = folder.path().join(CREATED);
+        let noted = fs::read(store.join("notes.json")).unwrap();
+        let written: Revision = serde_json::from_slice(&noted).unwrap();
+        let (key, value) = FIRST_VALUE;
+        for _ in 0..2 {
+            let replica = timeout(PATIENCE, start_anchored(&store, PERMIT)).await.unwrap().unwrap();
+            let client = replica.client();
+            let found = client.get(key).await.unwrap().unwrap();
+            assert_eq!((&found.value[..], found.mod_revision), (value.as_bytes(), written));
+            let token = timeout(PATIENCE, next_token(&client)).await.unwrap().unwrap();
+            assert!(token.get() > written.get(), "{token} follows {written}");
+            check_second_replica(&store, &replica).await;
+            replica.shutdown().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_format_2_is_restored_with_a_new_revision_for_its_uncommitted_write() {
     for folder in SINCE_LEVEL_5.map(unpack) {
         let backup = folder.path().join("recovered.backup");
@@ -234,9 +285,20 @@ async fn check_anchor(store: &Path, unsaved: UnsavedWrite) {
         last_token = token;
         if is_last {
             timeout(PATIENCE, continue_recipes(&client, &notes.saved)).await.unwrap();
+        } else {
+            check_second_replica(store, &replica).await;
         }
         replica.shutdown().await.unwrap();
     }
+}
+
+/// Checks that a new replica on the anchor in `store` gets the state of `first`.
+async fn check_second_replica(store: &Path, first: &Replica) {
+    let folder = tempfile::tempdir().unwrap();
+    let builder = Node::builder(folder.path()).listen(ADDRESSES[1]);
+    let second = timeout(PATIENCE, start_on_anchor(store, PERMIT, builder)).await.unwrap().unwrap();
+    assert_equal_states([first.client(), second.client()]).await;
+    second.shutdown().await.unwrap();
 }
 
 fn replica_notes(folder: &Path) -> ReplicaNotes {

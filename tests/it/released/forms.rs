@@ -11,6 +11,7 @@ const SECOND: &str = include_str!("../../released/5570fb80.forms");
 const THIRD: &str = include_str!("../../released/1a65871d.forms");
 const FOURTH: &str = include_str!("../../released/159d9de4.forms");
 const FIFTH: &str = include_str!("../../released/9b011ff7.forms");
+const SIXTH: &str = include_str!("../../released/ed280927.forms");
 
 /// One value, as a released version has written it.
 struct Sample {
@@ -58,7 +59,7 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
-    for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH] {
+    for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
         let is_final = file != FIRST;
         for sample in samples(file) {
             macro_rules! check_as_one_of {

@@ -1,28 +1,10 @@
 //! An anchor in a folder that the processes of a test share.
 
-#![cfg_attr(test, allow(unexpected_cfgs, reason = "tests/it includes this file"))]
-
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::path::PathBuf;
-
-use outcome::{REFUSED, Swapped, WRITTEN};
-
-#[cfg(any(test, feature = "since-0-2"))]
-mod outcome {
-    pub(super) type Swapped = quorate::anchor::SwapOutcome;
-    pub(super) const WRITTEN: Swapped = Swapped::Written(None);
-    pub(super) const REFUSED: Swapped = Swapped::Refused;
-}
-
-#[cfg(not(any(test, feature = "since-0-2")))]
-mod outcome {
-    pub(super) type Swapped = bool;
-    pub(super) const WRITTEN: Swapped = true;
-    pub(super) const REFUSED: Swapped = false;
-}
 
 pub(crate) struct FolderAnchor(pub(crate) PathBuf);
 
@@ -54,16 +36,16 @@ impl Anchor for FolderAnchor {
         slot: AnchorSlot,
         old: Option<String>,
         new: Vec<u8>,
-    ) -> AnchorFuture<'_, Swapped> {
+    ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
             let (_lock, found) = self.load(slot)?;
             if found.map(|it| it.version) != old {
-                return Ok(REFUSED);
+                return Ok(SwapOutcome::Refused);
             }
             // The rename keeps a crash from leaving half of an object.
             let draft = self.0.join("anchor.new");
             fs::write(&draft, new)?;
-            fs::rename(draft, self.path(slot)).map(|()| WRITTEN)
+            fs::rename(draft, self.path(slot)).map(|()| SwapOutcome::Written(None))
         })
     }
 }

@@ -1,12 +1,11 @@
 //! The anchors that a released version leaves for later ones, each of a group with one replica.
 //!
-//! The program that makes the data and the test that opens it share this file. So it uses only the
-//! API of 0.1.3.
+//! The program that makes the data and the test that opens it share this file.
 
 use super::anchor::FolderAnchor;
 use super::data::ADDRESSES;
 use super::replica_data::ReplicaNotes;
-use quorate::{Autopilot, Client, FencingToken, Node, Replica, Result, Revision};
+use quorate::{Autopilot, Client, FencingToken, Node, NodeBuilder, Replica, Result, Revision};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +16,11 @@ pub(crate) const CLOSED: &str = "anchor-closed";
 pub(crate) const CRASHED: &str = "anchor-crashed";
 /// The store of a replica with a long permit that was shut down. Its record has notes.
 pub(crate) const WITH_NOTES: &str = "anchor-with-notes";
+/// The store of a service that has never run. A tool has written [`FIRST_VALUE`] into it.
+pub(crate) const CREATED: &str = "anchor-created";
+/// A key and its value.
+pub(crate) const FIRST_VALUE: (&str, &str) = ("api/limit", "10");
+pub(crate) const GROUP_NAME: &str = "anchored";
 /// The shortest permit for the default heartbeat, because a successor has to wait for its end.
 pub(crate) const PERMIT: Duration = Duration::from_secs(6);
 
@@ -32,9 +36,17 @@ pub(crate) struct AnchorNotes {
 
 /// Starts a replica whose anchor and folder are in `store`.
 pub(crate) async fn start_anchored(store: &Path, permit: Duration) -> Result<Replica> {
+    start_on_anchor(store, permit, Node::builder(store.join("replica")).listen(ADDRESSES[0])).await
+}
+
+/// Starts the replica of `builder` on the anchor in `store`.
+pub(crate) async fn start_on_anchor(
+    store: &Path,
+    permit: Duration,
+    builder: NodeBuilder,
+) -> Result<Replica> {
     let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(permit);
-    let builder = Node::builder(store.join("replica")).listen(ADDRESSES[0]);
-    let replica = builder.group_name("anchored").autopilot(autopilot).await?;
+    let replica = builder.group_name(GROUP_NAME).autopilot(autopilot).await?;
     replica.ready().await?;
     Ok(replica)
 }

@@ -33,8 +33,6 @@ pub(crate) async fn run(shared: &Path, name: &str) -> Result<(), Box<dyn Error>>
         while app.readiness().is_err() {
             sleep(Duration::from_millis(20)).await;
         }
-        // In 0.1.4 the probe passes before the first permit, and requests do not wait for that.
-        app.ready().await.map_err(|error| error.to_string())?;
         serve(app.client(), name).await.map_err(|error| error.to_string())
     });
     Ok(running.await?)

@@ -1,9 +1,8 @@
 //! The data that a released version leaves for later ones, and what a client finds in it.
 //!
-//! The program that makes the data and the test that opens it with the current version share this file. So it uses only
-//! the API of the oldest released version.
+//! The program that makes the data and the test that opens it with the current version share this file.
 
-use quorate::{Client, Event, KeyRange, LeaseStatus, Node, Result, Revision};
+use quorate::{Client, Event, KeyRange, LeaseStatus, Node, NodeBuilder, Result, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -91,12 +90,21 @@ pub(crate) async fn start_solo(folder: &Path) -> Result<Node> {
     Node::builder(folder.join("solo")).keep_all_history().solo().await
 }
 
-/// Starts the group of three in its folders.
-pub(crate) async fn start_three(folder: &Path) -> Result<Vec<Node>> {
-    let start = |number: usize| {
-        let builder = Node::builder(folder.join(format!("three/{}", number + 1)));
-        builder.listen(ADDRESSES[number]).keep_all_history().form(ADDRESSES)
-    };
+/// Starts the group of one whose log is in a folder of its own.
+pub(crate) async fn start_with_log_dir(folder: &Path) -> Result<Node> {
+    let builder = Node::builder(folder.join("log-dir/data")).log_dir(folder.join("log-dir/log"));
+    builder.keep_all_history().solo().await
+}
+
+/// The member at `position` of the group of three in the folder `group`.
+pub(crate) fn member_of(group: &Path, position: usize) -> NodeBuilder {
+    let builder = Node::builder(group.join((position + 1).to_string()));
+    builder.listen(ADDRESSES[position]).keep_all_history()
+}
+
+/// Starts a group of three. `member` returns the builder for a position.
+pub(crate) async fn start_three(member: impl Fn(usize) -> NodeBuilder) -> Result<Vec<Node>> {
+    let start = |position| member(position).form(ADDRESSES);
     // Together, because founders wait for each other.
     let (first, second, third) = tokio::try_join!(start(0), start(1), start(2))?;
     let nodes = vec![first, second, third];

@@ -1,13 +1,17 @@
-//! A program as users of quorate write it. It is built against a released version and against the current one.
+//! A program as users of quorate write it. The upgrade tests run it beside the same program of a
+//! release, so its arguments and lines have to stay as they are.
 //!
 //! ```text
 //! member NAME SEEN FOLDER ADDRESS OTHERS…   a member, which writes and watches through its own node
-//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica, since 0.1.2
+//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
 //! write-replicas FOLDER                     adds the data of replicas, users and recipes
 //! write-anchors FOLDER                      adds the records and backups of anchors
 //! write-recovered FOLDER                    adds a backup of format 2
+//! write-held FOLDER                         adds a group that holds its format level
+//! write-raised FOLDER                       adds a group that stopped around a rise of its level
+//! forms                                     prints the serialized forms of the public types
 //! level FOLDER                              prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
 //! app …                                     the same with an `App`: see app.rs
@@ -26,28 +30,21 @@
 
 #![allow(clippy::disallowed_methods, reason = "the tasks of this program end with its process")]
 
-#[cfg(feature = "since-0-1-3")]
 mod anchor;
-#[cfg(feature = "since-0-1-3")]
 mod anchor_data;
-#[cfg(feature = "since-0-1-3")]
 mod app;
 mod data;
+mod forms;
 mod level;
 mod permissions;
 mod recipes;
-#[cfg(feature = "since-0-1-2")]
 mod replica_data;
-#[cfg(feature = "since-0-1-2")]
 mod rollout;
-#[cfg(feature = "since-0-1-2")]
 mod work;
 mod write;
-#[cfg(feature = "since-0-1-3")]
 mod write_anchors;
-#[cfg(feature = "since-0-1-4")]
+mod write_levels;
 mod write_recovered;
-#[cfg(feature = "since-0-1-2")]
 mod write_replicas;
 
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
@@ -69,7 +66,6 @@ async fn main() {
         ["member", name, seen, folder, address, ..] => {
             run_member(name, seen, folder, address, &arguments[4..]).await
         }
-        #[cfg(feature = "since-0-1-2")]
         ["replica", name, seen, folder, address, ..] => {
             run_replica(name, seen, folder, address, &arguments[4..]).await
         }
@@ -81,24 +77,20 @@ async fn main() {
         ["recipes", shared, folder, address, ..] => {
             recipes::run_member(shared, folder, address, &arguments[3..]).await
         }
-        #[cfg(feature = "since-0-1-2")]
         ["work", _, folder, address, ..] => {
             work::run_member(folder, address, &arguments[3..]).await
         }
         ["write", folder] => write::write(Path::new(folder)).await,
-        #[cfg(feature = "since-0-1-2")]
         ["write-replicas", folder] => write_replicas::write(Path::new(folder)).await,
-        #[cfg(feature = "since-0-1-2")]
         ["rolled", shared, name, address] => {
             rollout::run_replica(Path::new(shared), name, address).await
         }
-        #[cfg(feature = "since-0-1-2")]
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
-        #[cfg(feature = "since-0-1-3")]
         ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
-        #[cfg(feature = "since-0-1-4")]
         ["write-recovered", folder] => write_recovered::write(Path::new(folder)).await,
-        #[cfg(feature = "since-0-1-3")]
+        ["write-held", folder] => write_levels::write_held(Path::new(folder)).await,
+        ["write-raised", folder] => write_levels::write_raised(Path::new(folder)).await,
+        ["forms"] => return forms::print_forms(),
         ["app", shared, name] => app::run(Path::new(shared), name).await,
         ["level", folder] => level::say_newest(folder).await,
         _ => panic!("this build has no mode for {arguments:?}"),
@@ -128,7 +120,6 @@ async fn run_member(
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
     let builder = Node::builder(folder).listen(address);
-    #[cfg(feature = "since-0-1-2")]
     let builder = if std::env::var_os("HOLD_LEVEL").is_some() {
         builder.hold_format_level()
     } else {
@@ -145,7 +136,6 @@ async fn run_member(
     Ok(node.shutdown().await?)
 }
 
-#[cfg(feature = "since-0-1-2")]
 async fn run_replica(
     name: &str,
     seen: &str,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! secure TLS FOLDER ADDRESS OTHERS…   out: ready
-//!     in: enable USER [CERTIFICATE_NAME]   out: enabled, or refused TEXT     since 0.1.2
+//!     in: enable USER [CERTIFICATE_NAME]   out: enabled, or refused TEXT
 //!
 //! limited TLS ADDRESS                 out: CALL PLACE MILLISECONDS ok, or CALL PLACE MILLISECONDS TEXT
 //! ```
@@ -34,9 +34,8 @@ pub async fn run_member(
     node.ready().await?;
     say("ready");
     let mut orders = orders();
-    while let Some(_order) = orders.recv().await {
-        #[cfg(feature = "since-0-1-2")]
-        match enable(&node.client(), &_order).await {
+    while let Some(order) = orders.recv().await {
+        match enable(&node.client(), &order).await {
             Ok(()) => say("enabled"),
             Err(error) => say(&format!("refused {error}")),
         }
@@ -45,7 +44,6 @@ pub async fn run_member(
 }
 
 /// Makes the user of the order the only one beside root, and switches authentication on.
-#[cfg(feature = "since-0-1-2")]
 async fn enable(client: &Client, order: &str) -> Result<()> {
     use quorate::auth::{AccessRole, Permission, Policy, User};
 

@@ -10,9 +10,6 @@
 //!     instances, instances-or-all                         their names
 //! ```
 //!
-//! Versions before 0.1.2 ignore the priority, `eligible` and `serving`, and do not know
-//! `instances-or-all`.
-//!
 //! Each leader creates the file `SHARED/leading` while it works, and appends its name and token to `SHARED/leaders`.
 
 use crate::{orders, say};
@@ -39,7 +36,6 @@ pub async fn run_member(
     let client = node.client();
     let session = client.session(TTL).await?;
     let instances = client.discover::<String>("mail").await?;
-    #[cfg(feature = "since-0-1-2")]
     let instances_or_all = client.discover_or_all::<String>("mail").await?;
     let (eligible, serving) = (watch::Sender::new(true), watch::Sender::new(false));
     let (mut candidate, mut registration) = (None, None);
@@ -48,19 +44,15 @@ pub async fn run_member(
     while let Some(order) = orders.recv().await {
         let mut answer = "done".to_owned();
         match order.split(' ').collect::<Vec<_>>()[..] {
-            ["stand", name, _priority] => {
-                let election = session.election("boss");
-                #[cfg(feature = "since-0-1-2")]
-                let election = election.priority(_priority.parse()?).eligible(eligible.subscribe());
+            ["stand", name, priority] => {
+                let election = session.election("boss").priority(priority.parse()?);
+                let election = election.eligible(eligible.subscribe());
                 candidate = Some(tokio::spawn(stand(election, name.to_owned(), shared.into())));
             }
             ["withdraw"] => candidate.take().ok_or("not a candidate")?.abort(),
             ["eligible", is] => drop(eligible.send_replace(is.parse()?)),
             ["register", name] => {
-                #[cfg(feature = "since-0-1-2")]
                 let new = session.register_with_health("mail", &name, serving.subscribe()).await?;
-                #[cfg(not(feature = "since-0-1-2"))]
-                let new = session.register("mail", &name).await?;
                 registration = Some(new);
             }
             ["leave"] => registration.take().ok_or("not registered")?.leave().await?,
@@ -75,7 +67,6 @@ pub async fn run_member(
                 answer = queue.entries.len().to_string();
             }
             ["instances"] => answer = names(&instances),
-            #[cfg(feature = "since-0-1-2")]
             ["instances-or-all"] => answer = names(&instances_or_all),
             _ => return Err(format!("unknown order: {order}").into()),
         }

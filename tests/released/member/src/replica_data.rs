@@ -1,7 +1,6 @@
 //! The group of replicas that a released version leaves for later ones, with users and recipes.
 //!
-//! The program that makes the data and the test that opens it share this file. So it uses only the
-//! API of 0.1.2.
+//! The program that makes the data and the test that opens it share this file.
 
 use super::data::{ADDRESSES, Entry};
 use quorate::auth::{Credentials, Policy};

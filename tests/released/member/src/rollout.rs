@@ -41,9 +41,7 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
         async { text.await.map(|text| text.lines().map(str::to_owned).collect()) }
     };
     let builder = Node::builder(shared.join(name)).listen(address).group_name("rolled");
-    let autopilot = Autopilot::from_fn(list, 3);
-    #[cfg(feature = "since-0-1-3")]
-    let autopilot = by_name(name, autopilot, shared);
+    let autopilot = by_name(name, Autopilot::from_fn(list, 3), shared);
     let replica = builder.autopilot(autopilot).await?;
     let client = replica.client();
     let session = client.session(TTL).await?;
@@ -58,7 +56,6 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
 }
 
 /// The name of a replica says whether it has the list, the anchor, or both.
-#[cfg(feature = "since-0-1-3")]
 fn by_name(name: &str, listed: Autopilot, shared: &Path) -> Autopilot {
     let anchor = crate::anchor::FolderAnchor(shared.to_owned());
     match name.split('-').next() {
@@ -70,7 +67,6 @@ fn by_name(name: &str, listed: Autopilot, shared: &Path) -> Autopilot {
 
 pub(crate) async fn run_client(name: &str, addresses: &[&str]) -> Result {
     let builder = Client::builder().endpoints(addresses.iter().copied());
-    #[cfg(feature = "since-0-1-3")]
     let builder = match std::env::var("QUORATE_SECRET") {
         Ok(secret) => builder.tls(quorate::Tls::secret(secret)),
         Err(_) => builder,

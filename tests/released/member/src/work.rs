@@ -45,7 +45,6 @@ pub async fn run_member(
                 answer = balanced.to_string();
             }
             ["job"] => drop(tokio::spawn(run_job(session.clone()))),
-            #[cfg(feature = "since-0-1-3")]
             ["control", what] => {
                 answer = match what {
                     "suspend" => client.suspend_job("tick").await?,

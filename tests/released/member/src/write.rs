@@ -1,6 +1,6 @@
 //! Makes the data that later versions have to open. `tests/released/README.md` says how to add it to the tests.
 
-use crate::data::{Contents, start_solo, start_three};
+use crate::data::{Contents, member_of, start_solo, start_three, start_with_log_dir};
 use crate::level;
 use quorate::{Client, Compare, Op, Result};
 use std::error::Error;
@@ -8,7 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Leaves a group of one that was shut down, a group of three that was killed, and a backup of the latter.
+/// Leaves a group of one that was shut down, a killed one with a log folder, and a killed group of
+/// three with its backup.
 pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let node = start_solo(folder).await?;
     level::risen(&node).await;
@@ -16,7 +17,12 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     note(&node.client(), &folder.join("solo.json")).await?;
     node.shutdown().await?;
 
-    let nodes = start_three(folder).await?;
+    let node = start_with_log_dir(folder).await?;
+    level::risen(&node).await;
+    fill(&node.client()).await?;
+    note(&node.client(), &folder.join("log-dir.json")).await?;
+
+    let nodes = start_three(|position| member_of(&folder.join("three"), position)).await?;
     for node in &nodes {
         level::risen(node).await;
     }
@@ -30,7 +36,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     std::process::abort()
 }
 
-async fn note(client: &Client, file: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn note(client: &Client, file: &Path) -> Result<(), Box<dyn Error>> {
     Ok(fs::write(file, serde_json::to_string(&Contents::read(client).await?)?)?)
 }
 

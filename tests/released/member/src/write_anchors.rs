@@ -2,12 +2,14 @@
 //!
 //! Passwords and tokens need a build with `--features quorate/auth`.
 
+use crate::anchor::FolderAnchor;
 use crate::anchor_data::{
-    AnchorNotes, CLOSED, CRASHED, PERMIT, WITH_NOTES, next_token, start_anchored,
+    AnchorNotes, CLOSED, CRASHED, CREATED, FIRST_VALUE, GROUP_NAME, PERMIT, WITH_NOTES, next_token,
+    start_anchored,
 };
 use crate::data::AFTER;
 use crate::write_replicas::fill;
-use quorate::Replica;
+use quorate::{Replica, StoredGroup};
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
@@ -16,20 +18,33 @@ use std::{fs, slice};
 /// The leader renews a permit above 30 s as often as one of 30 s, and notes that in the record.
 const LONG_PERMIT: Duration = Duration::from_secs(36);
 
-/// Leaves an anchor that was closed, and the anchor and the folder of a replica that was killed.
+/// Leaves anchors that were closed, and the anchor and the folder of a replica that was killed.
 pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let closed = folder.join(CLOSED);
     start_filled(&closed, PERMIT).await?.shutdown().await?;
     fs::remove_dir_all(closed.join("replica"))?;
 
-    if cfg!(feature = "since-0-1-4") {
-        let store = folder.join(WITH_NOTES);
-        start_filled(&store, LONG_PERMIT).await?.shutdown().await?;
-        fs::remove_dir_all(store.join("replica"))?;
-    }
+    let with_notes = folder.join(WITH_NOTES);
+    start_filled(&with_notes, LONG_PERMIT).await?.shutdown().await?;
+    fs::remove_dir_all(with_notes.join("replica"))?;
+
+    create(&folder.join(CREATED)).await?;
 
     let _replica = start_filled(&folder.join(CRASHED), PERMIT).await?;
     std::process::abort()
+}
+
+/// Makes the calls of `quorate config set --create`, and notes the revision of the write.
+async fn create(store: &Path) -> Result<(), Box<dyn Error>> {
+    let scratch = store.join("draft");
+    fs::create_dir_all(&scratch)?;
+    let group = StoredGroup::new(FolderAnchor(store.to_owned()), GROUP_NAME).permit(PERMIT);
+    let draft = group.take_over(false).await?.draft(None, &scratch).await?;
+    let (key, value) = FIRST_VALUE;
+    let written = draft.node().client().put(key, value).await?;
+    draft.commit().await?;
+    fs::write(store.join("notes.json"), serde_json::to_string(&written)?)?;
+    Ok(fs::remove_dir_all(scratch)?)
 }
 
 /// Starts a replica, and gives it saved data and one unsaved write.

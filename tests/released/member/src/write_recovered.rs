@@ -1,6 +1,6 @@
 //! Makes the data that exists since format level 5: a backup of format 2.
 
-use crate::data::{AFTER, start_three};
+use crate::data::{AFTER, member_of, start_three};
 use crate::level;
 use quorate::Backup;
 use std::error::Error;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Leaves the backup of a leader's folder, whose log ends with a write that no follower has.
 pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let scratch = folder.join("recovered");
-    let mut nodes = start_three(&scratch).await?;
+    let mut nodes = start_three(|position| member_of(&scratch, position)).await?;
     for node in &nodes {
         level::risen(node).await;
     }
@@ -28,7 +28,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     leader.shutdown().await?;
 
     let mut backup = Vec::new();
-    let data = scratch.join("three").join((position + 1).to_string());
+    let data = scratch.join((position + 1).to_string());
     Backup::from_folder(data, None, &mut backup).await?;
     fs::write(folder.join("recovered.backup"), backup)?;
     fs::write(folder.join("recovered.json"), serde_json::to_string(&committed)?)?;

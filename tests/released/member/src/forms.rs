@@ -1,6 +1,6 @@
 //! Prints a line for a value of each public type: the type, its bytes in bincode, and its JSON, with tabs between them.
 //!
-//! Most types have no public constructor, so the values are read from JSON. An old version ignores the fields that it lacks.
+//! Most types have no public constructor, so the values are read from JSON.
 
 use quorate::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -37,7 +37,7 @@ macro_rules! print_all {
     ($($type:ty = $json:expr;)*) => { $(print::<$type>(stringify!($type), $json);)* };
 }
 
-fn main() {
+pub(crate) fn print_forms() {
     print_all! {
         (Revision, NodeId, LeaseId, FencingToken) = "[1,2,3,4]";
         Vec<KeyRange> = r#"[{"start":[97],"end":[98]},{"start":[],"end":null}]"#;
@@ -54,9 +54,6 @@ fn main() {
         Vec<Status> = "[$STATUS,$STATUS,$STATUS]";
         // In 0.1.0 the zeros after the status are also valid values of the fields that 0.1.1 has added.
         (Status, Vec<u8>, Vec<u8>) = "[$STATUS,[0,0,0,0,0,0,0,0,0,0,0,1,9],[0]]";
-    }
-    #[cfg(feature = "since-0-1-1")]
-    print_all! {
         Vec<Role> = r#"["leader","follower","candidate","learner"]"#;
         Vec<SessionOwner> = r#"[{"member":1},"remote_client"]"#;
         Vec<LeaderLoss> = r#"["handed_over","process_ended","silent","no_majority","removed","later_term"]"#;
@@ -65,9 +62,6 @@ fn main() {
             {"member_joined":{"member":4,"address":"a:1"}},{"member_promoted":{"member":5}},{"member_removed":{"member":6}},
             {"alarm_raised":{"alarm":"no_space"}},{"alarm_cleared":{"alarm":"slow_disk"}},{"failed":{"cause":"c"}},
             {"missed":{"events":7}}]"#;
-    }
-    #[cfg(feature = "since-0-1-2")]
-    print_all! {
         Vec<Alarm> = r#"["two_groups","options_differ","auth_without_tls"]"#;
         Vec<Problem> = r#"[{"majority_lost":{"copies":2}}]"#;
         Vec<GroupEvent> = r#"[{"member_demoted":{"member":1}},
@@ -86,18 +80,12 @@ fn main() {
             "register n","discover n","shards n","route n","job n","semaphore n","rw-lock n",
             "barrier n","counter n","ids n","worker-id n","queue n","monitor","operate",
             "backup"]"#;
-    }
-    #[cfg(feature = "since-0-1-3")]
-    print_all! {
         Vec<Alarm> = r#"["anchor_fails","not_saved","auth_is_off","loose_identity"]"#;
         Vec<Problem> = r#"["no_permit"]"#;
         Vec<GroupEvent> = r#"[{"writes_lost":{"lost":{"after":1,"before":300}}}]"#;
         Vec<AnchorStatus> = r#"[{"permit":{"secs":30,"nanos":0},"permit_left":$TIME,
                 "backup_age":{"secs":2,"nanos":3},"lost":{"after":4,"before":5},"error":"e"},
             {"permit":$TIME,"permit_left":$TIME,"backup_age":null,"lost":null,"error":null}]"#;
-    }
-    #[cfg(feature = "since-0-1-4")]
-    print_all! {
         Vec<Alarm> = r#"["anchor_nearly_full","no_copy","replica_lost","stores_differ"]"#;
         Vec<Problem> = r#"["cut_off"]"#;
     }

@@ -9,8 +9,6 @@
 //! write-replicas FOLDER                     adds the data of replicas, users and recipes
 //! write-anchors FOLDER                      adds the records and backups of anchors
 //! write-recovered FOLDER                    adds a backup of format 2
-//! write-held FOLDER                         adds a group that holds its format level
-//! write-raised FOLDER                       adds a group that stopped around a rise of its level
 //! forms                                     prints the serialized forms of the public types
 //! level FOLDER                              prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
@@ -43,7 +41,6 @@ mod rollout;
 mod work;
 mod write;
 mod write_anchors;
-mod write_levels;
 mod write_recovered;
 mod write_replicas;
 
@@ -88,8 +85,6 @@ async fn main() {
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
         ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
         ["write-recovered", folder] => write_recovered::write(Path::new(folder)).await,
-        ["write-held", folder] => write_levels::write_held(Path::new(folder)).await,
-        ["write-raised", folder] => write_levels::write_raised(Path::new(folder)).await,
         ["forms"] => return forms::print_forms(),
         ["app", shared, name] => app::run(Path::new(shared), name).await,
         ["level", folder] => level::say_newest(folder).await,

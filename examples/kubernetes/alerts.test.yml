@@ -244,11 +244,12 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
 
-  - name: a blocked process beside one of version 0.1.4 is a warning, and is critical when it is alone
+  - name: a blocked process beside one that works is a warning, and is critical when it is alone
     interval: 30s
     input_series:
       - { series: 'up{job="quorate", instance="old"}', values: 1x19 stale }
-      - { series: 'quorate_election_leading{job="quorate", instance="old", election="relay"}', values: 1x19 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="old", kind="election", work="relay"}', values: 1x19 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="old", kind="election", work="relay"}', values: 1x19 stale }
       - { series: 'up{job="quorate", instance="new"}', values: 1x40 }
       - { series: 'quorate_work_declared{job="quorate", instance="new", kind="election", work="relay"}', values: 1x40 }
       - { series: 'quorate_work_running{job="quorate", instance="new", kind="election", work="relay"}', values: 0x40 }

@@ -6,20 +6,11 @@
 groups:
   - name: quorate-work
     rules:
-      # The first start takes about 40 s. The ranges keep the series of a process in a crash loop. The last part
-      # silences the rule during a rollout from version 0.1.4, whose processes work without saying so.
+      # The first start takes about 40 s. The ranges keep the series of a process in a crash loop.
       - alert: QuorateWorkDoesNotRun
         expr: |
           max by (namespace, job, kind, work) (max_over_time(quorate_work_running[1m])) == 0
           and max by (namespace, job, kind, work) (max_over_time(quorate_work_declared[1m])) > 0
-          unless on (namespace, job) (
-            (
-              max_over_time(quorate_election_leading{election!=""}[1m])
-              or max_over_time(quorate_job_running{job_name!=""}[1m])
-              or max_over_time(quorate_shards_owned{shards!=""}[1m])
-            )
-            unless on (namespace, job, instance) max_over_time(quorate_work_declared[1m])
-          )
         for: 90s
         labels: { severity: critical }
         annotations:

@@ -8,7 +8,6 @@ The variable PROFILE adds settings for quorate in release builds, such as `codeg
 """
 
 import argparse
-import math
 import os
 import shutil
 import subprocess
@@ -132,12 +131,8 @@ def client(source: Path) -> Figures:
 
 
 def remote(source: Path) -> Figures:
-    title = "first program, no node"
-    # Up to version 0.1.4, `App` needs the feature.
-    if not (source / "tests/remote").exists():
-        return {title: (math.nan, "s")}
     project = new_project(source, FIRST_PROGRAM, f", default-features = false{TLS}")
-    return {title: (project.cold_build().seconds, "s")}
+    return {"first program, no node": (project.cold_build().seconds, "s")}
 
 
 def first(source: Path) -> Figures:

@@ -1,5 +1,5 @@
 //! A service with an election, a job and shards, whose work has the fault that a file names.
-//! `tests/alerts/run` starts it. It also compiles with version 0.1.4.
+//! `tests/alerts/run` starts it.
 //!
 //! | variable | meaning |
 //! |---|---|

@@ -3,6 +3,7 @@
 use crate::process::{NEW, addresses, newest_level, old};
 use quorate_test_kit::{ChildProcess, PATIENCE};
 use std::io::{BufRead, BufReader, Write};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// The keys of the processes. The first three are members, the others remote clients.
 const NAMES: [&str; 5] = ["member-0", "member-1", "member-2", "old-client", "new-client"];
+pub const MEMBERS: Range<usize> = 0..3;
+pub const CLIENTS: Range<usize> = 3..5;
 /// How often each process writes before the next member is stopped or started.
 const WRITES: u64 = 10;
 
@@ -29,6 +32,8 @@ pub enum Version {
     NewThatHolds,
     /// The new version, started with `autopilot`.
     Replica,
+    /// The old version, started with `autopilot`.
+    OldReplica,
 }
 
 /// How a member is stopped.
@@ -70,7 +75,7 @@ struct Process {
 impl Version {
     fn program(self) -> PathBuf {
         match self {
-            Self::Old => old().into(),
+            Self::Old | Self::OldReplica => old().into(),
             _ => NEW.into(),
         }
     }
@@ -79,19 +84,20 @@ impl Version {
 impl Group {
     /// Starts three members of the old version, and a remote client of each version.
     pub fn start() -> Self {
+        let mut group = Self::found();
+        group.start_all(3..4, Version::Old);
+        group.start_all(4..5, Version::New);
+        group
+    }
+
+    /// Starts only the members.
+    pub fn found() -> Self {
         let (sender, lines) = channel();
         let (folder, processes) = (tempfile::tempdir().unwrap(), Default::default());
         let (addresses, history) = (addresses(), Vec::new());
         let mut group = Self { folder, addresses, processes, lines, sender, history };
-        (0..3).for_each(|member| group.spawn_member(member, Version::Old));
-        group.until("the group is founded", |group| group.are_writing(0..3));
+        group.start_all(MEMBERS, Version::Old);
         group.wait_for_level(*OLD_LEVEL);
-        for (client, version) in [(3, Version::Old), (4, Version::New)] {
-            let mut command = Command::new(version.program());
-            command.args(["client", NAMES[client], "1"]).args(&group.addresses);
-            group.spawn(client, &mut command);
-        }
-        group.until("the clients are connected", |group| group.are_writing(3..5));
         group
     }
 
@@ -99,17 +105,22 @@ impl Group {
         self.folder.path().join(NAMES[member])
     }
 
-    fn spawn_member(&mut self, member: usize, version: Version) {
-        let seen = self.processes[member].seen.max(1).to_string();
+    fn spawn_process(&mut self, number: usize, version: Version) {
+        let seen = self.processes[number].seen.max(1).to_string();
         let mut command = Command::new(version.program());
-        let mode = if version == Version::Replica { "replica" } else { "member" };
-        command.args([mode, NAMES[member], &seen]).arg(self.folder(member));
-        command.arg(&self.addresses[member]);
-        command.args(self.addresses.iter().filter(|it| **it != self.addresses[member]));
+        if CLIENTS.contains(&number) {
+            command.args(["client", NAMES[number], &seen]).args(&self.addresses);
+            return self.spawn(number, &mut command);
+        }
+        let is_replica = matches!(version, Version::Replica | Version::OldReplica);
+        let mode = if is_replica { "replica" } else { "member" };
+        command.args([mode, NAMES[number], &seen]).arg(self.folder(number));
+        command.arg(&self.addresses[number]);
+        command.args(self.addresses.iter().filter(|it| **it != self.addresses[number]));
         if version == Version::NewThatHolds {
             command.env("HOLD_LEVEL", "1");
         }
-        self.spawn(member, &mut command);
+        self.spawn(number, &mut command);
     }
 
     fn spawn(&mut self, number: usize, command: &mut Command) {
@@ -126,16 +137,21 @@ impl Group {
 
     /// Starts a member, and waits until it writes.
     pub fn start_member(&mut self, member: usize, version: Version) {
-        self.spawn_member(member, version);
-        self.until("the member is back", |group| group.are_writing(member..member + 1));
+        self.start_all(member..member + 1, version);
     }
 
-    /// Starts a member with the old version, which has to fail. Returns the error.
-    pub fn start_refused(&mut self, member: usize) -> String {
-        self.spawn_member(member, Version::Old);
-        self.processes[member].state = "refused".to_owned();
-        self.until("the member is refused", |group| group.processes[member].child.is_none());
-        std::mem::take(&mut self.processes[member].state)
+    /// Starts processes together, and waits until they write.
+    pub fn start_all(&mut self, numbers: Range<usize>, version: Version) {
+        numbers.clone().for_each(|number| self.spawn_process(number, version));
+        self.until("the processes write", |group| group.are_writing(numbers.clone()));
+    }
+
+    /// Starts a process that has to fail. Returns the error.
+    pub fn start_refused(&mut self, number: usize, version: Version) -> String {
+        self.spawn_process(number, version);
+        self.processes[number].state = "refused".to_owned();
+        self.until("the process is refused", |group| group.processes[number].child.is_none());
+        std::mem::take(&mut self.processes[number].state)
     }
 
     pub fn stop(&mut self, member: usize, stop: Stop) {
@@ -155,7 +171,7 @@ impl Group {
         writeln!(child.stdin.as_mut().unwrap(), "{order}").unwrap();
     }
 
-    fn are_writing(&self, mut numbers: std::ops::Range<usize>) -> bool {
+    fn are_writing(&self, mut numbers: Range<usize>) -> bool {
         numbers.all(|number| self.processes[number].state == "began")
     }
 

@@ -7,4 +7,5 @@ mod members;
 mod permissions;
 mod process;
 mod recipes;
+mod refusal;
 mod rollout;

@@ -52,7 +52,7 @@ fn no_write_or_event_is_lost_during_an_upgrade() {
 fn check_refusal(group: &mut Group) {
     group.stop(0, Stop::Shutdown);
     let before = files(&group.folder(0));
-    let error = group.start_refused(0);
+    let error = group.start_refused(0, Version::Old);
     println!("the old version is refused: {error}");
     assert!(error.contains("version"), "the error does not say what to do: {error}");
     let after = files(&group.folder(0));

@@ -4,8 +4,9 @@ use quorate_test_kit::{ChildProcess, PATIENCE, free_address};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
+use std::time::Duration;
 
 pub const NEW: &str = env!("CARGO_BIN_EXE_released-member");
 
@@ -63,6 +64,18 @@ impl Process {
         let line = self.lines.recv_timeout(PATIENCE).unwrap();
         assert!(!line.starts_with("failed"), "a process has {line}");
         line
+    }
+
+    /// Waits for the error of a process that must not start.
+    pub fn refusal(&self) -> String {
+        let line = self.lines.recv_timeout(PATIENCE).unwrap();
+        assert!(line.starts_with("failed"), "a process has started, and says {line}");
+        line
+    }
+
+    /// Checks that the process says nothing for this long.
+    pub fn assert_silent(&self, time: Duration) {
+        assert_eq!(self.lines.recv_timeout(time), Err(RecvTimeoutError::Timeout));
     }
 
     pub fn ask(&mut self, order: &str) -> String {

@@ -1,14 +1,12 @@
 //! Processes of a released version and of the current one share the recipes. `make upgrade` builds
 //! the programs and runs this.
 
-use crate::process::{NEW, Process, form, leaders, newest_level, old};
+use crate::process::{NEW, Process, form, leaders, old};
 use quorate_test_kit::wait_for;
 
 const OLD: usize = 0;
 const LOW: usize = 1;
 const HIGH: usize = 2;
-/// The format level of the first version that starts a requested run of a job.
-const REQUESTED_RUN_LEVEL: u64 = 4;
 
 struct Mixed {
     members: [Process; 3],
@@ -118,7 +116,7 @@ fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
 
 #[test]
 #[ignore = "`make upgrade` runs it"]
-fn since_0_1_2_both_versions_share_configurations_queues_shards_and_jobs() {
+fn both_versions_share_configurations_queues_shards_and_jobs() {
     let mut it = Mixed::start("work");
     for (one, other) in [(OLD, LOW), (LOW, OLD)] {
         it.order(one, "set 1");
@@ -154,11 +152,9 @@ fn since_0_1_2_both_versions_share_configurations_queues_shards_and_jobs() {
     it.expect(&[LOW], "running", "false");
     let runs = writes(&mut it, "ran/");
     it.expect(&[LOW], "control run", "true");
-    let old_runs = u64::from(newest_level(&old()) >= REQUESTED_RUN_LEVEL);
-    until_runs(&mut it, runs + old_runs);
-    assert_eq!(rests(&mut it, "ran/"), Ok(runs + old_runs));
-    it.order(LOW, "job");
     until_runs(&mut it, runs + 1);
+    assert_eq!(rests(&mut it, "ran/"), Ok(runs + 1));
+    it.order(LOW, "job");
     assert_eq!(rests(&mut it, "ran/"), Ok(runs + 1));
     it.expect(&[LOW], "control resume", "true");
     until_runs(&mut it, runs + 10);

@@ -1,5 +1,5 @@
 //! Rolls replicas without volumes from a released version to the current one, as a Deployment with
-//! a surge of one does. `make upgrade` builds the programs, and runs this from 0.1.2 on.
+//! a surge of one does. `make upgrade` builds the programs, and runs this.
 //!
 //! Each replica has a new address and an empty folder. It writes, watches, and stands in an
 //! election. An old remote client writes, watches, and holds a lock throughout.
@@ -87,7 +87,7 @@ fn replicas_without_volumes_gain_an_anchor_in_two_rollouts() {
 
 #[test]
 #[ignore = "`make upgrade` runs it"]
-fn an_app_since_0_1_3_with_an_anchor_and_a_secret_loses_nothing_in_a_rollout_and_its_undo() {
+fn an_app_with_an_anchor_and_a_secret_loses_nothing_in_a_rollout_and_its_undo() {
     let old_level = newest_level(&old()).to_string();
     let new_level = newest_level(NEW).to_string();
     let mut service = Service::start(Entrance::App);

@@ -1,4 +1,5 @@
-//! The messages of etcd's protocol. `make etcd-messages` generates them from the definitions in `proto/`.
+//! The messages of etcd's protocol. `make generate ONLY=etcd-messages` generates them
+//! from the definitions in `proto/`.
 //!
 //! They are public for the program and the tests of this crate, and are not part of its API.
 #![allow(missing_docs, clippy::all)]

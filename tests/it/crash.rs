@@ -11,9 +11,9 @@
 //! | `check` | compares the output of the members with the history of the group |
 //! | `outside` | remote clients |
 //! | `pauses` | members that are stopped for a while |
-//! | `points` | a kill and a pause at every named point of the code, which only `make crash` runs |
+//! | `points` | a kill and a pause at every named point of the code, which only `make stress` runs |
 //!
-//! `KILLS=300 PAUSES=50 OUTSIDE=600` sets how long the tests run; see `make crash`.
+//! `KILLS=300 PAUSES=50 OUTSIDE=600` sets how long the tests run; see `make stress ONLY=crash`.
 
 mod check;
 mod outside;
@@ -37,7 +37,7 @@ fn one_at_a_time() -> MutexGuard<'static, ()> {
     BUSY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A number from the environment, or the default for a quick run or for `make thorough`.
+/// A number from the environment, or the default for a quick or a thorough run.
 fn number(name: &str, quick: usize, thorough: usize) -> usize {
     let default = if is_thorough() { thorough } else { quick };
     std::env::var(name).map_or(default, |number| number.parse().unwrap())

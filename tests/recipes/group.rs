@@ -332,7 +332,7 @@ async fn a_closure_for_a_killed_process_fails_the_test() {
 }
 
 #[tokio::test]
-#[ignore = "a measurement: `make test-groups`"]
+#[ignore = "a measurement: `make measure ONLY=test-groups`"]
 async fn two_hundred_groups_fail_over_at_once() {
     let (mut starts, mut failovers) = (Vec::new(), Vec::new());
     for _ in 0..21 {

@@ -445,7 +445,7 @@ async fn dropping_the_future_at_any_moment_or_closing_the_session_frees_the_shar
 
 /// Three real members and 100 clients with connections of their own, on loopback and in real time.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement, which `make shards` runs"]
+#[ignore = "a measurement, which `make measure ONLY=shards` runs"]
 async fn ten_thousand_shards_settle_on_a_hundred_processes() {
     let folder = tempfile::tempdir().unwrap();
     let addresses = quorate_test_kit::free_addresses(3);

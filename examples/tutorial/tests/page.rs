@@ -1,4 +1,4 @@
-//! Follows docs/tutorial.md on one machine. `make package` also runs its `cargo` commands.
+//! Follows docs/tutorial.md on one machine. .ci/package also runs its `cargo` commands.
 
 use quorate::Client;
 use quorate_test_kit::{ChildProcess, Postgres, Signal, free_addresses, until};

@@ -144,7 +144,7 @@ impl Lab {
     }
 }
 
-/// Whether the tests run under `make thorough`, in which expensive tests try more cases.
+/// Whether `make stress ONLY=thorough` runs the tests, in which expensive tests try more cases.
 pub(super) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
 }

@@ -588,7 +588,7 @@ proptest! {
 
 /// One key changes so often that reads of old revisions use `kidx`, the index of every 64th change of a key. Between
 /// the puts the test deletes the key, flushes and compacts. Then it reads and watches the key at every fifth revision
-/// (at every revision under `make thorough`).
+/// (at every revision under `make stress ONLY=thorough`).
 #[test]
 fn a_long_history_of_a_key_is_readable_at_each_revision() {
     const CHANGES: u64 = 500;

@@ -60,7 +60,7 @@ enum Action {
 }
 
 #[test]
-#[ignore = "it takes minutes: `make crash` runs it"]
+#[ignore = "it takes minutes: `make stress ONLY=crash` runs it"]
 fn pausing_or_killing_a_member_at_each_fault_injection_point_loses_no_data() {
     let all_points = |action| {
         let mut fired = Run::of(action).finish();

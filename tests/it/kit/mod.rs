@@ -23,7 +23,7 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// causes an election.
 pub(crate) const CALM: Duration = Duration::from_millis(200);
 
-/// Whether `make thorough` runs the tests. The expensive ones then do more.
+/// Whether `make stress ONLY=thorough` runs the tests. The expensive ones then do more.
 pub(crate) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
 }

@@ -1,4 +1,4 @@
-//! What a service does with a group. `make package` runs it with the crate from a package and from git.
+//! What a service does with a group. .ci/package runs it with the crate from a package and from git.
 //!
 //! | program | features of quorate |
 //! |---|---|

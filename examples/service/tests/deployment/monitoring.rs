@@ -179,7 +179,7 @@ async fn prometheus_shows_a_killed_leader_and_its_successor() {
     prometheus.shows(&is_missed, &[successor]).await;
 
     // Checked last, because `quorate_alarms` exists only from the first alarm on.
-    // This service has neither jobs nor shards. `make alerts` tries the rules for these.
+    // This service has neither jobs nor shards. `make replicas ONLY=alerts` tries their rules.
     let is_used = |series: &String| !series.contains("_job_") && !series.contains("_shards_");
     for series in series_of_rules().into_iter().filter(is_used) {
         let is_exported =

@@ -157,7 +157,7 @@ async fn run(seed: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn each_watch_yields_its_changes_once_and_in_order_despite_failures() {
-    // Run more seeds if `THOROUGH` is set, as `make thorough` does.
+    // Run more seeds if `THOROUGH` is set, as `make stress ONLY=thorough` does.
     let seeds = if std::env::var_os("THOROUGH").is_some() { 300 } else { 60 };
     for seed in 1..=seeds {
         run(seed).await;

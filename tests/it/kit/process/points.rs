@@ -30,7 +30,7 @@ struct Points {
 
 /// Arms the points of this process. With a hook, the library flushes at each check and has small
 /// caches and short times, unlike in production. So the member gets a hook only if it has points or
-/// bugs, or if `make crash` has set `HOOK`.
+/// bugs, or if `make stress ONLY=crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
     let is_set = |name| std::env::var_os(name).is_some();
     if words.is_empty() && !is_set("BUGS") && !is_set("HOOK") {

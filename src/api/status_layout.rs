@@ -168,7 +168,7 @@ mod tests {
             &[0, 0, 0, 0],                                   // no profiles
         ];
         // The fields up to `states_differ_at` are all zero or absent.
-        assert_eq!(status.to_bytes(), [&[0; 87][..], &later.concat()].concat());
+        assert_eq!(status.to_bytes(), [&[0; 88][..], &later.concat()].concat());
         assert_eq!(Status::from_bytes(status.to_bytes()), Ok(status));
     }
 

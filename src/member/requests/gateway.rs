@@ -437,14 +437,7 @@ impl Gateway {
             batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
         };
         if leadership.is_me {
-            if !self.context.has_permit() {
-                return refuse(Reason::NoLeader);
-            }
-            // A follower does not wait for the level. Under a leader of the release before, which
-            // may hold a lower one, it would wait for ever.
-            if !self.context.level.is_served()
-                && (self.returns_writes || !wait_for_served_level(&self.context, deadline).await)
-            {
+            if !self.context.has_permit() || !self.has_served_level(deadline).await {
                 return refuse(Reason::NoLeader);
             }
             let mut tried = self.append(batch, forwarded, deadline, progress).await;
@@ -465,6 +458,16 @@ impl Gateway {
             }
             None => refuse(Reason::NoLeader),
         }
+    }
+
+    /// Whether this leader may append, as far as the format level decides. A follower does not wait
+    /// for the level: a leader of the release before may hold a lower one for ever.
+    async fn has_served_level(&self, deadline: Instant) -> bool {
+        // After a fault the append fails, and gives the caller the cause.
+        if self.context.level.is_served() || self.context.fault().is_some() {
+            return true;
+        }
+        !self.returns_writes && wait_for_served_level(&self.context, deadline).await
     }
 
     /// Turns the leader's error for a forwarded write into the error for this member's client.

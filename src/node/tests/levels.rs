@@ -12,8 +12,8 @@ const NEWEST: u16 = Level::NEWEST.get();
 async fn a_new_group_that_holds_its_level_has_the_lowest_served_one_before_its_first_write() {
     let mut group = Group::start_with(3, |_, builder| builder.hold_format_level()).await;
     let client = group.node(0).client();
-    client.auth().add_user(crate::auth::User::root()).await.unwrap();
-    client.put("large", vec![0; crate::limits::VALUE_BYTES_MAX + 1]).await.unwrap();
+    client.auth().add_user(crate::types::User::root()).await.unwrap();
+    client.put("large", vec![0; crate::types::limits::VALUE_BYTES_MAX + 1]).await.unwrap();
     client.get("large").await.unwrap();
     assert_eq!(group.node(0).status().format_level, Level::SERVED_MIN.get());
     group.shutdown().await;

@@ -174,14 +174,16 @@ fn the_table_has_every_request_and_every_command() {
     let bodies =
         || (0..80).flat_map(|length| [vec![0; length], [vec![1], vec![0; length]].concat()]);
     for number in 1..=u8::MAX {
-        let is_request =
-            bodies().any(|body| Request::read_body(number.into(), body.into()).is_ok());
+        let read = bodies().find_map(|body| Request::read_body(number.into(), body.into()).ok());
         let is_command =
             bodies().any(|body| Command::from_bytes([vec![number], body].concat().into()).is_ok());
-        assert!(!is_request || methods.contains(&number.into()), "request {number} is missing");
+        assert!(
+            read.is_none_or(|request| methods.contains(&request.method())),
+            "request {number} is missing"
+        );
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (26, 14));
+    assert_eq!((methods.len(), commands.len()), (24, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

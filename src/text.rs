@@ -2,6 +2,9 @@
 //!
 //! It is no part of the API, and can change with any version.
 
+#[cfg(feature = "pem")]
+pub mod pem;
+
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;

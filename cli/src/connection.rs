@@ -4,7 +4,7 @@ use crate::failure::{Exit, Failure};
 use crate::login::Login;
 use crate::paths::{file, given};
 use crate::{input, typed};
-use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate::text::pem;
 use quorate::{Client, ClientBuilder, StoredGroup, Tls, limits};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -177,12 +177,10 @@ impl Connection {
     /// The first certificate in the file of `--cert`, in DER.
     pub(crate) fn certificate(&self) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = given(&self.cert) else { return Ok(None) };
-        let text = input::text(&path, "certificate", limits::REQUEST_BYTES_MAX)?;
-        let encoded = text.split("-----").skip_while(|it| *it != "BEGIN CERTIFICATE").nth(1);
-        let decode =
-            |it: &str| BASE64_STANDARD.decode(String::from_iter(it.split_whitespace())).ok();
-        let invalid = || input::unreadable(&path, "certificate", "it is not in the format PEM");
-        encoded.and_then(decode).map(Some).ok_or_else(invalid)
+        let bytes = input::bytes(&path, "certificate", limits::REQUEST_BYTES_MAX)?;
+        let chain = pem::certificates(&bytes)
+            .map_err(|cause| input::unreadable(&path, "certificate", cause))?;
+        Ok(chain.first().map(|own| own.to_vec()))
     }
 
     /// Whether `certificate` has one of the names of members as a DNS name.
@@ -213,7 +211,7 @@ impl Connection {
     /// process.
     pub(crate) fn secret(&self) -> Option<Tls> {
         let text = std::env::var_os("QUORATE_SECRET").unwrap_or_default();
-        let text = Some(text.to_string_lossy()).filter(|it| !typed::trim(it).is_empty());
+        let text = Some(text.to_string_lossy()).filter(|it| !it.trim().is_empty());
         given(&self.secret_file).map(Tls::secret_file).or(text.map(Tls::secret))
     }
 
@@ -249,7 +247,7 @@ fn only_strict(text: &str) -> Result<bool, String> {
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
-    if typed::trim(text).is_empty() {
+    if text.trim().is_empty() {
         return Ok(TIMEOUT_DEFAULT);
     }
     let timeout = typed::duration(text)?;

@@ -53,7 +53,8 @@ impl Credentials {
     }
 
     /// The name of a user, and a file with the password. The client reads the file at each login, so it can be replaced
-    /// while the client runs. A byte order mark and line breaks at the end are not part of the password.
+    /// while the client runs. It is UTF-8, or UTF-16 with a byte order mark. That mark and line
+    /// breaks at the end are not part of the password.
     pub fn password_file(user: impl Into<String>, path: impl Into<PathBuf>) -> Self {
         let password = SecretSource::File(path.into());
         Self(CredentialsKind::Password { user: user.into(), password })

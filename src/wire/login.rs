@@ -113,9 +113,7 @@ fn read_file(path: &Path) -> io::Result<Secret> {
     let mut bytes = Vec::new();
     // Read only a little more than any secret has. The check of the request then refuses it.
     std::fs::File::open(path)?.take(2 * limits::TOKEN_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 text: save it as UTF-8"))?;
-    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+    match crate::text::decode(&bytes)?.trim_end_matches(['\r', '\n']) {
         "" => Err(io::Error::other("the file is empty")),
         secret => Ok(Secret(secret.to_owned())),
     }

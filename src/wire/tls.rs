@@ -30,18 +30,19 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | [`files`], over [`pem`] and [`der`] | reads certificates and keys, and explains what is wrong with them |
+//! | [`files`] | reads certificates and keys |
+//! | [`names`] | reads the names in a certificate |
 //! | [`config`] | builds the rustls configurations from the certificates and keys |
 //! | [`verifier`] | decides which certificates are those of members |
 //! | [`refusals`] | explains and logs failed handshakes |
-//! | [`keys`] | private keys that sign handshakes |
+//! | [`keys`], over [`der`] | private keys that sign handshakes |
 //! | [`provider`] | the cryptography |
 
 mod config;
 mod der;
 mod files;
 mod keys;
-mod pem;
+mod names;
 mod provider;
 mod refusals;
 mod secret;

@@ -38,6 +38,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("ring", &["wire", "member", "node"]),
     ("rustix", &["lmdb"]),
     ("rustls", &["wire"]),
+    ("rustls_pki_types", &["text"]),
     (
         "serde",
         &[

@@ -9,12 +9,11 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use quorate::text::{self, pem};
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 // A direct dependency on rustls would let the feature `ring` enable a second provider.
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -60,10 +59,10 @@ impl Pod {
 
 /// Blocks.
 fn new_client() -> io::Result<HttpClient> {
-    let authorities = account_file("ca.crt")?;
-    let authorities = CertificateDer::pem_slice_iter(authorities.as_bytes());
+    let authorities = pem::certificates(account_file("ca.crt")?.as_bytes())
+        .map_err(|error| io::Error::other(format!("cannot read {ACCOUNT}/ca.crt: {error}")))?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.map_while(Result::ok));
+    roots.add_parsable_certificates(authorities);
     let tls = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
@@ -90,7 +89,7 @@ fn variable(name: &str) -> io::Result<String> {
 
 fn account_file(name: &str) -> io::Result<String> {
     let path = format!("{ACCOUNT}/{name}");
-    match std::fs::read_to_string(&path) {
+    match text::read(&path) {
         Ok(text) => Ok(text.trim().to_owned()),
         Err(error) => Err(io::Error::other(format!("cannot read {path}: {error}"))),
     }

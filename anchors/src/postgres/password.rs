@@ -2,13 +2,14 @@
 
 use super::parameters::Parameters;
 use crate::invalid;
+use quorate::text;
 use std::io;
 use std::path::PathBuf;
 
 /// Blocks. `login` has the host, the port, the database and the user.
 pub(super) fn find(parameters: &Parameters, login: [&str; 4]) -> io::Result<Option<Vec<u8>>> {
-    if let Some(text) = read_file(parameters, "password_file")? {
-        return Ok(Some(text.trim_end_matches(['\r', '\n']).into()));
+    if let Some(password) = of_password_file(parameters)? {
+        return Ok(Some(password));
     }
     if let Some(password) = parameters.bytes("password") {
         return Ok(Some(password.to_vec()));
@@ -16,19 +17,38 @@ pub(super) fn find(parameters: &Parameters, login: [&str; 4]) -> io::Result<Opti
     // As in libpq, this file may be missing, because the server may need no password.
     let in_home = || Some(std::env::home_dir()?.join(".pgpass"));
     let path = parameters.text("passfile").map(PathBuf::from).or_else(in_home);
-    let text = path.and_then(|it| std::fs::read_to_string(it).ok()).unwrap_or_default();
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(fields);
+    let text = match path.map(text::read) {
+        Some(Ok(text)) => text,
+        // The file in the home folder may serve only other programs, so it causes no error.
+        Some(Err(error))
+            if error.kind() == io::ErrorKind::InvalidData && parameters.has("passfile") =>
+        {
+            return Err(invalid(format!("cannot read passfile: {error}")));
+        }
+        _ => return Ok(None),
+    };
+    let mut lines = text.lines().map(fields);
     let fits = |line: &Vec<String>| {
         line.len() > login.len() && line.iter().zip(login).all(|(it, own)| it == "*" || it == own)
     };
     Ok(lines.find(fits).map(|mut it| it.swap_remove(login.len()).into()))
 }
 
-/// Blocks. Returns the text of the file that the parameter `name` names.
-pub(super) fn read_file(parameters: &Parameters, name: &str) -> io::Result<Option<String>> {
+/// Blocks.
+pub(super) fn of_password_file(parameters: &Parameters) -> io::Result<Option<Vec<u8>>> {
+    let parse = |bytes: &[u8]| Ok(text::decode(bytes)?.trim_end_matches(['\r', '\n']).into());
+    read_file(parameters, "password_file", parse)
+}
+
+/// Blocks. Parses the file that the parameter `name` names.
+pub(super) fn read_file<T>(
+    parameters: &Parameters,
+    name: &str,
+    parse: fn(&[u8]) -> io::Result<T>,
+) -> io::Result<Option<T>> {
     let Some(path) = parameters.text(name) else { return Ok(None) };
-    let bytes = std::fs::read(path).map_err(|it| invalid(format!("cannot read {name}: {it}")))?;
-    Ok(Some(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned()))
+    let parsed = std::fs::read(path).and_then(|bytes| parse(&bytes));
+    parsed.map(Some).map_err(|error| invalid(format!("cannot read {name}: {error}")))
 }
 
 /// Splits a line of libpq's password file at each colon without a backslash.

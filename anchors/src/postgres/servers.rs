@@ -52,7 +52,7 @@ impl Servers {
         let protection = Protection::new(&parameters)?;
         // Report a missing file at the start.
         protection.connector(&parameters)?;
-        password::read_file(&parameters, "password_file")?;
+        password::of_password_file(&parameters)?;
         Ok(Self { parameters: Arc::new(parameters), protection, config, hosts })
     }
 

@@ -4,10 +4,10 @@ use super::parameters::Parameters;
 use super::password::read_file;
 use super::verifier::{Check, Verifier};
 use crate::invalid;
+use quorate::text::pem;
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
 use std::sync::Arc;
@@ -98,22 +98,14 @@ impl Protection {
 }
 
 fn certificates(parameters: &Parameters, name: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    let text = read_file(parameters, name)?.unwrap_or_default();
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok).collect();
-    match found.is_empty() {
-        true => Err(invalid(format!("no certificate is found: set {name} to a PEM file"))),
-        false => Ok(found),
-    }
+    Ok(read_file(parameters, name, pem::certificates)?.unwrap_or_default())
 }
 
 fn identity(parameters: &Parameters, provider: &CryptoProvider) -> io::Result<SingleCertAndKey> {
-    let text = read_file(parameters, "sslkey")?.ok_or_else(|| {
+    let mut keys = read_file(parameters, "sslkey", pem::private_keys)?.ok_or_else(|| {
         invalid("sslcert needs sslkey. If the file has the server's authority, write sslrootcert")
     })?;
-    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
-    let key = key.and_then(|it| provider.key_provider.load_private_key(it).ok());
-    let key =
-        key.ok_or_else(|| invalid("no key is found: set sslkey to an unencrypted PEM file"))?;
+    let key = provider.key_provider.load_private_key(keys.remove(0));
+    let key = key.map_err(|error| invalid(format!("the key in sslkey cannot be used: {error}")))?;
     Ok(CertifiedKey::new(certificates(parameters, "sslcert")?, key).into())
 }

@@ -113,7 +113,11 @@ async fn each_connection_reads_the_password_from_its_file() {
     let url = format!("{}/postgres?user=shop&password_file={}", server.url(), file.display());
     let anchor = open(&url, "billing").unwrap();
     anchor.read(Record).await.unwrap_err();
-    std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
+    std::fs::write(&file, b"hunter\xb2").unwrap();
+    let error = anchor.read(Record).await.unwrap_err().to_string();
+    assert!(error.contains("password_file") && error.contains("save it as UTF-8"), "{error}");
+    let utf16 = "\u{feff}hunter2\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+    std::fs::write(&file, Vec::from_iter(utf16)).unwrap();
     anchor.read(Record).await.unwrap().unwrap();
     server.stop().await;
 }

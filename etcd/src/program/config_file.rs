@@ -1,6 +1,6 @@
 //! Reads the YAML file of `--config-file`, and names each setting like the flag that it stands for.
 
-use crate::text::{decode_text, normal_name};
+use crate::text::normal_name;
 use std::collections::{BTreeMap, BTreeSet};
 use yaml_rust2::parser::{MarkedEventReceiver, Parser};
 use yaml_rust2::scanner::{Marker, TScalarStyle};
@@ -20,15 +20,8 @@ pub(crate) struct ConfigFile {
 
 impl ConfigFile {
     pub(crate) fn read(path: &str) -> Result<Self, String> {
-        let bytes = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        let text = decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
-        // The parser takes a no-break space for a letter, so its error does not mention it.
-        Self::parse(&text).map_err(|error| {
-            match text.lines().position(|it| it.contains('\u{a0}')) {
-                Some(index) => format!("{error}; line {} has a no-break space", index + 1),
-                None => error,
-            }
-        })
+        let text = quorate::text::read(path).map_err(|error| format!("cannot read it: {error}"))?;
+        Self::parse(&text)
     }
 
     fn parse(text: &str) -> Result<Self, String> {

@@ -2,7 +2,6 @@
 
 use crate::flags::Flags;
 use crate::process::Failure;
-use crate::text::decode_text;
 use crate::tls;
 use crate::urls::Url;
 use quorate::limits;
@@ -36,10 +35,8 @@ pub(crate) fn credentials(flags: &Flags) -> Result<Option<AuthenticateRequest>, 
     }
     let password = match flags.text("password-file") {
         Some(path) => {
-            let bytes = std::fs::read(path)
+            let text = quorate::text::read(path)
                 .map_err(|error| usage(&format!("cannot read --password-file: {error}")))?;
-            let text = decode_text(&bytes)
-                .ok_or_else(|| usage("--password-file is not text: save it as UTF-8"))?;
             text.trim_end_matches(['\r', '\n']).to_owned()
         }
         None => std::env::var("ETCDCTL_PASSWORD").unwrap_or_default(),

@@ -2,11 +2,10 @@
 
 use crate::flags::{Flags, is_off};
 use crate::process::Failure;
-use crate::text::decode_text;
+use quorate::text::pem;
 use quorate_etcd::rustls::client::verify_server_name;
 use quorate_etcd::rustls::crypto::{CryptoProvider, ring};
-use quorate_etcd::rustls::pki_types::pem::PemObject;
-use quorate_etcd::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quorate_etcd::rustls::pki_types::CertificateDer;
 use quorate_etcd::rustls::server::{
     ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
@@ -15,6 +14,7 @@ use quorate_etcd::rustls::version::{TLS12, TLS13};
 use quorate_etcd::rustls::{
     ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
 };
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -23,18 +23,13 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn read_pem(path: &str) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("cannot read {path}: {error}"))?;
-    let text = decode_text(&bytes)
-        .ok_or_else(|| format!("{path} is not a PEM file: convert it with openssl"))?;
-    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+fn read_pem<T>(path: &str, parse: fn(&[u8]) -> io::Result<T>) -> Result<T, String> {
+    let parsed = std::fs::read(path).and_then(|bytes| parse(&bytes));
+    parsed.map_err(|error| format!("cannot read {path}: {error}"))
 }
 
 fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates =
-        CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.ok().filter(|all| !all.is_empty());
-    certificates.ok_or_else(|| format!("{path} has no certificate in PEM format, or a damaged one"))
+    read_pem(path, pem::certificates)
 }
 
 /// Whether the first certificate in a file has this name. Its signature is not checked.
@@ -54,10 +49,7 @@ fn read_authorities(path: &str) -> Result<RootCertStore, String> {
 }
 
 fn read_identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
-    // The parser's error is left out, because it can show a line of the key.
-    let private = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes());
-    let private = private
-        .map_err(|_| format!("{key} has no private key in PEM format, or an encrypted one"))?;
+    let private = read_pem(key, pem::private_keys)?.remove(0);
     let identity = CertifiedKey::from_der(read_certificates(certificate)?, private, &provider());
     identity.map_err(|error| {
         // rustls gives no cause if it cannot load a key.

@@ -6,17 +6,18 @@ use super::*;
 use crate::logging::tests::warnings;
 use std::path::{Path, PathBuf};
 
-/// Unsupported certificates in `tests/keys/signed`, as (file name, error text at start-up, error text in a handshake).
-const REFUSED: [(&str, &str, &str); 9] = [
-    ("ecdsa_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),
-    ("chain_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),
-    ("ecdsa_sha224", "ECDSA and SHA-224", "ECDSA and SHA-224"),
-    ("ecdsa_sha1", "ECDSA and SHA-1", "ECDSA and SHA-1"),
-    ("rsa_sha1", "RSA and SHA-1", "RSA and SHA-1"),
-    ("pss_salt_max", "rsa_pss_saltlen:digest", "rsa_pss_saltlen:digest"),
-    ("by_p521", "`p521` has a key for the curve P-521", "P-521"),
-    ("by_ed448", "`ed448` has a key for Ed448", "Ed448"),
-    ("by_rsa_1024", "`rsa_1024` has an RSA key of 1024 bits", "2048 to 8192 bits"),
+const ALGORITHM: &str = "a signature of its chain has an unsupported algorithm";
+/// Unsupported certificates in `tests/keys/signed`, each with a part of the error.
+const REFUSED: [(&str, &str); 9] = [
+    ("ecdsa_sha512", ALGORITHM),
+    ("chain_sha512", ALGORITHM),
+    ("ecdsa_sha224", ALGORITHM),
+    ("ecdsa_sha1", ALGORITHM),
+    ("rsa_sha1", ALGORITHM),
+    ("pss_salt_max", ALGORITHM),
+    ("by_p521", ALGORITHM),
+    ("by_ed448", ALGORITHM),
+    ("by_rsa_1024", "2048 to 8192 bits"),
 ];
 
 fn sample(name: &str) -> PathBuf {
@@ -47,27 +48,23 @@ async fn logged(kit: &Kit, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn the_error_for_a_valid_but_unsupported_rsa_key_names_the_unsupported_property() {
-    for (key, cause) in [
-        ("rsa_2560.key", "has 2560 bits, and not 2048, 3072 or 4096"),
-        ("rsa_1024.key", "has 1024 bits, and not 2048, 3072 or 4096"),
-        ("rsa_exponent_3.key", "public exponent"),
-        ("rsa_three_primes.key", "more than two primes"),
-        ("rsa_pss.key", "RSA limited to PSS"),
-    ] {
-        let tls = anonymous().identity(sample("signed/ecdsa_sha256.pem"), sample(key));
+fn the_error_for_an_unsupported_key_names_the_supported_kinds() {
+    let rsa = ["rsa_2560", "rsa_1024", "rsa_exponent_3", "rsa_three_primes", "rsa_pss"];
+    for name in rsa.into_iter().chain(["p521", "secp256k1", "explicit", "ed448", "dsa"]) {
+        let key = format!("{name}.key");
+        let tls = anonymous().identity(sample("signed/ecdsa_sha256.pem"), sample(&key));
         let error = tls.check().unwrap_err().to_string();
-        assert!(error.contains(cause) && error.contains(key), "{error}");
+        assert!(error.contains("P-256 or P-384") && error.contains(&key), "{error}");
     }
 }
 
 #[test]
 fn the_error_for_an_unsupported_certificate_names_the_cause_and_not_a_wrong_authority() {
     let others = [("for_servers", "client authentication")];
-    for (name, cause) in REFUSED.map(|(name, cause, _)| (name, cause)).into_iter().chain(others) {
+    for (name, cause) in REFUSED.into_iter().chain(others) {
         let error = signed(name).check().unwrap_err().to_string();
         assert!(error.contains(cause) && error.contains(name), "{error}");
-        assert!(!error.contains("not of the authority"), "{error}");
+        assert!(!error.contains("no authority that"), "{error}");
     }
     // These certificates are accepted. An authority's RSA key may have a size that is refused for a member's key.
     for name in ["ecdsa_sha256", "rsa_sha512", "pss_salt_digest"] {
@@ -76,9 +73,9 @@ fn the_error_for_an_unsupported_certificate_names_the_cause_and_not_a_wrong_auth
 }
 
 #[tokio::test]
-async fn client_and_server_both_name_the_algorithm_of_a_certificate_that_they_refuse() {
+async fn client_and_server_both_say_why_they_refuse_a_certificate() {
     warnings();
-    for (name, _, cause) in REFUSED {
+    for (name, cause) in REFUSED {
         let kit = server(&signed(name).unchecked()).await;
         let error = refusal(send_text(&client(&kit, &anonymous()), "hello").await);
         assert!(error.contains(cause), "{name}: {error}");

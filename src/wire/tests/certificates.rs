@@ -3,7 +3,7 @@
 use super::authority::{Authority, MEMBER};
 use crate::error::Reason;
 use crate::logging::tests::Records;
-use crate::wire::Tls;
+use crate::wire::{CertificateNames, Tls};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -77,8 +77,8 @@ fn decoded(pem: &str) -> Vec<u8> {
 }
 
 /// Returns variants of `text` as different systems and editors would save it, each with a description.
-fn saved(text: &str) -> Vec<(&'static str, String)> {
-    vec![
+fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let texts = [
         ("a byte order mark", format!("\u{feff}{text}")),
         ("CRLF", text.replace('\n', "\r\n")),
         ("CR", text.replace('\n', "\r")),
@@ -86,7 +86,10 @@ fn saved(text: &str) -> Vec<(&'static str, String)> {
         ("empty lines", text.replace('\n', "\n\n")),
         ("no line end", text.trim_end().to_owned()),
         ("text around it", format!("Certificate:\n    Data: 00:11\n{text}# the end\n")),
-    ]
+    ];
+    let mut all = Vec::from(texts.map(|(how, text)| (how, text.into_bytes())));
+    all.push(("UTF-16", utf16(&text.replace('\n', "\r\n"))));
+    all
 }
 
 #[test]
@@ -101,7 +104,9 @@ fn pem_files_are_accepted_with_any_line_endings_whitespace_or_surrounding_text()
     for (how, text) in saved(&files.text("member.key")) {
         files.with_key(text).check().unwrap_or_else(|error| panic!("{how}: {error}"));
     }
-    let both = files.text("member.pem") + &files.text("member.key");
+    // `openssl ecparam -genkey` writes the parameters in front of the key.
+    let curve = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+    let both = files.text("member.pem") + curve + &files.text("member.key");
     files.with_certificate(&both).check().unwrap();
     files.with_key(&both).check().unwrap();
     let keys = String::from_utf8(sample("p256.key")).unwrap() + &files.text("member.key");
@@ -112,15 +117,10 @@ fn pem_files_are_accepted_with_any_line_endings_whitespace_or_surrounding_text()
 fn all_authorities_in_a_file_are_trusted() {
     let (old, new) = (Files::new(), Files::new());
     let (first, second) = (old.text("ca.pem"), new.text("ca.pem"));
-    let old_name = |text: &str| text.replace("CERTIFICATE", "X509 CERTIFICATE");
     for both in [
         format!("{first}{second}"),
-        format!("{}{second}", first.trim_end()),
         format!("\u{feff}{first}{second}"),
         format!("{first}\u{feff}{second}"),
-        format!("{}\u{feff}{second}", first.trim_end()),
-        format!("{}{}", old_name(&first), old_name(&second)),
-        format!("{}{first}{second}", String::from_utf8(sample("trusted.pem")).unwrap()),
     ] {
         for files in [&old, &new] {
             files.with_authority(&both).check().unwrap_or_else(|error| panic!("{error}\n{both}"));
@@ -129,7 +129,7 @@ fn all_authorities_in_a_file_are_trusted() {
 }
 
 #[test]
-fn a_file_with_an_unreadable_certificate_is_refused() {
+fn a_bundle_is_refused_if_one_of_its_certificates_cannot_be_read() {
     let files = Files::new();
     let (ca, other) = (files.text("ca.pem"), Files::new().text("ca.pem"));
     let lines: Vec<&str> = other.lines().collect();
@@ -137,100 +137,95 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
         let rest = lines.iter().enumerate().filter(|(line, _)| *line != index);
         rest.map(|(_, line)| format!("{line}\n")).collect::<String>()
     };
-    for (rest, text) in [
-        (without(lines.len() - 1), "has no end"),
-        (without(2), "damaged"),
-        (other.replace('\n', " "), "line ends are missing in line"),
-        (other.replace('\n', "\\n"), "`printf '%b'`"),
-        (other.replace("CERTIFICATE", "THE CERTIFICATE"), "`-----BEGIN CERTIFICATE-----`"),
-        (other.replace("CERTIFICATE", "Certificate"), "`-----BEGIN CERTIFICATE-----`"),
-        (other.replace("MI", "M*"), "not of base64"),
+    let text_of = |name| String::from_utf8(sample(name)).unwrap();
+    for broken in [
+        without(0),
+        without(lines.len() - 1),
+        other.replace('\n', " ") + "\n",
+        other.replace('\n', "\\n") + "\n",
+        other.replace("-----", "—"),
+        other.replacen("-----", "----", 1),
+        other.replace("CERTIFICATE", "X509 CERTIFICATE"),
+        other.replace("CERTIFICATE", "Certificate"),
+        other.replace("MI", "M*"),
+        text_of("pkcs7.pem"),
+        text_of("trusted.pem"),
     ] {
-        let refused = refusal(&files.with_authority(format!("{ca}{rest}")));
-        assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
+        for bundle in [format!("{ca}{broken}"), format!("{broken}{ca}")] {
+            let refused = refusal(&files.with_authority(&bundle));
+            assert!(refused.contains("new_ca.pem: only "), "{refused}\n{bundle}");
+            assert!(refused.contains("of its 2 certificates can be read"), "{refused}\n{bundle}");
+        }
     }
-    // Each of the following PEM blocks is unusable. If the file also has a valid certificate, they only cause a
-    // warning, for compatibility with version 0.1.0. In a file without a valid certificate they are an error.
-    for (rest, text) in [
-        (without(0), "no line `-----BEGIN …-----` is before it"),
-        (other.replacen("-----", "----", 1), "no line `-----BEGIN …-----` is before it"),
-        (other.replacen("-----", "—", 1), "no line `-----BEGIN …-----` is before it"),
-        (String::from_utf8(sample("pkcs7.pem")).unwrap(), "openssl pkcs7"),
-        (String::from_utf8(sample("trusted_for_mail.pem")).unwrap(), "conditions of trust"),
-    ] {
-        files.with_authority(format!("{ca}{rest}")).check().unwrap();
-        let refused = refusal(&files.with_authority(&rest));
-        assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
-    }
+    let joined = refusal(&files.with_authority(format!("{}{other}", ca.trim_end())));
+    assert!(joined.contains("only 1 of its 2 certificates"), "{joined}");
+    let shortened = refusal(&files.with_authority(ca.clone() + &without(2)));
+    assert!(shortened.contains("certificate 2 is damaged"), "{shortened}");
     // A certificate that is commented out was disabled on purpose, so it is not an error.
     let comment: String = other.lines().map(|line| format!("# {line}\n")).collect();
     files.with_authority(format!("{comment}{ca}")).check().unwrap();
+    refusal(&files.with_authority(other.clone() + &ca.replace("-----B", "#-----B")));
 }
 
 #[test]
-fn the_error_for_an_unusable_key_or_certificate_names_the_file_the_cause_and_the_fix() {
+fn the_error_for_an_unusable_key_or_certificate_names_the_file_and_the_cause() {
     let files = Files::new();
     let (ca, member, key) =
         (files.text("ca.pem"), files.text("member.pem"), files.text("member.key"));
-    let pkcs12 = [0x30, 0x09, 0x02, 0x01, 0x03, 0x30, 0x04, 0x06, 0x02, 0x2a, 0x03];
     for (bytes, text) in [
-        (sample("encrypted.key"), "encrypted: `openssl pkey"),
-        (sample("encrypted_sec1.key"), "encrypted: `openssl pkey"),
-        (sample("openssh.key"), "form of OpenSSH: `ssh-keygen"),
-        (sample("p521.key"), "P-521"),
-        (sample("secp256k1.key"), "secp256k1"),
-        (sample("explicit.key"), "by parameters instead of its name"),
-        (sample("ed448.key"), "Ed448"),
-        (sample("dsa.key"), "DSA"),
-        (sample("rsa_1024.key"), "1024 bits"),
+        (sample("encrypted.key"), "has to be unencrypted"),
+        (sample("encrypted_sec1.key"), "has to be unencrypted"),
+        (sample("openssh.key"), "`openssl pkey`"),
         (sample("no_public.key"), "has no public part, and belongs to no certificate here"),
-        (sample("public.key"), "no private key, but a public key"),
-        (sample("request.pem"), "no private key, but a request for a certificate"),
+        (sample("public.key"), "no private key"),
         (sample("p256.key"), "do not go together"),
-        (member.clone().into(), "no private key, but a certificate: `Tls::new` takes"),
-        (Vec::new(), "no private key: it is empty"),
-        (b"secret".to_vec(), "no private key: no line begins with `-----BEGIN`"),
-        (decoded(&key), "a private key in DER, not PEM: `openssl pkey"),
-        (pkcs12.to_vec(), "PKCS #12, not PEM: `openssl pkcs12"),
-        (utf16(&key), "UTF-16"),
+        (member.clone().into(), "no private key"),
+        (Vec::new(), "no private key"),
+        (decoded(&key), "convert it to PEM"),
     ] {
         let refused = refusal(&files.with_key(bytes));
         assert!(refused.contains(text) && refused.contains("new.key"), "{refused} for {text}");
     }
-    let issuer = Files::new();
-    let (_, end) = issuer.authority.issue_below("below", &[MEMBER]);
     for (bytes, text) in [
-        (format!("{ca}{member}").into_bytes(), "wrong order"),
-        (
-            sample("request.pem"),
-            "a request for one, which the authority has to sign: `openssl x509",
-        ),
-        (key.clone().into(), "but a private key: `Tls::new` takes"),
-        (decoded(&member), "a certificate in DER, not PEM: `openssl x509"),
-        (pkcs12.to_vec(), "PKCS #12, not PEM: `openssl pkcs12"),
-        (utf16(&member), "UTF-16"),
-        (Vec::new(), "it is empty"),
+        (format!("{ca}{member}").into_bytes(), "not that of the first certificate"),
+        (sample("request.pem"), "no certificate"),
+        (key.clone().into(), "no certificate"),
+        (decoded(&member), "convert it to PEM"),
+        (Vec::new(), "no certificate"),
     ] {
         let refused = refusal(&files.with_certificate(bytes));
         assert!(refused.contains(text) && refused.contains("new.pem"), "{refused} for {text}");
     }
     for (bytes, text) in [
-        (issuer.text("ca.pem").into_bytes(), "is not of the authority in"),
-        (end.into_bytes(), "not the certificate of an authority"),
-        (sample("p521.pem"), "P-521"),
-        (key.into(), "no certificate, but a private key"),
+        (Files::new().text("ca.pem").into_bytes(), "another authority of the same name"),
+        (sample("p521.pem"), "no authority that this side trusts"),
+        (key.into(), "no certificate"),
     ] {
         let refused = refusal(&files.with_authority(&bytes));
         assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused} for {text}");
-        if text != "is not of the authority in" {
-            let refused = refusal(&Tls::new(files.write("new_ca.pem", &bytes)));
-            assert!(refused.contains(text), "{refused} for {text}");
-        }
     }
+    // The key lacks its public part, so this error also shows that the certificate has supplied it.
     let own = files.write("own.key", sample("no_public.key"));
     let version1 = files.write("version1.pem", sample("version1.pem"));
     let refused = refusal(&files.authority.anonymous().identity(version1, own));
-    assert!(refused.contains("version 1, which cannot have names: `openssl x509"), "{refused}");
+    assert!(refused.contains("issue one of X.509 version 3"), "{refused}");
+}
+
+#[test]
+fn the_names_in_a_certificate_of_openssl_are_read() {
+    let names_in = |file| CertificateNames::read(&decoded(str::from_utf8(&sample(file)).unwrap()));
+    for file in ["signed/ecdsa_sha256.pem", "signed/rsa_sha512.pem", "signed/by_ed448.pem"] {
+        let names = names_in(file);
+        assert_eq!(names.common_name.as_deref(), Some("member"), "{file}");
+        assert_eq!(names.alternative, [MEMBER], "{file}");
+    }
+    let names = names_in("many_names.pem");
+    assert_eq!(names.common_name.as_deref(), Some("Jürgen"));
+    assert_eq!(names.alternative, ["pay_1.example.org", "*.example.org", "spiffe://a/Pay"]);
+    assert_eq!(names_in("two_common_names.pem").common_name, None);
+    for names in [names_in("version1.pem"), names_in("request.pem"), CertificateNames::read(b"")] {
+        assert_eq!((names.common_name, names.alternative.len()), (None, 0));
+    }
 }
 
 /// `openssl x509 -req` makes a certificate without the CA flag if the command names no extensions.
@@ -243,16 +238,7 @@ fn an_authority_certificate_without_the_ca_flag_is_trusted() {
 }
 
 #[test]
-fn a_certificate_with_an_impossible_version_is_an_error() {
-    let files = Files::new();
-    let mut bytes = decoded(&files.text("member.pem"));
-    let version = bytes.windows(5).position(|it| it == [0xa0, 3, 2, 1, 2]).unwrap() + 4;
-    bytes[version] = 0xff;
-    assert!(refusal(&files.with_certificate(bytes)).contains("in DER, not PEM"));
-}
-
-#[test]
-fn the_error_for_a_chain_without_its_intermediate_names_the_missing_issuer() {
+fn a_chain_needs_its_intermediate_after_the_own_certificate() {
     let files = Files::new();
     let (middle, end) = files.authority.issue_below("below", &[MEMBER]);
     let key = files.authority.path("below.key");
@@ -260,11 +246,10 @@ fn the_error_for_a_chain_without_its_intermediate_names_the_missing_issuer() {
         files.authority.anonymous().identity(files.write("chain.pem", chain), key.clone())
     };
     tls(format!("{end}{middle}")).of_member().check().unwrap();
-    tls(format!("{}{middle}", end.trim_end())).of_member().check().unwrap();
     let refused = refusal(&tls(end.clone()));
-    assert!(refused.contains("the certificate of `middle` is neither"), "{refused}");
+    assert!(refused.contains("an intermediate certificate is missing"), "{refused}");
     let refused = refusal(&tls(format!("{middle}{end}")));
-    assert!(refused.contains("has to be the first, and is number 2"), "{refused}");
+    assert!(refused.contains("not that of the first certificate"), "{refused}");
 }
 
 /// Whether `text` contains a part of the secret bytes of `key`, in base64, in hex, or as a list of numbers.
@@ -364,7 +349,7 @@ async fn reloading_an_invalid_key_file_logs_a_warning_at_once_and_then_every_min
     assert_eq!(log.take(), [""; 0]);
     files.write("new.key", "");
     tls.reload_or_warn();
-    assert!(log.take()[0].contains("it is empty"), "the file is invalid again");
+    assert!(log.take()[0].contains("no private key"), "the file is invalid again");
 }
 
 #[test]
@@ -376,12 +361,8 @@ fn expired_certificates_load_at_startup_with_a_warning() {
     files.authority.as_one("expired").of_member().check().unwrap();
     let logged = log.take();
     assert_eq!(logged.len(), 1, "{logged:?}");
-    assert!(logged[0].contains("expired.pem") && logged[0].contains("has expired on 2021-01-01"));
-    let authority = Authority::expired();
-    authority.as_new("member", &[MEMBER]).of_member().check().unwrap();
-    let logged = log.take();
-    assert!(
-        logged[0].contains("ca.pem") && logged[0].contains("has expired on 2021-01-01"),
-        "{logged:?}"
-    );
+    assert!(logged[0].contains("expired.pem") && logged[0].contains("certificate expired"));
+    // The dates of an authority do not count.
+    Authority::expired().as_new("member", &[MEMBER]).of_member().check().unwrap();
+    assert_eq!(log.take(), [""; 0]);
 }

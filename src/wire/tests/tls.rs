@@ -95,7 +95,7 @@ async fn a_client_needs_a_certificate_unless_anonymous_clients_are_allowed() {
     let stranger = other.as_new("worker", CLIENT);
     fs::copy(authority.path("ca.pem"), other.path("ca.pem")).unwrap();
     // The client's own check refuses this certificate. `unchecked` skips that check, so that the server sees it.
-    assert!(reason_of(stranger.check()).to_string().contains("not of the authority"));
+    assert!(reason_of(stranger.check()).to_string().contains("cannot be used with the authority"));
     refusal(send_text(&client(&kit, &stranger.unchecked()), "hello").await);
     kit.server.shutdown(TIMEOUT).await;
 }
@@ -220,7 +220,6 @@ async fn certificates_can_be_replaced_while_they_are_in_use() {
     kit.server.shutdown(TIMEOUT).await;
 }
 
-/// The errors are reported before any connection is opened.
 #[tokio::test]
 async fn a_wildcard_does_not_make_a_certificate_that_of_a_member() {
     let authority = Authority::new();
@@ -234,6 +233,7 @@ async fn a_wildcard_does_not_make_a_certificate_that_of_a_member() {
     assert!(error.contains("a wildcard does not count"), "{error}");
 }
 
+/// The errors are reported before any connection is opened.
 #[tokio::test]
 async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() {
     let authority = Authority::new();
@@ -246,7 +246,7 @@ async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() 
     let member = || authority.as_one("member");
     for (tls, text) in [
         (Tls::new(path("none.pem")), "cannot read"),
-        (Tls::new(path("empty.pem")), "empty.pem has no certificate"),
+        (Tls::new(path("empty.pem")), "empty.pem: it has no certificate"),
         (Tls::new(path("odd.pem")), "odd.pem"),
         (authority.anonymous().identity(path("none.pem"), path("member.key")), "none.pem"),
         (authority.anonymous().identity(path("member.pem"), path("other.key")), "go together"),

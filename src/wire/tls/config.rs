@@ -4,13 +4,9 @@
 //! an expired certificate, which only causes a warning, for two reasons. The clock of this machine may be wrong. And if
 //! all certificates of a group have expired, its members must still start, so that new certificates can be installed.
 
-use super::der;
-use super::files::{
-    bad_option, certificates, certified, fault_of_authorities, fault_of_issuers, fault_of_own,
-    missing_issuer, private_keys,
-};
+use super::files::{bad_option, certificates, certified, private_keys};
 use super::provider::provider;
-use super::refusals::unsupported_signature;
+use super::refusals::describe_certificate;
 use super::secret;
 use super::verifier::{FurtherNames, MemberVerifier};
 use crate::error::Result;
@@ -103,13 +99,10 @@ impl TlsSettings {
             let server = Some(harden_server(server));
             return Ok((RustlsConfigs { client, server, members: None }, notes));
         };
-        let mut notes = Vec::new();
-        let authorities = certificates(path, &files.trusted, &mut notes)?;
-        notes.extend(out_of_time(path, &authorities));
         let mut roots = RootCertStore::empty();
-        for (index, authority) in authorities.iter().enumerate() {
+        for (index, authority) in certificates(path, &files.trusted)?.into_iter().enumerate() {
             let (file, number) = (path.display(), index + 1);
-            roots.add(authority.clone()).map_err(|error| {
+            roots.add(authority).map_err(|error| {
                 let detail = format!("{file}: certificate {number} is not that of an authority");
                 bad_option(format!("{detail}: {error}"))
             })?;
@@ -130,20 +123,19 @@ impl TlsSettings {
         let Some(((file, key_file), (chain, keys))) =
             self.identity.as_ref().zip(files.identity.as_ref())
         else {
-            if let Some(fault) = fault_of_authorities(&authorities) {
-                return Err(bad_option(format!("{}: {fault}", path.display())));
-            }
             let client = harden_client(client.with_no_client_auth());
-            return Ok((RustlsConfigs { client, server: None, members: Some(members) }, notes));
+            return Ok((
+                RustlsConfigs { client, server: None, members: Some(members) },
+                Vec::new(),
+            ));
         };
-        let chain = certificates(file, chain, &mut notes)?;
+        let chain = certificates(file, chain)?;
         let keys = private_keys(key_file, keys, &chain)?;
-        notes.extend(out_of_time(file, &chain));
         let shown = certified((file, key_file), chain, &keys)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let clients = if self.allows_anonymous { clients.allow_unauthenticated() } else { clients };
         let clients = clients.build().map_err(|error| bad_option(error.to_string()))?;
-        self.check_own(file, &shown.cert, &authorities, &members, &*clients)?;
+        let notes = self.check_own(file, &shown.cert, &members, &*clients)?;
         let shown = Arc::new(SingleCertAndKey::from(shown));
         let client = client.with_client_cert_resolver(Arc::clone(&shown) as Arc<_>);
         let server = ServerConfig::builder_with_provider(provider)
@@ -156,37 +148,28 @@ impl TlsSettings {
     }
 
     /// Fails if members or clients would refuse our own certificate for any reason other than its validity period.
+    /// For that reason it returns a warning.
     fn check_own(
         &self,
         file: &Path,
         chain: &[CertificateDer<'_>],
-        authorities: &[CertificateDer<'_>],
         members: &MemberVerifier,
         clients: &dyn ClientCertVerifier,
-    ) -> Result<()> {
-        let Some((own, between)) = chain.split_first() else { return Ok(()) };
+    ) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        let Some((own, between)) = chain.split_first() else { return Ok(notes) };
         let (file, ca) = (file.display(), &self.trust);
-        let verified = clients.verify_client_cert(own, between, UnixTime::now());
-        if let Err(error) = verified
-            && !is_out_of_time(&error)
-            && !self.is_unchecked()
-        {
-            if let Some(fault) = fault_of_own(own) {
-                return Err(bad_option(format!("{file}: {fault}")));
+        match clients.verify_client_cert(own, between, UnixTime::now()) {
+            Ok(_) => {}
+            Err(_) if self.is_unchecked() => {}
+            Err(error) if is_out_of_time(&error) => {
+                notes.push(format!("{file}: {}", cause(&error)))
             }
-            let unknown = [CertificateError::UnknownIssuer, CertificateError::BadSignature];
-            let is_unknown = unknown.into_iter().any(|it| error == it.into());
-            let unsupported =
-                fault_of_issuers(chain, authorities).or_else(|| unsupported_signature(&error));
-            if unsupported.is_some() || !is_unknown {
-                let reason = unsupported.unwrap_or_else(|| error.to_string());
-                let detail = format!("{file} cannot be used with the authority in {ca}: {reason}");
+            Err(error) => {
+                let cause = cause(&error);
+                let detail = format!("{file} cannot be used with the authority in {ca}: {cause}");
                 return Err(bad_option(detail));
             }
-            let reason = fault_of_authorities(authorities)
-                .or_else(|| missing_issuer(chain, authorities))
-                .unwrap_or_else(|| error.to_string());
-            return Err(bad_option(format!("{file} is not of the authority in {ca}: {reason}")));
         }
         if self.requires_member && !members.has(own) {
             let names = self.member_names.join(", ");
@@ -199,9 +182,12 @@ impl TlsSettings {
             && let Err(error) = members.verify(own, between, &[], UnixTime::now())
             && !is_out_of_time(&error)
         {
-            return Err(bad_option(format!("{file} cannot be used by a server: {error}")));
+            return Err(bad_option(format!(
+                "{file} cannot be used by a server: {}",
+                cause(&error)
+            )));
         }
-        Ok(())
+        Ok(notes)
     }
 
     /// Whether a test has switched off the check of this side's certificate, to see how the other side refuses it.
@@ -226,20 +212,12 @@ fn harden_client(mut client: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(client)
 }
 
-/// Describes the first certificate in a file that has expired or is not valid yet, and says how many more there are.
-fn out_of_time(file: &Path, certificates: &[CertificateDer<'_>]) -> Option<String> {
-    let now = UnixTime::now().as_secs();
-    let mut found = certificates.iter().filter_map(|der| {
-        let certificate = der::Certificate::read(der)?;
-        let fault = certificate.out_of_time(now)?;
-        Some(format!("`{}` {fault}", der::common_name(certificate.subject)))
-    });
-    let first = found.next()?;
-    let more = match found.count() {
-        0 => String::new(),
-        more => format!(", and {more} more have expired or are not valid yet"),
-    };
-    Some(format!("{}: the certificate of {first}{more}", file.display()))
+/// The text of rustls would call this process's own certificate that of a peer.
+fn cause(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(error) => describe_certificate(error),
+        other => other.to_string(),
+    }
 }
 
 /// Whether the only fault of a certificate is that it has expired or is not valid yet.

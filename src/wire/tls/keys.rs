@@ -4,8 +4,8 @@
 //! Errors and `Debug` output may name the algorithm of a key, but never contain key material.
 
 use super::der::{
-    BIT_STRING, Certificate, DerValues, FIELD_0, FIELD_1, INTEGER, KeyAlgorithm, OCTET_STRING,
-    SEQUENCE, contents, encode, rsa_bits, unsupported,
+    BIT_STRING, DerValues, FIELD_0, FIELD_1, INTEGER, KeyAlgorithm, OCTET_STRING, SEQUENCE,
+    contents, encode,
 };
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -19,8 +19,8 @@ use tokio_rustls::rustls::pki_types::{
 use tokio_rustls::rustls::sign::{Signer, SigningKey};
 use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
-/// The error message for a private key that cannot be parsed, or that `ring` rejects.
-const DAMAGED: &str = "its private key is damaged";
+const UNUSABLE: &str = "its private key is damaged, or of an unsupported kind: use the named \
+    curve P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits and OpenSSL's defaults";
 
 /// Loads a key. The caller puts the name of the file in front of the error text.
 ///
@@ -29,12 +29,12 @@ const DAMAGED: &str = "its private key is damaged";
 pub(super) fn load(
     key: &PrivateKeyDer<'_>,
     certificates: &[CertificateDer<'_>],
-) -> Result<Arc<dyn SigningKey>, String> {
+) -> Result<Arc<dyn SigningKey>, &'static str> {
     let pair = match key {
         PrivateKeyDer::Pkcs1(key) => rsa(key.secret_pkcs1_der()),
         PrivateKeyDer::Sec1(key) => elliptic(key.secret_sec1_der(), None, certificates),
         PrivateKeyDer::Pkcs8(key) => any(key.secret_pkcs8_der(), certificates),
-        _ => Err("its private key has an unknown encoding".to_owned()),
+        _ => Err(UNUSABLE),
     }?;
     Ok(signing_key(pair))
 }
@@ -57,51 +57,28 @@ fn signing_key(pair: Pair) -> Arc<dyn SigningKey> {
 }
 
 /// Loads a key of any supported algorithm from PKCS #8 format, whose header names the algorithm.
-fn any(der: &[u8], certificates: &[CertificateDer<'_>]) -> Result<Pair, String> {
+fn any(der: &[u8], certificates: &[CertificateDer<'_>]) -> Result<Pair, &'static str> {
     let parts = || {
         let mut fields = contents(der, SEQUENCE)?;
         fields.expect(INTEGER)?;
         let algorithm = KeyAlgorithm::read(DerValues(fields.expect(SEQUENCE)?.content))?;
         Some((algorithm, fields.expect(OCTET_STRING)?.content))
     };
-    let (algorithm, key) = parts().ok_or(DAMAGED)?;
+    let (algorithm, key) = parts().ok_or(UNUSABLE)?;
     match algorithm {
         KeyAlgorithm::Rsa => rsa(key),
         KeyAlgorithm::P256 | KeyAlgorithm::P384 => elliptic(key, Some(algorithm), certificates),
         KeyAlgorithm::Ed25519 => {
             // Use the `maybe_unchecked` parser, because OpenSSL writes these keys without their public part. The strict
             // parser would refuse them.
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|_| DAMAGED)?;
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|_| UNUSABLE)?;
             Ok(Pair::Ed25519(pair))
         }
-        KeyAlgorithm::Unsupported(name) => Err(format!("it has {}", unsupported(name))),
     }
 }
 
-fn rsa(der: &[u8]) -> Result<Pair, String> {
-    RsaKeyPair::from_der(der).map(Pair::Rsa).map_err(|_| match unsupported_rsa(der) {
-        Some(fault) => {
-            format!("its RSA key has {fault}: make another with `openssl genpkey -algorithm RSA`")
-        }
-        None => DAMAGED.to_owned(),
-    })
-}
-
-/// Describes why `ring` refuses an RSA key that may be valid: its size, its number of primes, or its exponent.
-fn unsupported_rsa(der: &[u8]) -> Option<String> {
-    let bits = rsa_bits(der)?;
-    if ![2048, 3072, 4096].contains(&bits) {
-        return Some(format!("{bits} bits, and not 2048, 3072 or 4096"));
-    }
-    let mut numbers = contents(der, SEQUENCE)?.map(|number| number.content);
-    let (version, exponent) = (numbers.next()?, numbers.nth(1)?);
-    if version == [1] {
-        return Some("more than two primes".to_owned());
-    }
-    let exponent =
-        exponent.iter().fold(0u64, |sum, byte| sum.saturating_mul(256) | u64::from(*byte));
-    let is_supported = (65_537..1 << 33).contains(&exponent);
-    (!is_supported).then(|| "a public exponent below 65537, or of more than 33 bits".to_owned())
+fn rsa(der: &[u8]) -> Result<Pair, &'static str> {
+    RsaKeyPair::from_der(der).map(Pair::Rsa).map_err(|_| UNUSABLE)
 }
 
 /// Loads an elliptic curve key in SEC 1 format. If PKCS #8 wrapped the key, `outside` is the curve in that wrapper.
@@ -109,21 +86,20 @@ fn elliptic(
     der: &[u8],
     outside: Option<KeyAlgorithm>,
     certificates: &[CertificateDer<'_>],
-) -> Result<Pair, String> {
+) -> Result<Pair, &'static str> {
     let parts = || {
         let mut fields = contents(der, SEQUENCE)?;
         fields.expect(INTEGER)?;
         let private = fields.expect(OCTET_STRING)?.content;
-        let curve =
-            fields.optional(FIELD_0).map(|curve| KeyAlgorithm::of_curve_field(curve.content));
+        let curve = match fields.optional(FIELD_0) {
+            Some(parameters) => Some(KeyAlgorithm::of_curve(parameters.content)?),
+            None => None,
+        };
         Some((private, curve, fields.optional(FIELD_1)))
     };
-    let (private, inner, public) = parts().ok_or(DAMAGED)?;
+    let (private, inner, public) = parts().ok_or(UNUSABLE)?;
     let by_length = if private.len() > 32 { KeyAlgorithm::P384 } else { KeyAlgorithm::P256 };
     let curve = outside.or(inner).unwrap_or(by_length);
-    if let KeyAlgorithm::Unsupported(name) = curve {
-        return Err(format!("it has {}", unsupported(name)));
-    }
     let pair = |public: &[u8]| {
         let random = SystemRandom::new();
         let pair = |algorithm: &'static EcdsaSigningAlgorithm| {
@@ -136,12 +112,19 @@ fn elliptic(
     };
     if let Some(public) = public {
         let public = contents(public.content, BIT_STRING).and_then(|bits| bits.0.get(1..));
-        return public.and_then(pair).ok_or_else(|| DAMAGED.to_owned());
+        return public.and_then(pair).ok_or(UNUSABLE);
     }
-    let mut known = certificates.iter().filter_map(|it| Certificate::read(it)?.public_bits());
-    known.find_map(pair).ok_or_else(|| {
-        "its private key has no public part, and belongs to no certificate here".to_owned()
-    })
+    let found = certificates.iter().find_map(|certificate| pair(&public_key(certificate)?));
+    found.ok_or("its private key has no public part, and belongs to no certificate here")
+}
+
+/// The public key in a certificate, without its algorithm.
+fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let parsed = webpki::anchor_from_trusted_cert(certificate).ok()?;
+    let mut fields = DerValues(&parsed.subject_public_key_info);
+    fields.expect(SEQUENCE)?;
+    // A bit string begins with the number of unused bits in its last byte.
+    Some(fields.expect(BIT_STRING)?.content.get(1..)?.to_vec())
 }
 
 enum Pair {

@@ -88,7 +88,7 @@ impl SecureRandom for Ring {
 
 impl KeyProvider for Ring {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        keys::load(&key, &[]).map_err(Error::General)
+        keys::load(&key, &[]).map_err(|cause| Error::General(cause.to_owned()))
     }
 }
 

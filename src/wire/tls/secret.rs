@@ -45,7 +45,7 @@ const LABEL: &[u8] = b"Ed25519 key for TLS 1.3";
 /// Builds the configurations from a list of secrets. `origin` names the list in errors.
 pub(super) fn configs(list: &[u8], origin: &str) -> Result<(ClientConfig, ServerConfig)> {
     let refuse = |why: String| bad_option(format!("{origin} {why}"));
-    let keys = split(list).map_err(refuse)?.into_iter().map(derive);
+    let keys = split(list).map_err(refuse)?.into_iter().map(|secret| derive(&secret));
     let keys: Option<Vec<_>> = keys.collect();
     let keys = keys.ok_or_else(|| refuse("gives no key: make another secret".to_owned()))?;
     let provider = Arc::new(provider());
@@ -82,14 +82,13 @@ pub(super) fn warnings(list: &[u8], origin: &str) -> Vec<String> {
         }
         (different < DIFFERENT_CHARACTERS_MIN).then(|| format!("{origin} can be guessed: {ADVICE}"))
     };
-    split(list).unwrap_or_default().into_iter().filter_map(warning).collect()
+    split(list).unwrap_or_default().iter().filter_map(|secret| warning(secret)).collect()
 }
 
 /// The secrets of a list. The error quotes no part of the list.
-fn split(list: &[u8]) -> Result<Vec<&str>, String> {
-    let text = str::from_utf8(list).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("is not UTF-8 text: save it as UTF-8")?;
-    let is_separator = |it: char| it.is_whitespace() || ",\"'\u{feff}".contains(it);
+fn split(list: &[u8]) -> Result<Vec<String>, String> {
+    let text = crate::text::decode(list).map_err(|cause| format!("cannot be read: {cause}"))?;
+    let is_separator = |character: char| character.is_whitespace() || character == ',';
     let lines = text.lines().filter(|it| !it.trim_start_matches(is_separator).starts_with('#'));
     let secrets: Vec<_> =
         lines.flat_map(|it| it.split(is_separator)).filter(|it| !it.is_empty()).collect();
@@ -111,7 +110,7 @@ fn split(list: &[u8]) -> Result<Vec<&str>, String> {
         _ if secrets.len() > SECRETS_MAX => {
             Err(format!("lists more than {SECRETS_MAX} secrets: remove the old ones"))
         }
-        _ => Ok(secrets),
+        _ => Ok(secrets.into_iter().map(str::to_owned).collect()),
     }
 }
 
@@ -260,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_and_quotes_do_not_matter_and_errors_quote_no_secret() {
-        for list in ["S", "S\n", "\u{feff}S\r\n", " \"S\" ", "S,", "\u{feff}# of May\r\nS"] {
+    fn line_ends_and_spaces_do_not_matter_and_errors_quote_no_secret() {
+        for list in ["S", "S\n", "\u{feff}S\r\n", " S ", "S,", "\u{feff}# of May\r\nS"] {
             assert_eq!(split(list.replace('S', SECRET).as_bytes()).unwrap(), [SECRET]);
         }
         let errors = [
@@ -269,6 +268,7 @@ mod tests {
             ("0123", "short"),
             ("S\n0123", "line break"),
             ("${S}", "letters"),
+            ("\"S\"", "letters"),
             ("S S S S S", "more"),
         ];
         for (list, cause) in errors {

@@ -49,6 +49,9 @@ pub enum Codec {
     ///
     /// JSON has no NaN and no infinity, it has a single `null` for `None` and `Some(None)`, and its keys are text. A
     /// write fails if the value would lose something, or if it is nested deeper than 127 levels.
+    ///
+    /// An error never has the text of a type's own `Deserialize`, which could repeat a secret. To
+    /// tell an operator why a configuration is refused, check it with `validate`.
     #[default]
     Json,
     /// bincode 2 in its standard configuration. It is compact, but only programs can read it. The type must not change:
@@ -321,7 +324,7 @@ impl Codec {
                 read_in_any_form(|| codec::decode_value(stored, stack)).map_err(|unfit| match unfit
                 {
                     Unfit::Cause(cause) => cause.to_owned(),
-                    Unfit::Custom(text) => text::redact(&text, |text| text.is_in_bytes(stored)),
+                    Unfit::Custom(text) => text::redact(&text),
                 })
             }
         };
@@ -358,7 +361,7 @@ impl Codec {
     }
 }
 
-/// The error names a comment or a pasted character, which those of serde_json do not.
+/// The error has the position and the cause, and no part of the text.
 pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
     Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX, None).map(drop)
 }

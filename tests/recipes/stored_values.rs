@@ -106,20 +106,6 @@ fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
     assert_eq!(secure, (r#"{"kind":"Secure"}"#.into(), vec!["key".into()]));
 }
 
-#[test]
-fn a_syntax_error_names_a_comment_or_a_pasted_character() {
-    for (json, words) in [
-        ("// first\n{}", "comment"),
-        ("{\"rate\":1 # one\n}", "comment"),
-        ("{\"rate\":\u{a0}1}", "space"),
-        ("{\r\n“rate”:1}", "quote"),
-        ("{\"rate\":1}\u{200b}", "invisible"),
-    ] {
-        let error = Codec::Json.decode::<Old>(b"", json.as_bytes()).unwrap_err();
-        assert!(error.to_string().contains(words), "{error}");
-    }
-}
-
 #[tokio::test]
 async fn a_configuration_names_keeps_or_refuses_unknown_fields() {
     on_a_client(async |client| {

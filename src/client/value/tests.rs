@@ -404,6 +404,21 @@ fn a_value_that_is_nested_too_deep_is_refused_without_a_stack_overflow() {
     assert!(error.to_string().contains("nests too deep"), "{error}");
 }
 
+/// Some versions of serde_json parse a text under this key again, with a new limit for the depth.
+#[test]
+fn json_that_nests_through_the_key_of_raw_values_is_refused_without_a_stack_overflow() {
+    let (open, close) = ("[".repeat(120), "]".repeat(120));
+    let mut json = "1".to_owned();
+    for round in 1..=150 {
+        let text = json.replace('\\', "\\u005c").replace('"', "\\u0022");
+        json = format!(r#"{open}{{"$serde_json::private::RawValue":"{text}"}}{close}"#);
+        if [2, 20, 150].contains(&round) {
+            let error = Codec::Json.decode::<serde_json::Value>(b"k", json.as_bytes()).unwrap_err();
+            assert!(matches!(error.reason(), Reason::WrongType { .. }), "{error}");
+        }
+    }
+}
+
 /// Editors on Windows write a byte order mark, and `>` in PowerShell writes UTF-16.
 #[test]
 fn json_in_utf8_or_utf16_is_decoded_with_or_without_a_byte_order_mark() {
@@ -434,7 +449,7 @@ fn a_syntax_error_is_reported_with_its_line_and_column() {
         ("", "it is empty; expected JSON"),
         (" \r\n", "it is empty; expected JSON"),
         ("rate: 1\n", "it is not JSON: expected value at line 1 column 1"),
-        ("{\n  \"rate\": 1, // per second\n}", "remove the comment at line 2 column 14"),
+        ("{\n  \"rate\": 1, // per second\n}", "key must be a string at line 2 column 14"),
         ("{\"rate\": 1,}", "a comma follows the last item at line 1 column 12"),
         ("{\"rate\": 1", "it ends before the value is complete at line 1 column 10"),
         ("{\"rate\": 1}{\"rate\": 1}", "something follows"),
@@ -469,10 +484,7 @@ fn codec_errors_never_reveal_the_content_of_a_value() {
     impl<'de> Deserialize<'de> for Pin {
         fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
             let pin = serde_json::Value::deserialize(from)?;
-            Err(D::Error::custom(match pin.as_f64() {
-                Some(pin) if pin < 50.0 => "must be from 50 to 100".to_owned(),
-                _ => format!("no pin: {pin:?}"),
-            }))
+            Err(D::Error::custom(format!("no pin: {pin:?}")))
         }
     }
     #[derive(Debug, Deserialize)]
@@ -492,11 +504,11 @@ fn codec_errors_never_reveal_the_content_of_a_value() {
         (r#"{"user": 98765.5}"#, "invalid type: a number with a fraction, expected u32"),
         (r#"{"mode": "hunter2"}"#, "unknown variant, expected `Auto` or `Fixed`"),
         (r#"{"hunter2": 1}"#, "unknown field, expected one of `user`"),
-        (r#"{"host": "hunter2"}"#, "invalid IP address syntax"),
+        (r#"{"host": "hunter2"}"#, "a text that is left out here"),
         (r#"{"pin": "hunter2"}"#, "a text that is left out here"),
         (r#"{"pin": "hunt\u0065r2"}"#, "a text that is left out here"),
         (r#"{"pin": 98.765e3}"#, "a text that is left out here"),
-        (r#"{"pin": 10}"#, "must be from 50 to 100 at line 1 column 11"),
+        (r#"{"pin": 10, "user": 1}"#, "may repeat the value at line 1 column 10, in `pin`"),
         (r#"{"user": hunter2}"#, "it is not JSON"),
         ("password: hunter2", "it is not JSON"),
     ] {

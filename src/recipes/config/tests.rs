@@ -183,7 +183,7 @@ async fn stored_json_may_begin_with_a_byte_order_mark_but_not_with_a_comment() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let error = config.last_error().unwrap().to_string();
-    assert!(error.contains("it is not JSON: remove the comment at line 1 column 1"), "{error}");
+    assert!(error.contains("it is not JSON: expected value at line 1 column 1"), "{error}");
 }
 
 /// A value that panics when it is decoded from a negative number, and when it is dropped while it holds 13.

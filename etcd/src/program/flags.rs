@@ -95,6 +95,8 @@ const NO_FILTER: &str = "use an authority that signs only the certificates that 
 #[rustfmt::skip]
 const REFUSED: &[Flag] = &[
     ("discovery", Text, NO_DISCOVERY),
+    ("discovery-endpoints", Text, NO_DISCOVERY),
+    ("discovery-token", Text, NO_DISCOVERY),
     ("discovery-proxy", Text, NO_DISCOVERY),
     ("discovery-srv", Text, NO_DISCOVERY),
     ("discovery-srv-name", Text, NO_DISCOVERY),
@@ -110,14 +112,6 @@ const REFUSED: &[Flag] = &[
     ("client-cert-allowed-cn", Text, NO_FILTER),
 ];
 
-/// Like `REFUSED`, but only for a new member. Released versions have started with these settings, so a member with data
-/// goes on, and logs an error.
-#[rustfmt::skip]
-const REFUSED_IF_NEW: &[Flag] = &[
-    ("discovery-endpoints", Text, NO_DISCOVERY),
-    ("discovery-token", Text, NO_DISCOVERY),
-];
-
 /// The settings whose spelling matters, even if they look like numbers.
 const NAMES: [&str; 4] = ["name", "data-dir", "wal-dir", "initial-cluster-token"];
 
@@ -127,7 +121,7 @@ pub(crate) struct Flags {
     values: BTreeMap<String, String>,
     /// The flags and variables that were given and have no effect.
     pub(crate) ignored: Vec<String>,
-    /// The errors of the settings with which only a member that has data may start.
+    /// The errors for names that YAML changes. A member that has data under such a name starts.
     pub(crate) refused_if_new: Vec<String>,
 }
 
@@ -138,14 +132,6 @@ fn usage<T>(text: String) -> Result<T, Failure> {
 pub(crate) fn help(head: &str, flags: &[Flag]) -> String {
     let lines = flags.iter().map(|(name, _, text)| format!("\n  --{name}\n        {text}"));
     head.to_owned() + &lines.collect::<String>()
-}
-
-/// Removes spaces, a byte order mark, and quotes that a file of variables has kept.
-fn normal_value(value: &str) -> &str {
-    let value = value.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
-    let unquoted =
-        ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-    unquoted.unwrap_or(value).trim()
 }
 
 /// Parses a whole number. Helm writes a large one with an exponent, as in `8.589934592e+09`.
@@ -172,8 +158,7 @@ pub(crate) fn is_off(value: &str) -> bool {
 
 /// The kind of a flag of etcd that the program does not use. `None` if etcd has no such flag either.
 fn kind_of_unused(name: &str) -> Option<Kind> {
-    let refused =
-        REFUSED.iter().chain(REFUSED_IF_NEW).find(|flag| flag.0 == name).map(|flag| flag.1);
+    let refused = REFUSED.iter().find(|flag| flag.0 == name).map(|flag| flag.1);
     let is_text = IGNORED_TEXTS.contains(&name) || name.starts_with("experimental-");
     refused.or(is_text.then_some(Text)).or(IGNORED_SWITCHES.contains(&name).then_some(Switch))
 }
@@ -193,9 +178,7 @@ impl Flags {
             let Some(name) = variable.strip_prefix("ETCD_").map(normal_name) else { continue };
             // An unknown variable is no error: Kubernetes sets several for a service that is named etcd.
             match kind_of(MEMBER, &name) {
-                Some(_) => drop(
-                    flags.values.entry(name).or_insert_with(|| normal_value(&value).to_owned()),
-                ),
+                Some(_) => _ = flags.values.entry(name).or_insert_with(|| value.trim().to_owned()),
                 None => flags.ignored.push(variable),
             }
         }
@@ -205,6 +188,7 @@ impl Flags {
             of_file.ignored.extend(flags.values.into_keys().filter(|name| name != "config-file"));
             flags = of_file;
         }
+        flags.check_quotes()?;
         flags.check_unused()?;
         Ok(flags)
     }
@@ -232,7 +216,7 @@ impl Flags {
                     None => return usage(format!("--{name} needs a value")),
                 },
             };
-            flags.values.insert(name, normal_value(value).to_owned());
+            flags.values.insert(name, value.trim().to_owned());
         }
         Ok(flags)
     }
@@ -267,18 +251,24 @@ impl Flags {
         Ok(flags)
     }
 
+    /// `docker --env-file` keeps quotes. In a folder or a name, they would begin an empty member.
+    fn check_quotes(&self) -> Result<(), Failure> {
+        for (name, ..) in MEMBER {
+            if self.text(name).is_some_and(|value| value.starts_with(['"', '\''])) {
+                return usage(format!("a quote has become a part of --{name}: remove the quotes"));
+            }
+        }
+        Ok(())
+    }
+
     fn check_unused(&mut self) -> Result<(), Failure> {
         let mut refused = Vec::new();
         for (name, value) in self.values.iter().filter(|(_, value)| !value.is_empty()) {
-            let is_on = !is_off(value);
-            let refusal = |table: &[Flag]| {
-                let (_, _, next_step) = table.iter().find(|flag| flag.0 == name)?;
-                Some(format!("`{name}` is not supported: {next_step}"))
-            };
-            match (refusal(REFUSED), refusal(REFUSED_IF_NEW)) {
-                (Some(text), _) if is_on => refused.push(text),
-                (_, Some(text)) if is_on => self.refused_if_new.push(text),
-                (None, None) if kind_of_unused(name).is_some() => self.ignored.push(name.clone()),
+            match REFUSED.iter().find(|flag| flag.0 == name) {
+                Some((_, _, next_step)) if !is_off(value) => {
+                    refused.push(format!("`{name}` is not supported: {next_step}"));
+                }
+                None if kind_of_unused(name).is_some() => self.ignored.push(name.clone()),
                 _ => {}
             }
         }
@@ -344,7 +334,7 @@ mod tests {
         let clean = flags(&clean, &[]).unwrap();
         let typed = ["-name", "a", "--Peer_Cert_File", " p.pem ", "--client-cert-auth"];
         let variables =
-            [("ETCD_HEARTBEAT_INTERVAL", "\"50\"\r"), ("ETCD_NAME", "overridden"), ("HOME", "x")];
+            [("ETCD_HEARTBEAT_INTERVAL", "50\r"), ("ETCD_NAME", "overridden"), ("HOME", "x")];
         assert_eq!(flags(&typed, &variables).unwrap(), clean);
 
         let yaml = "name: 'a'\nheartbeat-interval: 50\nclient-transport-security:\n  client-cert-auth: true\n\
@@ -387,18 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_refuses_discovery_and_names_that_yaml_changes() {
-        for yaml in ["name: 01", "data-dir: 0x1f", "wal-dir: True", "discovery-config: {token: t}"]
-        {
+    fn a_new_member_refuses_names_that_yaml_changes() {
+        for yaml in ["name: 01", "data-dir: 0x1f", "wal-dir: True"] {
             assert_eq!(of_yaml(yaml).unwrap().refused_if_new.len(), 1, "{yaml}");
         }
         for yaml in ["name: '01'", "name: 1", "name: 1.10", "data-dir: ~", "discovery-token:"] {
             assert!(of_yaml(yaml).unwrap().refused_if_new.is_empty(), "{yaml}");
-        }
-        for variable in ["ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_TOKEN"] {
-            assert!(
-                flags(&[], &[(variable, "x")]).unwrap().refused_if_new[0].contains(NO_DISCOVERY)
-            );
         }
     }
 
@@ -434,6 +418,10 @@ mod tests {
         for (arguments, text) in [
             (&["--force-new-cluster"][..], "quorate recover"),
             (&["--client-crl-file=x"], "is not supported"),
+            (&["--discovery-endpoints=x"], NO_DISCOVERY),
+            (&["--discovery-token=x"], NO_DISCOVERY),
+            (&["--data-dir=\"data\""], "a part of --data-dir: remove the quotes"),
+            (&["--name='a'"], "a part of --name: remove the quotes"),
             (&["--nmae=x"], "there is no flag --nmae"),
             (&["--name", "--data-dir=x"], "--name needs a value"),
             (&["--client-cert-auth", "false"], "takes its value after `=`"),

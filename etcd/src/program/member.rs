@@ -59,33 +59,14 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let memory =
         flags.parsed("answer-memory-bytes", "a number of bytes", |text| text.parse().ok())?;
     let names_users = flags.switch("client-cert-auth")?;
-    let NodeSettings { builder, members, joins, has_data, peer_url, peer_hosts } =
+    let NodeSettings { builder, members, joins, peer_url, peer_hosts } =
         NodeSettings::new(flags, &client_urls)?;
-    // Earlier versions ignored `--listen-client-http-urls`, and an upgrade must not stop a member that has data.
-    let skip_if_upgraded = |failure: Failure| {
-        if !has_data {
-            return Err(failure);
-        }
-        let (Failure::Usage(cause) | Failure::Other(cause)) = failure;
-        tracing::warn!(cause, "skipping a URL of --listen-client-http-urls");
-        Ok(())
-    };
-    let http_urls = Url::list(flags, "listen-client-http-urls")
-        .or_else(|failure| skip_if_upgraded(failure).map(|()| Vec::new()))?;
-    check_certificates_apply(flags, &[&client_urls[..], &http_urls].concat(), &peer_url)?;
+    client_urls.extend(Url::list(flags, "listen-client-http-urls")?);
+    check_certificates_apply(flags, &client_urls, &peer_url)?;
     // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
     let allows_plaintext = flags.switch("plaintext")?;
-    let mut clients = bind(flags, &client_urls, allows_plaintext).await?;
+    let clients = bind(flags, &client_urls, allows_plaintext).await?;
     let probes = bind(flags, &Url::list(flags, "listen-metrics-urls")?, true).await?;
-    for url in http_urls {
-        match bind(flags, std::slice::from_ref(&url), allows_plaintext).await {
-            Ok(bound) => {
-                clients.extend(bound);
-                client_urls.push(url);
-            }
-            Err(failure) => skip_if_upgraded(failure)?,
-        }
-    }
 
     let recorder = MemberMetrics::default();
     metrics::set_global_recorder(recorder.clone())

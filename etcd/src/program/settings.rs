@@ -16,8 +16,6 @@ pub(crate) struct NodeSettings {
     /// The addresses of all members in `--initial-cluster`, for a founder. A node that joins has only those of the others.
     pub(crate) members: Vec<String>,
     pub(crate) joins: bool,
-    /// Whether the member has run with this data folder before.
-    pub(crate) has_data: bool,
     pub(crate) peer_url: Url,
     /// `None` without TLS among the members.
     pub(crate) peer_hosts: Option<PeerHosts>,
@@ -149,14 +147,7 @@ impl NodeSettings {
                 "to join a group, --initial-cluster must name one of its other members".to_owned(),
             ));
         }
-        Ok(Self {
-            builder: with_history(flags, builder)?,
-            members,
-            joins,
-            has_data,
-            peer_url,
-            peer_hosts,
-        })
+        Ok(Self { builder: with_history(flags, builder)?, members, joins, peer_url, peer_hosts })
     }
 }
 
@@ -185,7 +176,8 @@ fn named_builder(
     })
 }
 
-/// Fails for a new member with settings that would not do what they say. A member with data only logs them.
+/// Fails for a new member whose name or folder YAML changes. A member that has stored its data
+/// under the changed name has to open it, so it only logs the error.
 fn check_first_start(flags: &Flags, has_data: bool) -> Result<(), Failure> {
     if !flags.refused_if_new.is_empty() && !has_data {
         return Err(Failure::Usage(flags.refused_if_new.join("\n")));
@@ -284,7 +276,7 @@ mod tests {
             ("--auto-compaction-retention=off", "0 to keep all history"),
             ("--data-dir=$HOME/etcd", "--data-dir is \"$HOME/etcd\", which is ambiguous"),
             ("--data-dir=~/etcd", "write the whole path"),
-            ("--data-dir=\"etcd\"\t#SSD", "a comment"),
+            ("--data-dir=etcd\t#SSD", "a comment"),
             ("--wal-dir=%LOGS%", "--wal-dir is \"%LOGS%\""),
             ("--name=$(POD_NAME)", "the folder for --name is \"$(POD_NAME).etcd\""),
             ("--initial-cluster-token=${TOKEN}", "--initial-cluster-token is"),

@@ -37,19 +37,18 @@ async fn a_file_for_etcd_starts_and_the_log_says_what_has_no_effect() {
 }
 
 #[tokio::test]
-async fn settings_that_a_new_member_refuses_do_not_stop_a_member_with_data() {
+async fn a_name_that_yaml_changes_stops_a_new_member_but_not_a_member_with_data() {
     let (folder, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
     let yaml = format!(
-        "name: 01\ndiscovery-token: t\nlisten-client-http-urls: http://0.0.0.0:0\n\
+        "name: 01\n\
          listen-client-urls: http://127.0.0.1:{}\nlisten-peer-urls: http://127.0.0.1:{}\n",
         ports.0, ports.1
     );
     std::fs::write(folder.path().join("etcd.yml"), yaml).unwrap();
-    let names_both =
-        |log: &str| log.contains("write \"01\" in quotes") && log.contains("list the members");
+    let names_cause = |log: &str| log.contains("write \"01\" in quotes");
     let refused = run(folder.path(), &["--config-file=etcd.yml"]).await;
     assert_eq!(refused.status.code(), Some(2));
-    assert!(names_both(&String::from_utf8_lossy(&refused.stderr)), "{refused:?}");
+    assert!(names_cause(&String::from_utf8_lossy(&refused.stderr)), "{refused:?}");
 
     let member = Process::start(PROGRAM, folder.path(), "1", ports, &[]);
     member.ready().await;
@@ -59,16 +58,17 @@ async fn settings_that_a_new_member_refuses_do_not_stop_a_member_with_data() {
         Process::start(PROGRAM, folder.path(), "1", ports, &["--config-file=etcd.yml".to_owned()]);
     member.ready().await;
     assert_eq!(Etcd::connect(member.port).await.list("k").await.len(), 1);
-    assert!(names_both(&member.log()));
-    assert!(member.log().contains("skipping a URL of --listen-client-http-urls"));
+    assert!(names_cause(&member.log()));
     drop(member);
 
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    for url in ["nonsense".to_owned(), format!("http://{}", taken.local_addr().unwrap())] {
-        let flag = format!("--listen-client-http-urls={url}");
-        let member = Process::start(PROGRAM, folder.path(), "1", ports, &[flag]);
-        member.ready().await;
-        assert!(member.log().contains("skipping a URL of --listen-client-http-urls"));
+    for (flag, cause) in [
+        ("--listen-client-http-urls=nonsense", "--listen-client-http-urls"),
+        ("--discovery-token=t", "list the members"),
+        ("--data-dir=\"1.etcd\"", "remove the quotes"),
+    ] {
+        let refused = run(folder.path(), &["--name=1", flag]).await;
+        assert_eq!(refused.status.code(), Some(2));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(cause), "{refused:?}");
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Args {
 }
 
 fn heartbeat(text: &str) -> Result<Duration, String> {
-    if typed::trim(text).is_empty() {
+    if text.trim().is_empty() {
         return Ok(HEARTBEAT_DEFAULT);
     }
     Some(typed::duration(text)?)

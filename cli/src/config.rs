@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table};
-use crate::{escape, input, keys, typed};
+use crate::{escape, keys, typed};
 use changes::FieldChange;
 use document::Document;
 use quorate::auth::recipe_prefix;
@@ -434,8 +434,8 @@ fn revision_of(key: &str, copy: &KeyValue) -> Option<Revision> {
 
 /// Removes the line breaks and the indentation of JSON. No text in JSON contains a line break, so none is changed.
 fn one_line(value: &[u8]) -> String {
-    match input::to_text(value) {
-        Some(text) => text.lines().map(str::trim).collect::<Vec<_>>().join(" "),
-        None => escape::bytes(value),
+    match quorate::text::decode(value) {
+        Ok(text) => text.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+        Err(_) => escape::bytes(value),
     }
 }

@@ -29,10 +29,8 @@ pub(crate) fn text(text: &str) -> String {
 
 /// Quotes an argument of a suggested command, so that a shell passes it on unchanged.
 pub(crate) fn argument(word: &str) -> String {
-    match word.chars().all(|it| it.is_alphanumeric() || "%+,-./:@_".contains(it)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
+    // No shell can pass a zero byte on, so such a word is only shown.
+    shlex::try_quote(word).map_or_else(|_| text(word), String::from)
 }
 
 /// Shows a key or a value. Backslashes are doubled, so that different bytes never look the same.

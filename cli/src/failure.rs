@@ -95,13 +95,12 @@ impl From<io::Error> for Failure {
 }
 
 /// Words in the library's messages, which name Rust methods and not flags, and the hint for each.
-const HINTS: [(&str, &str); 6] = [
+const HINTS: [(&str, &str); 5] = [
     ("or the group's secret", "the variable for the secret is QUORATE_SECRET"),
     ("feature `kubernetes`", "install this program with --features kubernetes"),
     ("CertificateRequired", "give this client a certificate with --cert and --key"),
     ("plaintext()", "the flag for plaintext() is --plaintext"),
     ("tls()", "the flags for tls() are --cacert, --cert and --key, or --secret-file"),
-    ("`Tls::new`", "the flags for these files are --cacert, --cert and --key"),
 ];
 
 impl From<quorate::Error> for Failure {

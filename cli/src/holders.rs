@@ -81,16 +81,6 @@ pub(crate) fn process(
 }
 
 /// Turns each `%2F` back into its byte.
-pub(crate) fn unescape(mut escaped: &[u8]) -> Vec<u8> {
-    let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16).map(|digit| digit as u8);
-    let mut name = Vec::new();
-    while let Some(first) = escaped.first() {
-        let (byte, length) = match (first, digit(escaped.get(1)), digit(escaped.get(2))) {
-            (b'%', Some(high), Some(low)) => (high * 16 + low, 3),
-            _ => (*first, 1),
-        };
-        name.push(byte);
-        escaped = &escaped[length..];
-    }
-    name
+pub(crate) fn unescape(escaped: &[u8]) -> Vec<u8> {
+    percent_encoding::percent_decode(escaped).collect()
 }

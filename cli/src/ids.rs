@@ -9,8 +9,8 @@
 //! Invariant: digits that can be read in both ways never name a wrong lease or member. That one reading exists is not
 //! enough for this, because a script may repeat a command for an id that has just ceased to exist.
 
+use crate::escape;
 use crate::failure::{Exit, Failure};
-use crate::{escape, typed};
 use quorate::{Client, LeaseId, NodeId};
 use std::ops::Range;
 
@@ -135,9 +135,9 @@ impl TypedLease {
     }
 }
 
-/// Also removes the comma that follows an id in a table of etcdctl, and in JSON.
+/// Also removes the comma that follows an id in a table of etcdctl, and the quotes of JSON.
 fn trim(text: &str) -> &str {
-    typed::trim(typed::trim(text).trim_end_matches(','))
+    text.trim().trim_end_matches(',').trim_matches('"')
 }
 
 fn hexadecimal(digits: &str) -> Option<u64> {

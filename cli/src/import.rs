@@ -97,10 +97,10 @@ fn copy_of(path: &Path) -> Result<File, Failure> {
     };
     let (mut copy, mut head) = (tempfile::tempfile().map_err(not_copied)?, Vec::new());
     source.by_ref().take(2).read_to_end(&mut head).map_err(unreadable)?;
+    // The keys may not fit into the memory, so UTF-8 is decoded later, a line at a time.
     if matches!(head[..], [0xff, 0xfe] | [0xfe, 0xff]) {
         source.read_to_end(&mut head).map_err(unreadable)?;
-        let broken = || input::unreadable(path, "keys", "it is not valid UTF-16: save it as UTF-8");
-        head = input::to_text(&head).ok_or_else(broken)?.into_bytes();
+        head = quorate::text::decode(&head).map_err(unreadable)?.into_owned().into_bytes();
     }
     copy.write_all(&head).and_then(|()| io::copy(&mut source, &mut copy)).map_err(not_copied)?;
     Ok(copy)
@@ -196,12 +196,9 @@ impl Record {
         if bytes.len() > JSON_BYTES_MAX {
             return Err(format!("it has more than {JSON_BYTES_MAX} bytes; {FORM}"));
         }
-        let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-        // Files that were joined have a byte order mark in front of each part.
-        let text = text
-            .ok_or("it is not UTF-8: save the file as UTF-8")?
-            .trim_start_matches('\u{feff}')
-            .trim();
+        // This also removes the byte order mark of each part of files that were joined.
+        let text = quorate::text::decode(bytes).map_err(|cause| cause.to_string())?;
+        let text = text.trim();
         match text.chars().next() {
             None => return Ok(None),
             Some('{') => {}

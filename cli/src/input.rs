@@ -32,28 +32,11 @@ pub(crate) fn bytes(path: &Path, what: &str, bytes_max: usize) -> Result<Vec<u8>
     Ok(bytes)
 }
 
-/// Reads UTF-8 text, without its byte order mark.
+/// Reads a whole file as text.
 pub(crate) fn text(path: &Path, what: &str, bytes_max: usize) -> Result<String, Failure> {
-    let bytes = bytes(path, what, bytes_max)?;
-    // UTF-16 without a byte order mark can be valid UTF-8, but has zero bytes.
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| unreadable(path, what, "it is not UTF-8: save it as UTF-8"))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which `>` writes in PowerShell.
-pub(crate) fn to_text(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = rest.as_chunks() else { return None };
-        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            // UTF-16 without a mark can be valid UTF-8, but has zero bytes.
-            String::from_utf8(rest.to_vec()).ok().filter(|text| !text.contains('\0'))
-        }
+    match quorate::text::decode(&bytes(path, what, bytes_max)?) {
+        Ok(text) => Ok(text.into_owned()),
+        Err(cause) => Err(unreadable(path, what, cause)),
     }
 }
 

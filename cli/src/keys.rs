@@ -42,7 +42,7 @@ impl Key {
         if !self.base64 {
             return Ok(key.as_encoded_bytes().to_vec());
         }
-        let decoded = STANDARD.decode(typed::trim(&key.to_string_lossy()));
+        let decoded = STANDARD.decode(key.to_string_lossy().trim());
         decoded.map_err(|error| Failure::usage(format!("the key is not in base64: {error}")))
     }
 

@@ -4,8 +4,8 @@
 //! `lock` passes its environment on.
 
 use crate::failure::Failure;
+use crate::input;
 use crate::paths::{file, given};
-use crate::{input, typed};
 use quorate::auth::Credentials;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ impl Login {
     }
 
     fn read_secrets(&self) -> Result<Option<Secrets>, Failure> {
-        let user = self.user.as_deref().map(typed::trim).filter(|it| !it.is_empty());
+        let user = self.user.as_deref().map(str::trim).filter(|it| !it.is_empty());
         match (user, given(&self.password_file), given(&self.token_file)) {
             (None, None, None) => Ok(None),
             (Some(user), ..) if user.contains(':') => Err(Failure::usage(

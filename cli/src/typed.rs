@@ -1,29 +1,21 @@
-//! Parses values as people type them, or as a file of variables delivers them: with quotes, a byte order mark or a
-//! carriage return around them, and in any letter case.
+//! Parses values as people type them: with white space around them, and in any letter case.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Removes what editors and shells leave around a value.
 pub(crate) fn trim(text: &str) -> &str {
-    text.trim_matches(|it: char| {
-        it.is_whitespace()
-            || it.is_control()
-            || matches!(it, '"' | '\'' | '‘' | '’' | '“' | '”' | '\u{200b}' | '\u{feff}')
-    })
+    text.trim()
 }
 
-/// Splits a list at commas, semicolons and white space. The brackets of a JSON or YAML list are ignored.
+/// Splits a list at commas, semicolons and white space.
 pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
-    let text = trim(text);
-    let text = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
-    let items = text.split(|it: char| it.is_whitespace() || matches!(it, ',' | ';' | '，' | '；'));
-    items.map(trim).filter(|item| !item.is_empty())
+    let items = text.split(|char: char| char.is_whitespace() || char == ',' || char == ';');
+    items.filter(|item| !item.is_empty())
 }
 
 /// Parses a switch. An empty variable means off.
 pub(crate) fn switch(text: &str) -> Result<bool, String> {
-    match trim(text).to_ascii_lowercase().as_str() {
+    match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Ok(true),
         "" | "0" | "false" | "no" | "off" => Ok(false),
         _ => Err("write true or false".to_owned()),
@@ -33,7 +25,7 @@ pub(crate) fn switch(text: &str) -> Result<bool, String> {
 /// Parses a duration with a unit.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     // Without the change of case, `5M` would be five months.
-    let text = trim(text).to_lowercase();
+    let text = text.trim().to_lowercase();
     match text.parse::<f64>() {
         Ok(0.0) => Ok(Duration::ZERO),
         Ok(number) if number > 0.0 && number.is_finite() => {
@@ -46,12 +38,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a whole number.
 pub(crate) fn number(text: &str) -> Result<u64, String> {
-    trim(text).parse().map_err(|_| "write a whole number in decimal digits".to_owned())
+    text.trim().parse().map_err(|_| "write a whole number in decimal digits".to_owned())
 }
 
 /// The form of an address in which two spellings of it are equal. Does not look names up.
 pub(crate) fn canonical_address(address: &str) -> String {
-    let address = without_scheme(trim(address)).to_lowercase().replace(".:", ":");
+    let address = without_scheme(address.trim()).to_lowercase().replace(".:", ":");
     match address.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
         None => address.parse::<SocketAddr>().map_or(address, |it| it.to_string()),
@@ -69,7 +61,7 @@ mod tests {
 
     #[test]
     fn lists_are_split_in_all_usual_forms() {
-        for text in ["a:1,[::1]:2", "\u{feff}a:1, [::1]:2\r\n", r#"["a:1", "[::1]:2"]"#] {
+        for text in ["a:1,[::1]:2", " a:1, [::1]:2\r\n", "a:1;[::1]:2"] {
             assert_eq!(list(text).collect::<Vec<_>>(), ["a:1", "[::1]:2"], "{text:?}");
         }
     }

@@ -1,14 +1,14 @@
 //! Parses and compares the `host:port` addresses that applications pass. Every unambiguous spelling is accepted.
 //!
 //! ```text
-//! "http://a:7401/, 'b:7401'" ── parse_list() ──▶ "a:7401", "b:7401"   stored, shown, sent and connected to
+//! "http://a:7401/, b:7401"   ── parse_list() ──▶ "a:7401", "b:7401"   stored, shown, sent and connected to
 //!                                                      │ canonical()
 //!                                                      ▼
 //!                                                compared and sorted
 //! ```
 //!
 //! Invariants
-//! - Parsing removes only quotes, white space, a scheme and the like, and keeps the spelling of host and port.
+//! - Parsing removes only white space, a scheme and a final slash, and keeps the spelling of host and port.
 //!   Otherwise the result could differ from the address that an existing group has stored. Also, an application that
 //!   searches the list of members for its own address would not find it.
 //! - Addresses are compared in canonical form (lower-case names, IP addresses in standard notation), never as typed.
@@ -115,8 +115,8 @@ pub(crate) fn check_reachable(address: &str) -> Result<(), Reason> {
 pub(crate) fn canonical(address: &str) -> Cow<'_, str> {
     match parse(address) {
         Ok((host, port)) => Cow::Owned(format!("{host}:{port}")),
-        // A stored address may still have a scheme or quotes, because older versions store it as it was typed.
-        Err(_) => match parse_one(address) {
+        // A stored address may still have a scheme or quotes, because 0.1.0 stored it as it was typed.
+        Err(_) => match parse_one(address.trim().trim_matches(['"', '\''])) {
             Ok(clean) if clean != address => Cow::Owned(canonical(&clean).into_owned()),
             _ => Cow::Borrowed(address),
         },
@@ -298,23 +298,14 @@ fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     Ok(first.fold(*last, |ip, number| ip | number).into())
 }
 
-/// Returns the addresses in a string, without quotes, brackets and schemes around them.
+/// Returns the addresses in a string, without their schemes.
 fn parse_text(typed: &str) -> Result<Vec<String>, Reason> {
     if let Some((_, rest)) = typed.rsplit_once('@') {
         let next = "has a user name or password, which no member asks for: write host:port only";
         return Err(bad_address(&format!("…@{rest}"), next));
     }
-    let typed: String = typed.chars().map(to_half_width).collect();
-    let mut list = typed.trim_matches(surrounds_address);
-    // Remove the brackets of a JSON or YAML list, but not those of a single IPv6 address without a port.
-    if let Some(inner) = list.strip_prefix('[').and_then(|list| list.strip_suffix(']'))
-        && ipv6(inner).is_none()
-    {
-        list = inner;
-    }
-    let items = list.split(|char: char| char.is_whitespace() || char == ',' || char == ';');
-    let items =
-        items.map(|item| item.trim_matches(surrounds_address)).filter(|item| !item.is_empty());
+    let items = typed.split(|char: char| char.is_whitespace() || char == ',' || char == ';');
+    let items = items.filter(|item| !item.is_empty());
     items.map(|item| without_scheme(item).map(Cow::into_owned)).collect()
 }
 
@@ -342,26 +333,6 @@ fn without_scheme(typed: &str) -> Result<Cow<'_, str>, Reason> {
     match parse(&address) {
         Ok(_) => Ok(address),
         Err(why) => Err(bad_address(typed, &why)),
-    }
-}
-
-/// Whether to strip this character from the ends of an address: white space, quotes, separators and invisible
-/// characters.
-fn surrounds_address(char: char) -> bool {
-    char.is_whitespace()
-        || char.is_control()
-        || matches!(char, '"' | '\'' | '`' | '‘' | '’' | '‚' | '“' | '”' | '„' | '«' | '»' | ',' | ';')
-        // Zero-width characters, the byte order mark and the soft hyphen.
-        || matches!(char, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}')
-}
-
-/// Replaces a full-width character, as East Asian input methods produce it, by the ASCII character.
-fn to_half_width(char: char) -> char {
-    match char {
-        '\u{ff01}'..='\u{ff5e}' => {
-            char::from_u32(u32::from(char) - 0xfee0).expect("it is a printable ASCII character")
-        }
-        _ => char,
     }
 }
 

@@ -396,7 +396,7 @@ impl FromStr for Permission {
                 text.trim().escape_debug()
             ))
         };
-        let words: Vec<&str> = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+        let words: Vec<&str> = text.split_whitespace().collect();
         let (first, rest) = words.split_first().ok_or_else(unknown)?;
         let first = first.to_ascii_lowercase().replace('_', "-");
         let is = |word: &str, keyword: &str| word.eq_ignore_ascii_case(keyword);
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn text_as_people_type_it_means_the_same_as_clean_text() {
         let clean = Permission::read_write(KeyRange::prefix("Billing/"));
-        for typed in ["\u{feff}READ-write  Prefix\tBilling/\r\n", " readwrite prefix Billing%2f"] {
+        for typed in ["READ-write  Prefix\tBilling/\r\n", " readwrite prefix Billing%2f"] {
             assert_eq!(typed.parse(), Ok(clean.clone()));
         }
         for wrong in ["", "read", "read prefix a b", "lock a b", "read key 100%", "lock \"a\""] {

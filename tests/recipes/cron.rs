@@ -20,7 +20,7 @@ fn spellings_of_other_schedulers_are_translated() {
         ("50-10/10 0 * * 7-1", "50,0,10 0 * * sun,mon (UTC)"),
         ("@every 1h30m", "every 5400s"),
         ("CRON_TZ=Asia/Tokyo 0 6 * * 1-5", "0 6 * * 1-5 (Asia/Tokyo)"),
-        ("\u{feff} TZ=Asia/Tokyo\u{a0}@daily\r\n", "@daily (Asia/Tokyo)"),
+        (" TZ=Asia/Tokyo\u{a0}@daily\r\n", "@daily (Asia/Tokyo)"),
         ("0 0 9 * * MON-FRI", "0 0 9 * * mon-fri (UTC)"),
         ("0 0 9 * * 0", "0 0 9 * * 0 (UTC)"),
         ("0 0 9 13 * +FRI", "0 0 9 13 * +fri (UTC)"),

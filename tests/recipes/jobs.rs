@@ -296,7 +296,7 @@ async fn a_bad_schedule_or_policy_is_refused_and_changes_nothing() {
     for period in [Duration::ZERO, Duration::from_micros(1500), Duration::MAX] {
         assert_refused(&Schedule::every(period).unwrap_err(), "cannot be the period");
     }
-    let typed = Schedule::cron("\u{feff} 30\t2  * * Mon-FRI\r\n", " europe/BERLIN\n").unwrap();
+    let typed = Schedule::cron(" 30\t2  * * Mon-FRI\r\n", " europe/BERLIN\n").unwrap();
     assert_eq!(typed.to_string(), "30 2 * * mon-fri (Europe/Berlin)");
 
     let group = with_clients(0).await;

@@ -8,7 +8,7 @@ use crate::connection::{Connection, ENDPOINT_DEFAULT, Unserved};
 use crate::failure::{Exit, Failure, is_denial};
 use crate::output::Output;
 use crate::survey::{self, Answer, confirm_majority};
-use crate::{names, progress, typed};
+use crate::{names, progress};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::{ClientBuilder, NodeOptions, RecordInfo, StoredGroup};
 use std::collections::BTreeSet;
@@ -134,9 +134,9 @@ async fn is_beside_replica(connection: &Connection) -> bool {
 /// The member at the default endpoint, if it is of the named group, and may have this anchor.
 async fn local_replica(connection: &Connection) -> Option<Answer> {
     let answer = survey::ask(connection.builder().ok()?, ENDPOINT_DEFAULT).await.ok()?;
-    let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !typed::trim(it).is_empty());
+    let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !it.trim().is_empty());
     if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client, &answer.status).await)
-        && typed::trim(&wanted) != name
+        && wanted.trim() != name
     {
         return None;
     }

@@ -1,7 +1,7 @@
 //! JSON with its fields in their order and its numbers as written. `serde_json::Value` sorts the
 //! fields, and the feature that stops this would reach each program that links the library.
 
-use crate::{escape, input};
+use crate::escape;
 use quorate::{Codec, limits};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -25,7 +25,9 @@ impl Document {
     /// Bytes that are not JSON count as one text.
     pub(super) fn of_stored(bytes: &[u8]) -> Self {
         let json = match Codec::Json.decode::<Value>(b"", bytes) {
-            Ok(value) => input::to_text(bytes).unwrap_or_else(|| value.to_string()),
+            Ok(value) => {
+                quorate::text::decode(bytes).map_or_else(|_| value.to_string(), String::from)
+            }
             Err(_) => quoted(&escape::bytes(bytes)),
         };
         Self::parse(json.trim())

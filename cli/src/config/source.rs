@@ -34,9 +34,8 @@ pub(super) fn read_value(path: &Path, out: Output) -> Result<Vec<u8>, Failure> {
 /// of a JSON text stays as typed: parsing it would reorder the fields, and round long numbers.
 pub(super) fn to_json(value: &[u8], format: Option<Format>) -> Result<String, Failure> {
     let refuse = |why: &str| Failure::usage(format!("the value is not stored, because {why}"));
-    let text =
-        input::to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
-    let clean = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = quorate::text::decode(value).map_err(|cause| refuse(&cause.to_string()))?;
+    let clean = text.replace("\r\n", "\n");
     let size = clean.trim().len();
     // The check needs many times the memory of its text.
     let checked = match size > BYTES_MAX {

@@ -30,6 +30,14 @@ impl Member {
         }
     }
 
+    /// The metrics in Prometheus' text format.
+    pub(super) fn metrics(&self) -> String {
+        match self {
+            Self::Node(node) => node.client().metrics(),
+            Self::Replica(replica) => replica.client().metrics(),
+        }
+    }
+
     /// The id of a learner that waits for an operator. Replicas give out their votes themselves.
     pub(super) fn waiting_learner(&self) -> Option<NodeId> {
         let Self::Node(node) = self else { return None };

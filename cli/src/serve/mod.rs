@@ -39,7 +39,7 @@ pub(crate) struct Args {
 }
 
 fn level(text: &str) -> Result<LevelFilter, &'static str> {
-    match typed::trim(text) {
+    match text.trim() {
         "" => Ok(LevelFilter::INFO),
         text => text.parse().map_err(|_| "write off, error, warn, info, debug or trace"),
     }
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         options.listen.get_or_insert_with(|| ENDPOINT_DEFAULT.to_owned());
     }
     let phase = watch::Sender::new(Phase::Starting);
-    let _probes = match args.http_listen.as_deref().map(typed::trim).map(typed::without_scheme) {
+    let _probes = match args.http_listen.as_deref().map(str::trim).map(typed::without_scheme) {
         None | Some("") => None,
         Some(address) => Some(probes::serve(address, phase.subscribe()).await?),
     };

@@ -2,23 +2,14 @@
 //! disk.
 
 use super::member::{Member, advice};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Router, routing::get};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// In seconds. Without buckets the exporter makes summaries, which the alert rules cannot use.
-const BUCKETS: [f64; 16] = [
-    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
-    5.0, 10.0,
-];
-const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) enum Phase {
     Starting,
@@ -28,7 +19,7 @@ pub(super) enum Phase {
 
 type Answer = Result<&'static str, (StatusCode, String)>;
 
-/// Serves until the returned tasks are dropped. A member reports its metrics only if it starts after this call.
+/// Serves until the returned tasks are dropped.
 pub(super) async fn serve(
     address: &str,
     phase: watch::Receiver<Phase>,
@@ -37,29 +28,25 @@ pub(super) async fn serve(
         Failure::usage(format!("cannot serve the probes on {address}: {error}"))
             .hint("give --http-listen a free address, such as 127.0.0.1:8080")
     })?;
-    let recorder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)
-        .and_then(PrometheusBuilder::install_recorder)
-        .map_err(|it| Failure::new(Exit::Failed, format!("cannot record metrics: {it}")))?;
     tracing::info!("probes and metrics are at http://{}", listener.local_addr()?);
-    let metrics = recorder.clone();
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/rolloutz", get(rolloutz))
-        .route("/metrics", get(move || std::future::ready(metrics.render())))
+        .route("/metrics", get(metrics))
         .with_state(phase);
     let mut tasks = JoinSet::new();
     // axum retries a failed `accept`, and never returns.
     tasks.spawn(async { _ = axum::serve(listener, router).await });
-    // Without a scraper, the samples of the histograms would fill the memory.
-    tasks.spawn(async move {
-        loop {
-            tokio::time::sleep(UPKEEP_EVERY).await;
-            recorder.run_upkeep();
-        }
-    });
     Ok(tasks)
+}
+
+async fn metrics(State(phase): State<watch::Receiver<Phase>>) -> String {
+    match &*phase.borrow() {
+        Phase::Running(member) => member.metrics(),
+        // An error would make Prometheus report the process as down.
+        Phase::Starting | Phase::Stopping => String::new(),
+    }
 }
 
 async fn livez(State(phase): State<watch::Receiver<Phase>>) -> Answer {

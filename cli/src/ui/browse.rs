@@ -106,5 +106,5 @@ fn value(entry: &KeyValue) -> Value {
 }
 
 fn encoded(key: &[u8]) -> String {
-    key.iter().map(|byte| format!("%{byte:02X}")).collect()
+    percent_encoding::percent_encode(key, percent_encoding::NON_ALPHANUMERIC).to_string()
 }

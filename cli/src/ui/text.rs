@@ -1,5 +1,6 @@
 //! Turns bytes and numbers into short text for the page.
 
+use crate::escape::is_unsafe;
 use quorate::NodeId;
 use std::fmt::Write;
 
@@ -16,7 +17,7 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     // Writing to a string cannot fail.
     for unit in units.by_ref().take(CHARACTERS_MAX) {
         match unit {
-            Ok(character) if is_invisible(character) => text.extend(character.escape_default()),
+            Ok(character) if is_unsafe(character) => text.extend(character.escape_default()),
             Ok(character) => text.push(character),
             Err(byte) => _ = write!(text, "\\x{byte:02x}"),
         }
@@ -30,12 +31,6 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
 /// Like [`printable`], but cuts each part between semicolons by itself.
 pub(crate) fn clauses(line: &str) -> String {
     Vec::from_iter(line.split(';').map(|it| printable(it.as_bytes()))).join(";")
-}
-
-fn is_invisible(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
-        || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }
 
 /// "member 1", "members 1 and 2", "members 1, 2 and 3".

@@ -47,7 +47,9 @@ fn an_open_group_gets_tls_a_root_user_and_a_service_with_its_own_prefix_and_lock
     let mut group = Group::start(1);
     ask(&group, "put mail/1 sent").ok();
     group.restart_with_tls();
-    fs::write(group.path("root"), "\u{feff}correct horse\r\n").unwrap();
+    // As `>` writes it in PowerShell.
+    let utf16 = "\u{feff}correct horse\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+    fs::write(group.path("root"), Vec::from_iter(utf16)).unwrap();
 
     ask(&group, "auth enable").exits(2, "`quorate user add root --role root`");
     ask(&group, "user add root --role root --no-password").ok();
@@ -129,7 +131,8 @@ fn secrets_come_from_files_and_appear_in_no_message() {
     let group = Group::start(1);
     protect(&group);
     fs::write(group.path("new"), "hunter2").unwrap();
-    fs::write(group.path("utf-16"), b"\xff\xfea\0").unwrap();
+    fs::write(group.path("utf-16"), b"a\0b\0").unwrap();
+    fs::write(group.path("latin-1"), b"hunter2\xe4").unwrap();
     for (line, code, words) in [
         ("get a --user app:hunter2", 2, "--password-file"),
         ("user add bob:hunter2", 2, "--new-password-file"),
@@ -137,6 +140,7 @@ fn secrets_come_from_files_and_appear_in_no_message() {
         ("get a --password-file @new", 2, "add --user"),
         ("get a --user app --token-file @new", 2, "excludes"),
         ("get a --user app --password-file @utf-16", 2, "save it as UTF-8"),
+        ("get a --user app --password-file @latin-1", 2, "save it as UTF-8"),
         ("get a --user app --password-file -", 2, "it is empty"),
         ("status --user app --password-file @new", 6, "password is wrong"),
         ("check --token-file @new", 6, "token is refused"),

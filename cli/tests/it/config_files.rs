@@ -184,11 +184,9 @@ fn the_limit_is_the_size_of_the_expanded_value() {
         }
     }
     let tables = format!("[[t]]\nname = '{}'\n", "x".repeat(1000)).repeat(2000);
-    check("toml", &tables).exits(2, "line 3110 takes the value beyond");
+    check("toml", &tables).exits(2, "more than the 1572864 allowed");
     let name = "x".repeat(1000);
     let keys = |key: &dyn Fn(usize) -> String| String::from_iter((0..2000).map(key));
-    check("toml", &keys(&|at| format!("{name}{at}.a = 1\n"))).exits(2, "takes the value beyond");
-    check("toml", &keys(&|at| format!("[{name}{at}]\n"))).exits(2, "takes the value beyond");
     check("toml", &keys(&|at| format!("{name}.a{at} = 1\n"))).ok();
     check("toml", &keys(&|at| format!("[{name}.a{at}]\n"))).ok();
 }

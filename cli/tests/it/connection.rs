@@ -26,7 +26,7 @@ fn variables_are_read_as_files_deliver_them_and_flags_win() {
     let group = Group::start(1);
     let (address, unused) = (&group.members[0].address, group.free_address());
     let mut command = quorate(&["put", "a", "1"]);
-    command.env("QUORATE_ENDPOINTS", format!("\u{feff}\"{unused}, HTTP://{address}/\"\r"));
+    command.env("QUORATE_ENDPOINTS", format!(" {unused}, HTTP://{address}/\r"));
     command.envs([("QUORATE_TIMEOUT", " 30S\r"), ("QUORATE_PLAINTEXT", "True\r")]);
     run(command.envs(["CACERT", "CERT", "KEY"].map(|it| (format!("QUORATE_{it}"), "")))).ok();
 
@@ -73,6 +73,6 @@ fn certificates_come_from_flags_or_variables() {
     get(&["--cacert", &ca, "--plaintext"]).exits(2, "exclude each other");
     get(&["--cert", &cert, "--key", &key]).exits(2, "add --cacert");
     get(&["--cacert", &ca, "--key", &key]).exits(2, "add --cert");
-    get(&["--cacert", &key]).exits(2, "--cacert, --cert and --key");
+    get(&["--cacert", &key]).exits(2, "client.key: it has no certificate");
     get(&["--cacert", &group.path("missing.pem")]).exits(2, "missing.pem");
 }

@@ -182,14 +182,14 @@ fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
 }
 
 #[test]
-fn a_syntax_error_names_a_comment_or_a_pasted_character() {
+fn a_syntax_error_names_its_line() {
     let folder = tempdir().unwrap();
     for (text, words) in [
-        ("// first\n{\"solo\":true}", "comment at line 1"),
-        ("# first\n{\"solo\":true}", "comment at line 1"),
-        ("solo = true // alone", "begins with `#`"),
-        ("solo = true\ndata_dir =\u{a0}\"b\"", "line 2 is not TOML: it has a no-break"),
-        ("data_dir = “b”", "typographic quotes"),
+        ("// first\n{\"solo\":true}", "at line 1 column 1"),
+        ("# first\n{\"solo\":true}", "at line 1 column 1"),
+        ("solo = true // alone", "line 1 is not TOML"),
+        ("solo = true\ndata_dir =\u{a0}\"b\"", "line 2 is not TOML"),
+        ("data_dir = “b”", "line 1 is not TOML"),
     ] {
         fs::write(folder.path().join("file"), text).unwrap();
         for flags in ["--config file", "--solo --data-dir a --policy-file file"] {

@@ -9,19 +9,12 @@ const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("a.example.com:7401", &["a.example.com:7401"], &[]),
     ("node_1:7401", &["node_1:7401"], &[]),
     ("127.0.0.1:0", &["127.0.0.1:0"], &[]),
-    // White space, line ends, the byte order mark, zero-width characters.
+    // White space and line ends.
     (" 127.0.0.1:7401", &["127.0.0.1:7401"], &[]),
     ("127.0.0.1:7401 ", &["127.0.0.1:7401"], &[]),
     ("127.0.0.1:7401\r\n", &["127.0.0.1:7401"], &[]),
     ("\t127.0.0.1:7401\n\n", &["127.0.0.1:7401"], &[]),
     ("\u{a0}127.0.0.1:7401\u{3000}", &["127.0.0.1:7401"], &[]),
-    ("\u{feff}127.0.0.1:7401", &["127.0.0.1:7401"], &[]),
-    ("127.0.0.1:7401\u{200b}\0", &["127.0.0.1:7401"], &[]),
-    // Quotes that a shell, a file or an editor leaves.
-    ("\"127.0.0.1:7401\"", &["127.0.0.1:7401"], &[]),
-    ("'a:7401'", &["a:7401"], &[]),
-    ("“a:7401”", &["a:7401"], &[]),
-    ("\" a:7401 \"", &["a:7401"], &[]),
     // URLs.
     ("http://127.0.0.1:7401", &["127.0.0.1:7401"], &[]),
     ("https://a:7401/", &["a:7401"], &[]),
@@ -36,9 +29,6 @@ const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("a:1, b:2,", &["a:1", "b:2"], &[]),
     ("a:1;b:2 c:3\nd:4\r\n", &["a:1", "b:2", "c:3", "d:4"], &[]),
     (",a:1,,b:2", &["a:1", "b:2"], &[]),
-    ("\"a:1\",\"b:2\"", &["a:1", "b:2"], &[]),
-    ("[\"a:1\", \"[::1]:2\"]", &["a:1", "[::1]:2"], &[]),
-    ("[a:1, b:2]", &["a:1", "b:2"], &[]),
     ("http://a:1,http://b:2", &["a:1", "b:2"], &[]),
     // IP addresses.
     ("[::1]:7401", &["[::1]:7401"], &[]),
@@ -53,8 +43,6 @@ const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("127.1:7401", &["127.1:7401"], &["127.0.0.1:7401"]),
     ("127.0.0.01:7401", &["127.0.0.01:7401"], &["127.0.0.1:7401"]),
     ("127.0.0.1:07401", &["127.0.0.1:07401"], &["127.0.0.1:7401"]),
-    // Typed with an input method for East Asian languages.
-    ("１２７.0.0.1：7401，a:1", &["127.0.0.1:7401", "a:1"], &[]),
 ];
 
 /// Refused inputs, each with the beginning of the expected error message.
@@ -89,6 +77,8 @@ const REFUSED: &[(&str, &str)] = &[
     ("1:7401", r#""1:7401" has no IPv4 address"#),
     ("99999999999:7401", r#""99999999999:7401" has no IPv4 address"#),
     ("010.0.0.1:7401", r#""010.0.0.1:7401" has a zero in front of a number: write 10 for 010"#),
+    ("\"a:7401\"", r#""\"a:7401\"" has '"', which no host name has"#),
+    ("\u{200b}a:7401", r#""\u{200b}a:7401" has '\u{200b}', which no host name has"#),
     ("$HOST:7401", r#""$HOST:7401" has '$', which no host name has"#),
     (
         "bücher.example:7401",
@@ -120,6 +110,11 @@ fn every_unambiguous_spelling_of_an_address_is_accepted() {
             assert_eq!(canonical(typed), meant[0], "{typed:?}");
         }
     }
+}
+
+#[test]
+fn an_address_that_was_stored_in_quotes_equals_the_plain_one() {
+    assert!(is_same("\"A:7401\"\r", "a:7401") && is_same("'http://a:7401'", "a:7401"));
 }
 
 #[test]

@@ -84,9 +84,7 @@ impl Schedule {
     pub fn cron(expression: &str, zone: &str) -> Result<Self> {
         use super::cron;
 
-        let clean = |text: &str| {
-            text.trim_start_matches('\u{feff}').split_whitespace().collect::<Vec<_>>().join(" ")
-        };
+        let clean = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let typed = clean(expression).to_ascii_lowercase();
         let (own_zone, typed) = cron::split_zone(&typed);
         let zone = clean(own_zone.unwrap_or(zone));

@@ -150,7 +150,14 @@ async fn passwd(
 
 fn new_password(user: &str, file: Option<&Path>, otherwise: &str) -> Result<String, Failure> {
     if let Some(file) = file {
-        return input::secret(file, "new password");
+        let password = input::secret(file, "new password")?;
+        // An editor does not show these, and the password that the user types would be refused.
+        if password.contains(char::is_control) || password.ends_with(char::is_whitespace) {
+            let cause =
+                "it has a second line, a control character or a space at its end: remove it";
+            return Err(input::unreadable(file, "new password", cause));
+        }
+        return Ok(password);
     }
     let password = input::password(&format!("New password of {user}: "), otherwise)?;
     if input::password("The same again: ", otherwise)? != password {

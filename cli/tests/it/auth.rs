@@ -132,10 +132,14 @@ fn secrets_come_from_files_and_appear_in_no_message() {
     protect(&group);
     fs::write(group.path("new"), "hunter2").unwrap();
     fs::write(group.path("utf-16"), b"a\0b\0").unwrap();
+    fs::write(group.path("two-lines"), "hunter2\n   \n").unwrap();
+    fs::write(group.path("spaced"), "hunter2 \r\n").unwrap();
     fs::write(group.path("latin-1"), b"hunter2\xe4").unwrap();
     for (line, code, words) in [
         ("get a --user app:hunter2", 2, "--password-file"),
         ("user add bob:hunter2", 2, "--new-password-file"),
+        ("user add bob --new-password-file @two-lines", 2, "a second line"),
+        ("user add bob --new-password-file @spaced", 2, "a space at its end"),
         ("get a --user app", 2, "no terminal"),
         ("get a --password-file @new", 2, "add --user"),
         ("get a --user app --token-file @new", 2, "excludes"),

@@ -25,6 +25,24 @@ pub(crate) struct Args {
     /// The name that others see for this holder or candidate [default: host name and process id]
     #[arg(long = "as", value_name = "HOLDER")]
     pub(super) holder: Option<String>,
+    /// Is refused, with what replaces it
+    #[arg(long, hide = true, overrides_with = "_no_detect_exits")]
+    detect_exits: bool,
+    /// Asks for what always happens
+    #[arg(long = "no-detect-exits", hide = true, overrides_with = "detect_exits")]
+    _no_detect_exits: bool,
+}
+
+impl Args {
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if !self.detect_exits {
+            return Ok(());
+        }
+        Err(not_started(Failure::usage(
+            "--detect-exits is no longer a flag, because it could give a lock two holders: for a \
+             quick takeover, use --ttl 1s",
+        )))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -33,10 +33,12 @@ pub(crate) use args::Args;
 use args::Contest;
 
 pub(crate) async fn lock(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    args.check()?;
     run(Contest::Lock, args, connection, out).await
 }
 
 pub(crate) async fn elect(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    args.check()?;
     run(Contest::Election, args, connection, out).await
 }
 

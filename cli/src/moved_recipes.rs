@@ -156,7 +156,7 @@ impl RecipeNeeds {
             );
             return Err(Failure::new(Exit::ConditionFailed, text).hint(
                 "use `backup` and `restore`; or export with this version, and import into a new \
-                 group with --revisions-from-clock; or remove these lines; or give --force",
+                 group; or remove these lines; or give --force",
             ));
         }
         self.note_falling_counters(client, out).await;
@@ -164,7 +164,7 @@ impl RecipeNeeds {
             out.note(format!(
                 "new tasks in {} can come before the imported ones, and repeat the ids of finished \
                  ones. Until the imported tasks are done, producers need \
-                 the right to read. A group with --revisions-from-clock avoids all that",
+                 the right to read. A new group avoids all that",
                 named(&queues)
             ));
         }

@@ -16,10 +16,8 @@ use std::time::Duration;
 #[must_use = "the service starts only with `run` or `start`"]
 pub struct AppBuilder {
     pub(super) start: AppStart,
+    pub(super) options: NodeOptions,
     pub(super) settings: AppSettings,
-    /// The times from the options or the variables, which override those of the program.
-    time_to_live: Option<Duration>,
-    stop_within: Option<Duration>,
     /// The temporary folder of a test, which is dropped after the service has ended.
     pub(crate) folder: Option<Box<dyn Send>>,
     pub(super) handles_signals: bool,
@@ -29,7 +27,6 @@ pub struct AppBuilder {
 }
 
 /// Where the participant of a service comes from.
-#[cfg_attr(feature = "testing", expect(clippy::large_enum_variant))]
 pub(super) enum AppStart {
     Mode(StartMode),
     #[cfg(feature = "testing")]
@@ -66,7 +63,7 @@ impl App {
     }
 
     /// Like [`from_env`](Self::from_env), with options from the service's own settings. It reads
-    /// no variable, and fills in the same defaults. Revisions always begin at the clock.
+    /// no variable, and fills in the same defaults.
     ///
     /// ```
     /// # fn f(anchor: impl quorate::anchor::Anchor, secret: &str) -> quorate::Result<()> {
@@ -112,27 +109,26 @@ impl AppBuilder {
             handles_signals: false,
             stops: Vec::new(),
             opened: Arc::default(),
-            time_to_live: None,
-            stop_within: None,
+            options: NodeOptions::default(),
             folder: None,
         }
     }
 
     fn of_options(
         service: &str,
-        options: NodeOptions,
+        mut options: NodeOptions,
         variables: &[(OsString, OsString)],
     ) -> Result<Self> {
-        let NodeOptions { time_to_live, stop_within, .. } = options;
-        let builder = Self::new(AppStart::Mode(StartMode::choose(service, options, variables)?));
-        Ok(Self { time_to_live, stop_within, ..builder })
+        let mode = StartMode::choose(service, &mut options, variables)?;
+        Ok(Self { options, ..Self::new(AppStart::Mode(mode)) })
     }
 
-    /// Completes the settings for the start.
+    /// Completes the settings for the start. The times in the options override the program's.
     pub(super) fn settled(mut self, entry: EntryPoint) -> Self {
-        self.settings.entry = entry;
-        self.settings.time_to_live = self.time_to_live.unwrap_or(self.settings.time_to_live);
-        self.settings.stop_within = self.stop_within.unwrap_or(self.settings.stop_within);
+        let Self { options, settings, .. } = &mut self;
+        settings.entry = entry;
+        settings.time_to_live = options.time_to_live.unwrap_or(settings.time_to_live);
+        settings.stop_within = options.stop_within.unwrap_or(settings.stop_within);
         self
     }
 
@@ -151,9 +147,7 @@ impl AppBuilder {
     /// Lets `QUORATE_ANCHOR` name an [anchor](crate::_docs::anchor). Pass `quorate_anchors::open`.
     #[cfg(feature = "node")]
     pub fn anchors(mut self, open: crate::anchor::OpenAnchor) -> Self {
-        if let AppStart::Mode(StartMode::Replica(options)) = &mut self.start {
-            *options = std::mem::take(options).anchors(open);
-        }
+        self.options = self.options.anchors(open);
         self
     }
 

@@ -168,7 +168,7 @@ impl Participant for OwnNode {
 /// Starts a fixed member. A founder that has lost its data folder joins as a new member.
 pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<AnyParticipant> {
     let began = Instant::now();
-    let patience = options.builder()?.patience;
+    let patience = options.patience();
     loop {
         let what = "it opens its data, or waits for the other founders or for a repair";
         awaited.set(format!("the member is starting: {what}"));

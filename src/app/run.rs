@@ -22,7 +22,7 @@ use crate::client::relay::Relay;
 use crate::erased::Tasks;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work, causes, with_causes};
 use crate::logging::Awaited;
-use crate::node::StartMode;
+use crate::node::{NodeOptions, StartMode};
 use crate::poison::IgnorePoison;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all};
@@ -47,7 +47,7 @@ struct RunningApp {
     app: App,
     stops: Vec<BoxFuture<'static, ()>>,
     /// The mode, until the start of a fixed member or a remote client begins.
-    unstarted: Option<AppStart>,
+    unstarted: Option<(AppStart, NodeOptions)>,
     /// The application's client, if it is needed before the participant has started.
     relay: Option<Relay>,
     background: Vec<Task>,
@@ -219,16 +219,21 @@ fn warn_if_unspecified(address: &str) {
 }
 
 /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
-fn start_participant(start: AppStart, awaited: &Awaited) -> BoxFuture<'_, Result<AnyParticipant>> {
+#[cfg_attr(not(feature = "node"), expect(unused_variables))]
+fn start_participant(
+    start: AppStart,
+    options: NodeOptions,
+    awaited: &Awaited,
+) -> BoxFuture<'_, Result<AnyParticipant>> {
     Box::pin(async move {
         match start {
             AppStart::Mode(StartMode::Remote(builder)) => connect(&builder, awaited).await,
             #[cfg(feature = "node")]
-            AppStart::Mode(StartMode::Solo(options)) => options.start().await.map(member::of_node),
+            AppStart::Mode(StartMode::Solo) => options.start().await.map(member::of_node),
             #[cfg(feature = "node")]
-            AppStart::Mode(StartMode::Member(options)) => member::start(&options, awaited).await,
+            AppStart::Mode(StartMode::Member) => member::start(&options, awaited).await,
             #[cfg(feature = "node")]
-            AppStart::Mode(StartMode::Replica(options)) => {
+            AppStart::Mode(StartMode::Replica) => {
                 options.open_replica().await.map(member::of_replica)
             }
             #[cfg(feature = "testing")]
@@ -240,8 +245,9 @@ fn start_participant(start: AppStart, awaited: &Awaited) -> BoxFuture<'_, Result
 impl RunningApp {
     fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let AppBuilder { start, settings, handles_signals, stops, opened, folder, .. } =
-                builder.settled(entry);
+            let AppBuilder {
+                start, options, settings, handles_signals, stops, opened, folder, ..
+            } = builder.settled(entry);
             let detail = "a service needs a tokio runtime".to_owned();
             let runtime = Handle::try_current().map_err(|_| Reason::BadOption { detail })?;
             check_runtime()?;
@@ -263,9 +269,9 @@ impl RunningApp {
             let running = if matches!(&start, AppStart::Mode(mode) if mode.waits_for_others()) {
                 let relay = Relay::new(runtime.clone());
                 let app = App::new(settings, runtime, &relay.client, None);
-                assemble(app, Some(start), Some(relay))
+                assemble(app, Some((start, options)), Some(relay))
             } else {
-                let participant = start_participant(start, &Awaited::default()).await?;
+                let participant = start_participant(start, options, &Awaited::default()).await?;
                 let app =
                     App::new(settings, runtime, &participant.client(), participant.saved_keys());
                 let mut running = assemble(app, None, None);
@@ -337,8 +343,8 @@ impl RunningApp {
 
     /// Starts the participant if necessary, and waits for its failure.
     async fn failed(&mut self) -> Error {
-        if let Some(mode) = self.unstarted.take() {
-            match start_participant(mode, &self.app.0.awaited).await {
+        if let Some((mode, options)) = self.unstarted.take() {
+            match start_participant(mode, options, &self.app.0.awaited).await {
                 Ok(participant) => self.adopt(participant),
                 Err(error) => return error,
             }

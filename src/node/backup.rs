@@ -164,7 +164,7 @@ fn not_written(error: io::Error) -> Error {
 /// let node = Node::builder(&new).solo().await?;
 /// let read = node.client().get("greeting").await?.expect("it was restored");
 /// assert_eq!(read.mod_revision, written);
-/// assert!(node.client().put("greeting", "goodbye").await?.get() > written.get() + 1_000_000_000);
+/// assert!(node.client().put("greeting", "goodbye").await? > written);
 /// # node.shutdown().await?;
 /// # Ok(()) }
 /// ```
@@ -179,8 +179,9 @@ impl Backup {
     /// a watch position or fencing token from the old group could be mistaken for one from the new group. A billion is
     /// enough for a thousand writes a second for eleven days.
     ///
-    /// A [replica](crate::NodeBuilder::autopilot) needs no such estimate. It moves the restored
-    /// state to the clock when it founds its group. Any other bump is a minimum for a replica.
+    /// A [replica](crate::NodeBuilder::autopilot) and a [solo](crate::NodeBuilder::solo) node need
+    /// no such estimate. They move the restored state to the clock when they found their group. Any
+    /// other bump is a minimum for them.
     ///
     /// ```
     /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);

@@ -1,31 +1,19 @@
-//! The options of a node, and the three ways to start it: alone, with the other founders of a group, or as a new member
-//! of a group.
+//! The setters of a node's options, and the three ways to start it: alone, with the other founders
+//! of a group, or as a new member of a group.
 
-use super::{Node, map_size};
+use super::{Node, NodeOptions};
 use crate::api::address;
 #[cfg(feature = "sim")]
 use crate::api::level::Level;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Reason, Result};
 use crate::member::bootstrap::Founders;
-use crate::member::credentials::AuthOptions;
 use crate::member::roster::Roster;
-use crate::raft::config::{History, Quota, Retention, Timing};
-use crate::raft::group_level::LevelOption;
 use crate::raft::identity::BootstrapRecord;
-use crate::raft::replication::network::SNAPSHOT_RATE;
-use crate::types::MemberProfile;
-use crate::wire::Security;
-use crate::wire::limits::CLIENT_CONNECTIONS_MAX;
+use crate::types::Policy;
 use futures::future::BoxFuture;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The default of [`NodeBuilder::patience`].
-const PATIENCE: Duration = Duration::from_secs(300);
-
-/// The default of [`NodeBuilder::slow_request`].
-const SLOW_REQUEST: Duration = Duration::from_millis(300);
 
 /// The ways to start a node.
 pub(crate) enum Start {
@@ -58,6 +46,10 @@ pub(crate) enum Entrance {
 /// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join). Processes that all have the
 /// same options and no fixed addresses, such as the pods of a Deployment, start with [`autopilot`](Self::autopilot).
 ///
+/// A new group begins its revisions at the wall clock, in microseconds since 1970. Its fencing
+/// tokens then exceed those of an earlier group whose data was lost, unless the clock is behind by
+/// about the age of that group.
+///
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -79,29 +71,7 @@ pub(crate) enum Entrance {
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing before `solo`, `form`, `join` or `autopilot`"]
-pub struct NodeBuilder {
-    pub(crate) folder: PathBuf,
-    pub(crate) log_dir: Option<PathBuf>,
-    pub(crate) listen: Option<String>,
-    pub(crate) advertise: Option<String>,
-    pub(crate) security: Security,
-    pub(super) auth: AuthOptions,
-    pub(crate) name: String,
-    pub(crate) timing: Timing,
-    pub(super) quota: Quota,
-    pub(super) history: History,
-    pub(super) retention: Retention,
-    pub(super) snapshot_rate: u64,
-    pub(super) max_client_connections: u64,
-    pub(crate) map_bytes: u64,
-    pub(crate) patience: Duration,
-    pub(super) level: LevelOption,
-    pub(super) starts_at_clock: bool,
-    /// Like `starts_at_clock`, but accepts a first founder that decides otherwise.
-    pub(super) prefers_clock: bool,
-    pub(super) slow_request: Duration,
-    pub(super) profile: MemberProfile,
-}
+pub struct NodeBuilder(pub(crate) NodeOptions);
 
 impl Node {
     /// Returns a builder for a node that keeps its data in the folder `data_dir`. A folder holds one member, and stores
@@ -113,36 +83,13 @@ impl Node {
     /// # let _ = builder;
     /// ```
     pub fn builder(data_dir: impl AsRef<Path>) -> NodeBuilder {
-        NodeBuilder::new(data_dir.as_ref().to_owned())
+        let mut options = NodeOptions::default();
+        options.data_dir = Some(data_dir.as_ref().to_owned());
+        NodeBuilder(options)
     }
 }
 
 impl NodeBuilder {
-    fn new(folder: PathBuf) -> Self {
-        Self {
-            folder,
-            log_dir: None,
-            listen: None,
-            advertise: None,
-            security: Security::default(),
-            auth: AuthOptions::default(),
-            name: String::new(),
-            timing: Timing::default(),
-            quota: Quota::default(),
-            history: History::default(),
-            retention: Retention::default(),
-            snapshot_rate: SNAPSHOT_RATE.get(),
-            max_client_connections: CLIENT_CONNECTIONS_MAX as u64,
-            map_bytes: map_size::DEFAULT,
-            patience: PATIENCE,
-            level: LevelOption::default(),
-            starts_at_clock: false,
-            prefers_clock: false,
-            slow_request: SLOW_REQUEST,
-            profile: MemberProfile::empty(),
-        }
-    }
-
     /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log. If
     /// the log is on a separate disk, that sync does not have to wait for writes to the state's file.
     ///
@@ -164,14 +111,14 @@ impl NodeBuilder {
     /// # Ok(()) }
     /// ```
     pub fn log_dir(mut self, path: impl AsRef<Path>) -> Self {
-        self.log_dir = Some(path.as_ref().to_owned());
+        self.0.log_dir = Some(path.as_ref().to_owned());
         self
     }
 
     /// The address, `host:port`, on which the node listens for other members and for remote clients. If a host name has
     /// several addresses on this host, the node listens on all of them.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
-        self.listen = Some(address.into());
+        self.0.listen = Some(address.into());
         self
     }
 
@@ -188,13 +135,13 @@ impl NodeBuilder {
     /// # let _ = builder;
     /// ```
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
-        self.advertise = Some(address.into());
+        self.0.advertise = Some(address.into());
         self
     }
 
     /// Allows unencrypted connections on addresses that are not loopback. Cannot be combined with `tls`.
     pub fn plaintext(mut self) -> Self {
-        self.security = self.security.and(Security::Plaintext);
+        self.0.plaintext = true;
         self
     }
 
@@ -213,14 +160,38 @@ impl NodeBuilder {
     /// ```
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::wire::Tls) -> Self {
-        self.security = self.security.and(Security::of_member(tls));
+        self.0.code.encryption = crate::wire::Security::of_member(tls);
+        self
+    }
+
+    /// Gives this policy to each group that has never had one, and switches authentication on.
+    /// Later changes of the group's policy stay. Includes [`require_auth`](Self::require_auth).
+    ///
+    /// A policy has no passwords, so a new group knows its users only by certificates and JSON Web
+    /// Tokens.
+    ///
+    /// ```
+    /// use quorate::auth::{Policy, User};
+    /// let builder =
+    /// quorate::Node::builder("data").initial_policy(Policy::new().user(User::root()));
+    /// # let _ = builder;
+    /// ```
+    pub fn initial_policy(mut self, policy: Policy) -> Self {
+        self.0.policy = Some(policy);
+        self
+    }
+
+    /// While authentication is off, serves only members and the clients in this process, and raises
+    /// the alarm [`AuthIsOff`](crate::Alarm::AuthIsOff). Also refuses to switch it off.
+    pub fn require_auth(mut self) -> Self {
+        self.0.require_auth = true;
         self
     }
 
     /// The name of the group. Nodes with different group names refuse to work together, which protects two groups that
     /// were given the same addresses by mistake.
     pub fn group_name(mut self, name: impl Into<String>) -> Self {
-        self.name = name.into();
+        self.0.group_name = Some(name.into());
         self
     }
 
@@ -232,7 +203,7 @@ impl NodeBuilder {
     /// for other leases. Choose an interval above the round trip between the members. A member
     /// whose disk takes more than five intervals for a sync counts as silent.
     pub fn heartbeat(mut self, every: Duration) -> Self {
-        self.timing.heartbeat = every;
+        self.0.heartbeat = Some(every);
         self
     }
 
@@ -243,15 +214,14 @@ impl NodeBuilder {
     /// defragmentation or while a snapshot arrives. If the process lacks the address space, the node tries half of the
     /// size, and then half again. The size that was actually reserved limits the [`quota`](Self::quota).
     pub fn map_size(mut self, bytes: u64) -> Self {
-        self.map_bytes = bytes;
+        self.0.map_size = Some(bytes);
         self
     }
 
     /// The number of new entries after which the log is compacted: 20,000 by default. A compaction keeps half that
     /// number of entries, so that a member that was briefly down can catch up from the log.
     pub fn snapshot_every(mut self, entries: u64) -> Self {
-        self.retention.snapshot_every = entries;
-        self.retention.kept = entries / 2;
+        self.0.snapshot_every = Some(entries);
         self
     }
 
@@ -278,7 +248,7 @@ impl NodeBuilder {
     /// # let _ = builder;
     /// ```
     pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Self {
-        self.snapshot_rate = bytes_per_second;
+        self.0.snapshot_rate = Some(bytes_per_second);
         self
     }
 
@@ -291,7 +261,7 @@ impl NodeBuilder {
     /// # let _ = builder;
     /// ```
     pub fn max_client_connections(mut self, connections: u64) -> Self {
-        self.max_client_connections = connections;
+        self.0.max_client_connections = Some(connections);
         self
     }
 
@@ -320,7 +290,7 @@ impl NodeBuilder {
     /// without losing acknowledged writes. Any member whose disk is nearly full also compacts its log earlier. A member
     /// that is far behind then needs a snapshot.
     pub fn quota(mut self, bytes: u64) -> Self {
-        self.quota = Quota(bytes);
+        self.0.quota = Some(bytes);
         self
     }
 
@@ -333,7 +303,8 @@ impl NodeBuilder {
     /// the rest, until it has enough space. Reads and watches that need the removed history fail with
     /// [`Reason::Compacted`].
     pub fn keep_history(mut self, time: Duration) -> Self {
-        self.history = History::For(time);
+        self.unset_history();
+        self.0.keep_history = Some(time);
         self
     }
 
@@ -341,15 +312,24 @@ impl NodeBuilder {
     /// group has no [space](Self::quota) left, history is compacted early, as described for
     /// [`keep_history`](Self::keep_history).
     pub fn keep_revisions(mut self, revisions: u64) -> Self {
-        self.history = History::Revisions(revisions);
+        self.unset_history();
+        self.0.keep_revisions = Some(revisions);
         self
     }
 
     /// Keeps all history until the application calls [`Client::compact`](crate::Client::compact), even if the group has
     /// no space left.
     pub fn keep_all_history(mut self) -> Self {
-        self.history = History::All;
+        self.unset_history();
+        self.0.keep_all_history = true;
         self
+    }
+
+    /// The three options exclude each other, and the last setter wins.
+    fn unset_history(&mut self) {
+        self.0.keep_history = None;
+        self.0.keep_revisions = None;
+        self.0.keep_all_history = false;
     }
 
     /// How long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
@@ -357,39 +337,32 @@ impl NodeBuilder {
     /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for a copy from another
     /// member. A start logs what it is waiting for after five seconds, and then once a minute.
     pub fn patience(mut self, others: Duration) -> Self {
-        self.patience = others;
+        self.0.patience = Some(others);
         self
     }
 
-    /// Lets a new, empty group begin its revisions at the wall clock, in microseconds since 1970, and not at 1. Its
-    /// fencing tokens then exceed those of an earlier group whose data was lost, unless the clock is behind by about the
-    /// age of that group. Set this on all founders. It changes nothing for an existing group. A
-    /// restored group begins at the clock too if it is started with [`solo`](Self::solo).
-    /// [Replicas](Self::autopilot) always begin so.
-    ///
-    /// ```
-    /// let builder = quorate::Node::builder("data").revisions_from_clock();
-    /// # let _ = builder;
-    /// ```
-    pub fn revisions_from_clock(mut self) -> Self {
-        self.starts_at_clock = true;
+    /// For quorate's own programs, and no part of the API: a new group begins at revision 1, or at
+    /// that of its restored state. Its fencing tokens can then repeat those of an earlier group.
+    #[doc(hidden)]
+    pub fn revisions_without_clock(mut self) -> Self {
+        self.0.code.ignores_clock = true;
         self
     }
 
-    /// Sets a human-readable name for this member: see [`MemberProfile`]. The name may change at each start, and is
+    /// Sets a human-readable name for this member: see [`MemberProfile`](crate::MemberProfile). The name may change at each start, and is
     /// limited to 300 bytes.
     pub fn display_name(mut self, name: impl Into<String>) -> Self {
-        self.profile.name = name.into();
+        self.0.display_name = Some(name.into());
         self
     }
 
-    /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`]. They may change at
+    /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`](crate::MemberProfile). They may change at
     /// each start. The limit is 16 addresses of at most 300 bytes each.
     pub fn client_addresses<A: Into<String>>(
         mut self,
         addresses: impl IntoIterator<Item = A>,
     ) -> Self {
-        self.profile.client_addresses = addresses.into_iter().map(Into::into).collect();
+        self.0.client_addresses = addresses.into_iter().map(Into::into).collect();
         self
     }
 
@@ -401,7 +374,7 @@ impl NodeBuilder {
     /// # let _ = builder;
     /// ```
     pub fn slow_request(mut self, from: Duration) -> Self {
-        self.slow_request = from;
+        self.0.slow_request = Some(from);
         self
     }
 
@@ -418,7 +391,7 @@ impl NodeBuilder {
     /// # let _ = builder;
     /// ```
     pub fn hold_format_level(mut self) -> Self {
-        self.level.is_held = true;
+        self.0.hold_format_level = true;
         self
     }
 
@@ -428,8 +401,8 @@ impl NodeBuilder {
     #[doc(hidden)]
     pub fn highest_format_level(mut self, level: u16) -> Self {
         // The simulated releases serve the level before the newest, so that there is one to raise.
-        self.level.lowest = Level::new(Level::NEWEST.get() - 1);
-        self.level.highest = Level::new(level);
+        self.0.code.level.lowest = Level::new(Level::NEWEST.get() - 1);
+        self.0.code.level.highest = Level::new(level);
         self
     }
 
@@ -523,10 +496,10 @@ impl NodeBuilder {
     /// ```
     pub async fn form<A: Into<String>>(self, members: impl IntoIterator<Item = A>) -> Result<Node> {
         let members: Vec<String> = members.into_iter().map(Into::into).collect();
-        let (own, members) = (self.own_address()?, address::parse_list(&members)?);
-        let founders = Founders::new(&self.name, members, &own)?;
-        if self.listen.is_none() && founders.addresses.len() > 1 {
-            return Err(self.needs_address());
+        let (own, members) = (self.0.own_address()?, address::parse_list(&members)?);
+        let founders = Founders::new(self.0.name(), members, &own)?;
+        if self.0.listen.is_none() && founders.addresses.len() > 1 {
+            return Err(self.0.needs_address());
         }
         self.start(Start::Form(founders)).await
     }
@@ -587,9 +560,9 @@ impl NodeBuilder {
     /// # Ok(()) }
     /// ```
     pub async fn join<A: Into<String>>(self, seeds: impl IntoIterator<Item = A>) -> Result<Node> {
-        let own = self.own_address()?;
-        if self.listen.is_none() {
-            return Err(self.needs_address());
+        let own = self.0.own_address()?;
+        if self.0.listen.is_none() {
+            return Err(self.0.needs_address());
         }
         let seeds: Vec<String> = seeds.into_iter().map(Into::into).collect();
         let mut seeds = address::parse_list(&seeds)?;
@@ -602,32 +575,9 @@ impl NodeBuilder {
         self.start(Start::Join { seeds, own }).await
     }
 
-    /// Empty if the node has no port.
-    pub(crate) fn listen_address(&self) -> &str {
-        self.listen.as_deref().unwrap_or_default()
-    }
-
-    /// The address at which other members reach this node.
-    pub(crate) fn own_address(&self) -> Result<String> {
-        let own = self.advertise.as_ref().or(self.listen.as_ref());
-        let own = address::parse_one(own.ok_or_else(|| self.needs_address())?)?;
-        address::check_reachable(&own)?;
-        Ok(own)
-    }
-
-    fn needs_address(&self) -> Error {
-        let detail = match &self.advertise {
-            None => "a member of a group needs an address: say listen()".to_owned(),
-            Some(address) => format!(
-                "a member of a group needs a port at which it listens: say listen(), and not only advertise({address:?})"
-            ),
-        };
-        Reason::BadAddress { detail }.into()
-    }
-
     /// Starts the node. The future is boxed so that its code, which includes openraft, is compiled once in this crate.
     /// Otherwise each program that awaits the future would compile that code again.
     fn start(self, start: Start) -> BoxFuture<'static, Result<Node>> {
-        Box::pin(self.start_inner(start))
+        Box::pin(self.0.start_member(start))
     }
 }

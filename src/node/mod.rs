@@ -16,7 +16,6 @@
 //!
 //! Several nodes can run in one process, each with its own data folder.
 
-mod auth_options;
 mod authenticator;
 mod backup;
 mod builder;
@@ -33,8 +32,8 @@ pub use authenticator::{Authenticator, Login};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub(crate) use builder::{Entrance, ReplicaStart, Start};
+pub(crate) use options::ListFunction;
 pub(crate) use options::mode::StartMode;
-pub(crate) use options::start::SetIf;
 pub use options::{NodeOptions, SecretText};
 pub(crate) use start::{Opened, lock_folder};
 pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};

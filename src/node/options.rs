@@ -1,9 +1,10 @@
-//! The options of a member as plain data, which a program reads from the environment or from its configuration file.
+//! The one struct of options that a node or a replica reads. A program fills it from the
+//! environment, from its configuration file, or through the setters of a builder.
 //!
 //! ```text
-//! variables.rs: from_env ─┐                                            ┌─ builder(): a NodeBuilder
-//!                         ├─▶ values.rs ─▶ NodeOptions ─▶ check.rs ─▶ start.rs
-//! file.rs: serde ─────────┘                                            └─ start(), start_replica()
+//! variables.rs: from_env ─┬─▶ values.rs ─┐
+//! file.rs: serde ─────────┘              ├─▶ NodeOptions ─▶ check.rs ─▶ effective.rs ─▶ the node
+//! NodeBuilder, Autopilot ────────────────┘
 //! ```
 //!
 //! The reader of environment variables and the reader of files set the fields through one table, in `fields.rs`, so a
@@ -12,7 +13,8 @@
 //! Without the feature `node` only the variables are read, for an `App` that is a remote client.
 //!
 //! Invariants
-//! - An error names the option as the user has written it: as a variable, or as a field.
+//! - An error names the option as the user has written it: as a variable, or as a field,
+//!   whose setter has the same name.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
 //!   and `start`, because the program may set it after reading.
 //! - A path that still contains a comment or an unexpanded variable never creates a new folder (`leftovers.rs`).
@@ -21,17 +23,20 @@
 #[cfg(feature = "node")]
 mod anchor;
 mod check;
+#[cfg(feature = "node")]
+mod effective;
 mod fields;
 #[cfg(feature = "node")]
 mod file;
 #[cfg(feature = "node")]
+mod in_code;
+#[cfg(feature = "node")]
 mod leftovers;
 pub(super) mod mode;
-#[cfg(feature = "node")]
-mod opener;
+mod removed;
 mod security;
 #[cfg(feature = "node")]
-pub(super) mod start;
+mod start;
 mod values;
 mod variables;
 
@@ -42,6 +47,8 @@ use crate::types::Policy;
 use std::path::PathBuf;
 use std::time::Duration;
 
+#[cfg(feature = "node")]
+pub(crate) use in_code::ListFunction;
 pub use values::SecretText;
 
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
@@ -108,8 +115,6 @@ pub struct NodeOptions {
     /// How long a replica that shuts down may take to leave:
     /// [`Autopilot::leave_within`](crate::Autopilot::leave_within).
     pub leave_within: Option<Duration>,
-    /// Takes the first revision of a new group from the clock: [`NodeBuilder::revisions_from_clock`].
-    pub revisions_from_clock: bool,
     /// The name of the group: [`NodeBuilder::group_name`].
     pub group_name: Option<String>,
     /// A human-readable name for this member: [`NodeBuilder::display_name`].
@@ -172,18 +177,14 @@ pub struct NodeOptions {
     pub policy_file: Option<PathBuf>,
     /// Serves no client while authentication is off: [`NodeBuilder::require_auth`].
     pub require_auth: bool,
-    /// Refuses identities that the policy does not name: [`NodeBuilder::strict_identities`].
-    pub strict_identities: bool,
     /// Only for an `App`, where it overrides [`time_to_live`](crate::AppBuilder::time_to_live).
     pub time_to_live: Option<Duration>,
     /// Only for an `App`, where it overrides [`stop_within`](crate::AppBuilder::stop_within).
     pub stop_within: Option<Duration>,
-    policy: Option<Policy>,
-    /// Makes a first founder begin at the clock. `App` sets it if `revisions_from_clock` is unset.
-    prefers_clock: bool,
+    pub(super) policy: Option<Policy>,
     naming: Naming,
     #[cfg(feature = "node")]
-    opener: opener::AnchorOpener,
+    pub(crate) code: in_code::CodeOptions,
 }
 
 /// How error messages refer to an option: with `Some(prefix)` by its environment variable, which has that prefix, and

@@ -1,9 +1,9 @@
 //! Starts a node: opens its data folder, reads its identity or else founds or joins a group, and begins to serve.
 
-use super::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
+use super::builder::{Entrance, ReplicaStart, Start};
 use super::handler::NodeHandler;
 use super::waiting::{StartReporter, report_until_ready};
-use super::{GRACE, Node, PrivateRuntime, RunningNode, log_folder, map_size};
+use super::{GRACE, Node, NodeOptions, PrivateRuntime, RunningNode, log_folder};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
 use crate::client::SharedWrites;
@@ -23,14 +23,12 @@ use crate::member::running::{MemberParts, RaftMember};
 use crate::raft::folders::MemberFolders;
 use crate::raft::identity::{Base, BootstrapRecord, Identity, Records, wall_clock};
 use crate::raft::log::LogStore;
-use crate::raft::rate_limit::RATE_MIN;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::State;
 use crate::vec_map::VecMap;
-use crate::wire::limits::{CLIENT_CONNECTIONS_MIN, ServerLimits};
+use crate::wire::limits::ServerLimits;
 use crate::wire::{self, ClientSlots, Endpoint, Listener, RpcClient};
 use futures::future::BoxFuture;
-use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +45,9 @@ pub(crate) enum Opened<T> {
     Vacant(Option<Base>),
 }
 
-impl NodeBuilder {
-    pub(super) async fn start_inner(self, start: Start) -> Result<Node> {
+impl NodeOptions {
+    pub(super) async fn start_member(mut self, start: Start) -> Result<Node> {
+        self.settle()?;
         match self.open(start).await? {
             Opened::Member(node) => Ok(node),
             Opened::Vacant(_) => {
@@ -57,31 +56,9 @@ impl NodeBuilder {
         }
     }
 
-    /// Checks the options that all kinds of starts use, and cleans up the address on which the node listens.
-    pub(crate) fn check(&mut self) -> Result<()> {
-        self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
-        self.check_auth()?;
-        self.security.check()?;
-        self.timing.check()?;
-        self.history.check()?;
-        self.profile.check().map_err(|detail| Reason::BadOption { detail })?;
-        self.quota.within(self.map_bytes)?;
-        if self.map_bytes < map_size::MIN || self.retention.snapshot_every == 0 {
-            let detail = "a map has at least 16 MiB, and snapshot_every is at least 1";
-            return Err(Reason::BadOption { detail: detail.to_owned() }.into());
-        }
-        if self.max_client_connections < CLIENT_CONNECTIONS_MIN {
-            let detail = format!(
-                "max_client_connections is at least {CLIENT_CONNECTIONS_MIN}: nodes that found or join a group connect as clients"
-            );
-            return Err(Reason::BadOption { detail }.into());
-        }
-        self.checked_snapshot_rate().map(drop)
-    }
-
-    pub(crate) fn open(mut self, start: Start) -> BoxFuture<'static, Result<Opened<Node>>> {
+    /// Call [`settle`](Self::settle) first.
+    pub(crate) fn open(self, start: Start) -> BoxFuture<'static, Result<Opened<Node>>> {
         Box::pin(async move {
-            self.check()?;
             let mut runtime = PrivateRuntime::start()?;
             let awaited = Awaited::default();
             awaited.set(self.own_files());
@@ -117,22 +94,12 @@ impl NodeBuilder {
         })
     }
 
-    fn checked_snapshot_rate(&self) -> Result<NonZeroU64> {
-        NonZeroU64::new(self.snapshot_rate).filter(|rate| rate.get() >= RATE_MIN).ok_or_else(|| {
-            let detail = format!(
-                "snapshot_rate is at least {RATE_MIN} bytes a second, not {}: the file and the log grow while a snapshot is sent",
-                self.snapshot_rate
-            );
-            Reason::BadOption { detail }.into()
-        })
-    }
-
     /// The text that completes the log message "the start waits for …" while the node opens and checks its own files.
     fn own_files(&self) -> String {
         let log = self.log_dir.as_ref().map(|it| format!(" and {}", it.display()));
         format!(
             "its files in {}{}, which it locks, reads and checks. If they are not large, check the disk",
-            self.folder.display(),
+            self.folder().display(),
             log.unwrap_or_default()
         )
     }
@@ -146,19 +113,19 @@ impl NodeBuilder {
         Box::pin(async move {
             // The order matters. Lock the folder before anything in it is changed, and read the
             // identity of the member before any connection is answered.
-            let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
+            let folders = MemberFolders::new(self.folder(), self.log_dir.as_deref())?;
             // Check that the data folder and the log folder belong together before locking. Locking
             // creates a missing folder, and a refused start must change nothing.
             folders.check()?;
-            let lock = Arc::new(lock_folder(&self.folder).await?);
+            let lock = Arc::new(lock_folder(self.folder()).await?);
             point(Point::StartLocked);
-            member::backup::running_member::check_restored(&self.folder)?;
+            member::backup::running_member::check_restored(self.folder())?;
             // Make the path absolute, because the application may change its working directory
             // while the node runs.
-            self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
+            self.data_dir = std::path::absolute(self.folder()).ok().or(self.data_dir);
             let listener = self.bind(&awaited).await?;
             awaited.set(self.own_files());
-            let map_bytes = map_size::to_reserve(self.map_bytes);
+            let map_bytes = self.map_bytes();
             let log = self.open_log(&folders, &lock, map_bytes).await?;
             point(Point::StartLogOpen);
             if let Start::Replica(replica) = &start {
@@ -166,22 +133,23 @@ impl NodeBuilder {
             }
             let found = Records::find(&log)?;
             self.set_first_revision(found.as_ref(), &log, map_bytes)?;
+            let at_clock = !self.code.ignores_clock;
             // Several founders need the same state, so only a single one can move a restored state.
             let founds_alone =
                 matches!(start, Start::Solo) && found.is_none_or(|it| it.founding.is_none());
-            if founds_alone && self.starts_at_clock {
-                member::backup::in_place::begin_at_clock(&self.folder, map_bytes, wall_clock())?;
+            if founds_alone && at_clock {
+                member::backup::in_place::begin_at_clock(self.folder(), map_bytes, wall_clock())?;
             }
             // Do not open a state that is marked as damaged or diverged. The repair below replaces
             // it with the state of another member, once this member knows its id.
-            let repair = StateRepair::find(&self.folder, map_bytes)?;
+            let repair = StateRepair::find(self.folder(), map_bytes)?;
             let open = || self.open_state(map_bytes, &log);
             let mut state = match repair {
                 Some(_) => None,
                 None => match open() {
                     Ok(state) => Some(state),
                     Err(fault) => {
-                        return Err(distrust_damaged(&self.folder, map_bytes, &log, fault).await);
+                        return Err(distrust_damaged(self.folder(), map_bytes, &log, fault).await);
                     }
                 },
             };
@@ -191,8 +159,7 @@ impl NodeBuilder {
                 records.check_base(base)?;
             }
             let handler = NodeHandler::new(records.incarnation);
-            let rpc_connections =
-                usize::try_from(self.max_client_connections).unwrap_or(usize::MAX);
+            let rpc_connections = self.max_client_connections();
             let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
             let server = listener.map(|it| wire::serve_with(it, Arc::new(handler.clone()), limits));
             let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
@@ -203,7 +170,7 @@ impl NodeBuilder {
                 self.own_address().ok().or(bound.filter(|it| address::check_reachable(it).is_ok())),
             );
             let founders = match start {
-                Start::Solo => Founders::alone(&self.name),
+                Start::Solo => Founders::alone(self.name()),
                 Start::Form(founders) => {
                     seeds.clone_from(&founders.addresses);
                     founders
@@ -213,7 +180,8 @@ impl NodeBuilder {
                     if let (Entrance::Join(leader), None) = (replica.entrance, &records.founding) {
                         // The leader has answered under this replica's group name. The group itself
                         // may have none.
-                        let unnamed = Self { name: String::new(), ..self.clone() };
+                        let mut unnamed = self.clone();
+                        unnamed.group_name = None;
                         let group = own.group.map(|group| group.id);
                         unnamed
                             .request_join(
@@ -234,7 +202,7 @@ impl NodeBuilder {
                         return Ok(Opened::Vacant(base));
                     };
                     if !founding.name.is_empty() {
-                        founding.check_name(&self.name)?;
+                        founding.check_name(self.name())?;
                     }
                     addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
                     (seeds, roster) = (replica.seeds, Some(replica.roster));
@@ -251,7 +219,6 @@ impl NodeBuilder {
                     self.founders_of(founding.ok_or_else(unknown)?, own)?
                 }
             };
-            let at_clock = self.starts_at_clock || (self.prefers_clock && founders.is_first());
             let bootstrap = BootstrapState::new(founders.on(base, at_clock), records);
             handler.begin_bootstrap(bootstrap.clone());
             let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
@@ -269,7 +236,7 @@ impl NodeBuilder {
             }
             point(Point::StartFounded);
             if let Some(repair) = repair {
-                let (timing, security) = (self.timing, self.security.clone());
+                let (timing, security) = (self.timing(), self.security());
                 let requester = RepairClient {
                     identity,
                     timing,
@@ -277,7 +244,7 @@ impl NodeBuilder {
                     seeds: seeds.clone(),
                     awaited: awaited.clone(),
                 };
-                repair.run(&log, &requester, bootstrap.members(), self.patience).await?;
+                repair.run(&log, &requester, bootstrap.members(), self.patience()).await?;
             }
             awaited.set(self.own_files());
             let state = match state {
@@ -287,27 +254,27 @@ impl NodeBuilder {
             state.hold(Arc::clone(&lock));
             let parts = MemberParts {
                 identity,
-                timing: self.timing,
-                quota: self.quota.within(state.map_bytes()?)?,
-                history: self.history,
-                retention: self.retention,
+                timing: self.timing(),
+                quota: self.quota().within(state.map_bytes()?)?,
+                history: self.history(),
+                retention: self.retention(),
                 client_slots: server.as_ref().map_or(ClientSlots::new(0), |it| it.clients.clone()),
-                snapshot_rate: self.checked_snapshot_rate()?,
+                snapshot_rate: self.snapshot_rate(),
                 log,
                 state,
                 bootstrap: bootstrap.clone(),
                 addresses,
                 seeds,
                 roster,
-                security: self.security.clone(),
-                auth: self.auth.clone(),
+                security: self.security(),
+                auth: self.auth(),
                 listens: self.listen.is_some(),
-                level: self.level,
+                level: self.level(),
                 exits: handler.exits.clone(),
                 traffic: handler.traffic.clone(),
                 log_dir: folders.log_dir().map(Path::to_owned),
-                slow_request: self.slow_request,
-                profile: self.profile.clone(),
+                slow_request: self.slow_request(),
+                profile: self.profile(),
             };
             let member = RaftMember::start(parts).await?;
             handler.begin_serving(Arc::clone(&member.context));
@@ -343,7 +310,7 @@ impl NodeBuilder {
         map_bytes: usize,
     ) -> Result<(), Fault> {
         match records.and_then(Records::first_revision).filter(|_| log.is_pristine()) {
-            Some(first) => member::bootstrap::set_first_revision(&self.folder, map_bytes, first),
+            Some(first) => member::bootstrap::set_first_revision(self.folder(), map_bytes, first),
             None => Ok(()),
         }
     }
@@ -363,30 +330,31 @@ impl NodeBuilder {
             }
             None => None,
         };
-        let files = folders.prepare()?.unwrap_or_else(|| log_folder(&self.folder));
-        let segment_bytes = self.retention.segment_bytes();
+        let files = folders.prepare()?.unwrap_or_else(|| log_folder(self.folder()));
+        let segment_bytes = self.retention().segment_bytes();
         let log = LogStore::open(&files, segment_bytes)?;
         log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
         folders.count_start()?;
         // Limit the log to an eighth of the disk that holds the log folder. The limit that the running member computes
         // considers only the disk that holds the state, which may be larger.
         if let Some(disk) = folders.log_dir().and_then(lmdb::disk_space) {
-            self.retention.bytes = self.retention.bytes.min((disk.all / 8).max(2 * segment_bytes));
+            self.code.retention.bytes =
+                self.retention().bytes.min((disk.all / 8).max(2 * segment_bytes));
         }
         Ok(log)
     }
 
     /// Opens the state. Fails if the state has applied entries but the Raft log was lost.
     fn open_state(&self, map_bytes: usize, log: &LogStore) -> Result<Arc<State>, Fault> {
-        let state = State::open(&self.folder, map_bytes)?;
+        let state = State::open(self.folder(), map_bytes)?;
         if log.is_pristine() && state.progress_changes().borrow().applied.is_some() {
             // Refuse to start. With an empty log, this node would create a second group with the same data, or return
             // to its group as a member that has forgotten its votes.
-            let folder = self.folder.display();
+            let folder = self.folder().display();
             let lost = format!("{folder} has a state, and has lost the log that led to it");
             return Err(Fault::corrupt(lost));
         }
-        self.level.check(state.version()?.level().max(log.level()))?;
+        self.level().check(state.version()?.level().max(log.level()))?;
         point(Point::StartStateOpen);
         Ok(state)
     }
@@ -396,7 +364,7 @@ impl NodeBuilder {
         awaited.set(format!(
             "the lookup of {address}, on which it is to listen. Check the name servers of this host, or listen on an IP address"
         ));
-        let listener = wire::bind(address, self.security.clone()).await?;
+        let listener = wire::bind(address, self.security()).await?;
         self.check_advertised().await?;
         Ok(Some(listener))
     }
@@ -422,7 +390,7 @@ impl NodeBuilder {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if base.is_some() || !log.is_pristine() {
-                let folder = self.folder.display();
+                let folder = self.folder().display();
                 let detail =
                     format!("{folder} has a state of its own: a node joins with an empty folder");
                 return Err(Reason::BadMembers { detail }.into());
@@ -430,13 +398,13 @@ impl NodeBuilder {
             let join = Join {
                 address: own.to_owned(),
                 incarnation: records.incarnation,
-                name: self.name.clone(),
-                heartbeat: self.timing.heartbeat,
+                name: self.name().to_owned(),
+                heartbeat: self.timing().heartbeat,
             };
             // Only a replica knows its group before it joins.
             let advice = if group.is_some() { "The replica tries again" } else { IF_NO_MAJORITY };
             let joined =
-                join::ask(seeds, &join, &self.security, self.patience, awaited, advice).await?;
+                join::ask(seeds, &join, &self.security(), self.patience(), awaited, advice).await?;
             if group.is_some_and(|group| group != joined.founding.group) {
                 return Err(Reason::GroupMismatch.into());
             }
@@ -447,8 +415,8 @@ impl NodeBuilder {
     /// The group's founders as recorded in the data folder, for a node that was started with `join`. Fails if the
     /// builder names another group.
     fn founders_of(&self, founding: &BootstrapRecord, own: String) -> Result<Founders> {
-        if !self.name.is_empty() && self.name != founding.name {
-            let detail = format!("the group is named {:?}, not {:?}", founding.name, self.name);
+        if !self.name().is_empty() && self.name() != founding.name {
+            let detail = format!("the group is named {:?}, not {:?}", founding.name, self.name());
             return Err(Reason::FoundersDiffer { detail }.into());
         }
         Ok(Founders::of(founding, own))
@@ -473,16 +441,12 @@ impl NodeBuilder {
             }
             let unknown = Endpoint::client();
             let client = |address: &String| {
-                let client = RpcClient::new(
-                    address.clone(),
-                    unknown,
-                    self.security.clone(),
-                    Handle::current(),
-                );
+                let client =
+                    RpcClient::new(address.clone(), unknown, self.security(), Handle::current());
                 (address.clone(), client)
             };
             let clients: VecMap<String, RpcClient> = bootstrap.others().map(client).collect();
-            bootstrap.found(log, clients, self.patience, awaited).await.inspect(log_founded)
+            bootstrap.found(log, clients, self.patience(), awaited).await.inspect(log_founded)
         })
     }
 }

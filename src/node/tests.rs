@@ -3,6 +3,7 @@
 #[cfg(all(feature = "auth", feature = "tls"))]
 mod auth;
 mod direct_writes;
+mod first_revision;
 mod free_space;
 mod group;
 mod integrity;
@@ -319,7 +320,7 @@ async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
 async fn a_log_of_few_large_entries_is_compacted_when_it_exceeds_its_size_limit() {
     let folder = tempfile::tempdir().unwrap();
     let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT);
-    builder.retention.bytes = 8 << 20;
+    builder.0.code.retention.bytes = 8 << 20;
     let node = builder.solo().await.unwrap();
     let client = node.client();
     let value = vec![7; 512 << 10];
@@ -531,7 +532,7 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
 async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() {
     let folder = tempfile::tempdir().unwrap();
     let hasty = |mut builder: NodeBuilder| {
-        builder.retention.notifications = 16;
+        builder.0.code.retention.notifications = 16;
         builder
     };
     let nodes = three(folder.path(), hasty).await;

@@ -83,6 +83,9 @@ impl Base {
 
 impl std::fmt::Display for Base {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.is_empty() {
+            return write!(f, "an empty state at revision {}", self.revision);
+        }
         write!(f, "a state restored at revision {} (hash {:032x})", self.revision, self.hash)
     }
 }
@@ -154,7 +157,7 @@ impl BootstrapRecord {
                 group,
                 name,
                 "a new, empty group is founded. Its revisions and fencing tokens begin at 1: if it replaces a lost \
-                 group, they go back, which the option revisions_from_clock prevents"
+                 group, they go back"
             ),
             _ => tracing::info!(group, name, revision, "a new group is founded"),
         }

@@ -3,7 +3,7 @@
 
 use super::machine::ReplicaMachine;
 use super::machine::observed::Observed;
-use super::options::is_ipv4;
+use super::peers::is_ipv4;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::RecordPhase;
 use crate::types::Problem;

@@ -1,10 +1,9 @@
 //! Starts a replica from [`NodeOptions`].
 
-use super::{Autopilot, Replica};
+use super::Replica;
 use crate::error::Result;
-use crate::node::{NodeOptions, SetIf};
-
-impl SetIf for Autopilot {}
+use crate::node::NodeOptions;
+use futures::FutureExt;
 
 impl NodeOptions {
     /// Starts a replica with [`NodeBuilder::autopilot`](crate::NodeBuilder::autopilot).
@@ -26,7 +25,8 @@ impl NodeOptions {
     /// # Ok(()) }
     /// ```
     pub async fn start_replica(&self) -> Result<Replica> {
-        self.builder()?.autopilot(self.autopilot()?).await.map_err(|error| self.with_names(error))
+        let started = Replica::start(self.completed()?, |replica| replica.started().boxed());
+        started.await.map_err(|error| self.with_names(error))
     }
 
     /// Starts a replica with [`NodeBuilder::open_replica`](crate::NodeBuilder::open_replica),
@@ -49,28 +49,7 @@ impl NodeOptions {
     /// # Ok(()) }
     /// ```
     pub async fn open_replica(&self) -> Result<Replica> {
-        let opened = self.builder()?.open_replica(self.autopilot()?).await;
-        opened.map_err(|error| self.with_names(error))
-    }
-
-    fn autopilot(&self) -> Result<Autopilot> {
-        self.check_replica()?;
-        // `builder` has checked the ranges of the counts.
-        let count = |count: Option<u64>| count.map(|count| count as usize);
-        let listed = Autopilot::dns(self.peers.join(","), count(self.expect).unwrap_or_default());
-        let autopilot = match self.open_anchor()? {
-            Some(anchor) if self.peers.is_empty() => Autopilot::anchor(anchor),
-            anchor => listed.with(anchor, Autopilot::with_anchor),
-        };
-        let autopilot = autopilot
-            .with(self.anchor_address(), Autopilot::store_address)
-            .with(self.permit, Autopilot::permit)
-            .with(count(self.voters), Autopilot::voters)
-            .with(count(self.learners), Autopilot::learners)
-            .with(self.zone.as_ref(), Autopilot::zone)
-            .with(self.host_id.as_ref(), Autopilot::host_id)
-            .with_if(self.durable_folder, Autopilot::durable_folder)
-            .with(self.leave_within, Autopilot::leave_within);
-        Ok(autopilot)
+        let opened = Replica::start(self.completed()?, |replica| replica.opened().boxed());
+        opened.await.map_err(|error| self.with_names(error))
     }
 }

@@ -5,7 +5,7 @@ use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::member::roster::Roster;
-use crate::node::{NodeBuilder, lock_folder};
+use crate::node::{NodeOptions, lock_folder};
 use crate::wire::{
     self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
     Server, Service, Welcome,
@@ -23,9 +23,9 @@ pub(super) struct LocatePort {
 }
 
 impl LocatePort {
-    pub(super) async fn open(builder: &NodeBuilder, roster: &Arc<Roster>) -> Result<Self> {
-        let _lock = lock_folder(&builder.folder).await?;
-        let listener = wire::bind(builder.listen_address(), builder.security.clone()).await?;
+    pub(super) async fn open(options: &NodeOptions, roster: &Arc<Roster>) -> Result<Self> {
+        let _lock = lock_folder(options.folder()).await?;
+        let listener = wire::bind(options.listen_address(), options.security()).await?;
         let server = wire::serve(listener, Arc::new(LocateHandler(Arc::clone(roster))));
         Ok(Self { server, _lock })
     }

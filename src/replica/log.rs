@@ -12,7 +12,7 @@ use crate::logging::LoggedCondition;
 use crate::member::autopilot::manager::is_last;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
-use crate::node::NodeBuilder;
+use crate::node::NodeOptions;
 use crate::types::{Alarm, GroupEvent, Problem};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use std::time::Duration;
 const OTHER_FOLDERS: &str = "see \"Other data directories\" in the manual's page on anchors";
 
 pub(super) struct ReplicaLog {
-    builder: NodeBuilder,
+    options: NodeOptions,
     shared: Arc<ReplicaShared>,
     roster: Arc<Roster>,
     cannot_follow: LoggedCondition,
@@ -44,15 +44,15 @@ struct ReplicaConditions {
 
 impl ReplicaLog {
     pub(super) fn new(
-        builder: &NodeBuilder,
+        options: &NodeOptions,
         shared: &Arc<ReplicaShared>,
         roster: &Arc<Roster>,
     ) -> Self {
         Self {
-            builder: builder.clone(),
+            options: options.clone(),
             shared: Arc::clone(shared),
             roster: Arc::clone(roster),
-            cannot_follow: LoggedCondition::new(builder.timing.patience()),
+            cannot_follow: LoggedCondition::new(options.timing().patience()),
             logged: ReplicaConditions::default(),
         }
     }
@@ -100,7 +100,7 @@ impl ReplicaLog {
     /// Completes "the start waits for …", and logs the waits that can be long.
     pub(super) fn waits(&mut self, what: Awaiting, seen: &Observed<'_>, machine: &ReplicaMachine) {
         let mut text = match what {
-            Awaiting::Peers => awaited::of_peers(seen, machine, self.builder.listen_address()),
+            Awaiting::Peers => awaited::of_peers(seen, machine, self.options.listen_address()),
             Awaiting::Anchor | Awaiting::LeadersWrite => {
                 let Some(anchor) = &self.roster.anchor else { return };
                 let mut text = awaited::of_anchor(seen, machine, anchor);
@@ -220,7 +220,7 @@ impl ReplicaLog {
     /// group that has no anchor to leave the data in.
     pub(super) fn kept_vote(&self, member: &MemberContext, waited: Duration) -> Option<Error> {
         let node = member.identity.node;
-        let folder = self.builder.folder.display();
+        let folder = self.options.folder().display();
         tracing::warn!(
             node,
             limit = ?self.roster.options.leave_within,
@@ -291,7 +291,7 @@ impl ReplicaLog {
 
     /// The command that makes a new data folder from the files that are set aside in `folder`.
     fn recover_command(&self, folder: &Path) -> String {
-        let log = self.builder.log_dir.as_ref().zip(folder.file_name());
+        let log = self.options.log_dir.as_ref().zip(folder.file_name());
         let flag =
             log.map(|(log_dir, name)| format!(" --log-dir {}", log_dir.join(name).display()));
         format!("quorate recover {}{} --into NEW_DIR", folder.display(), flag.unwrap_or_default())

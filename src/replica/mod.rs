@@ -9,7 +9,8 @@
 //! | [`driver`] | the task that observes, asks the other replicas, and carries the steps out |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
 //! | [`renewal`], [`saver`] | the tasks that read and renew the anchor's record, and write its backup |
-//! | [`options`], [`from_options`] | the options, and the lookup of the peers |
+//! | [`options`], [`from_options`] | the options |
+//! | [`peers`] | the lookup of the peers |
 //! | [`shared`] | what the driver shares with the application |
 //! | [`log`], [`awaited`] | what the replica tells its operator |
 //! | [`locate_port`] | the port of a replica that is not a member |
@@ -27,6 +28,7 @@ mod locate_port;
 mod log;
 mod machine;
 mod options;
+mod peers;
 mod renewal;
 mod round;
 mod saved_keys;
@@ -43,12 +45,15 @@ use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::member::autopilot::manager::is_last;
 use crate::member::roster::Roster;
-use crate::node::{Authenticator, NodeBuilder, PrivateRuntime, StartReporter, TIMEOUT};
+use crate::node::{
+    Authenticator, NodeBuilder, NodeOptions, PrivateRuntime, StartReporter, TIMEOUT,
+};
 use crate::types::{BackupInfo, GroupEvent, Health, NodeId, Problem, Status};
 use driver::ReplicaDriver;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use machine::observed::{RolloutState, SETTLED_HEARTBEATS};
+use peers::Peers;
 use shared::ReplicaShared;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -119,7 +124,7 @@ impl NodeBuilder {
     ///
     /// Dropping the future is the same as dropping the replica.
     pub async fn autopilot(self, autopilot: Autopilot) -> Result<Replica> {
-        self.boxed_replica(autopilot, |replica| replica.started().boxed()).await
+        Replica::start(autopilot.added_to(self), |replica| replica.started().boxed()).await
     }
 
     /// Like [`autopilot`](Self::autopilot), but returns as soon as the folder and the port are
@@ -144,18 +149,19 @@ impl NodeBuilder {
     /// # Ok(()) }
     /// ```
     pub async fn open_replica(self, autopilot: Autopilot) -> Result<Replica> {
-        self.boxed_replica(autopilot, |replica| replica.opened().boxed()).await
+        Replica::start(autopilot.added_to(self), |replica| replica.opened().boxed()).await
     }
+}
 
+impl Replica {
     /// Starts a replica, and returns it after `wait`. Boxes the future, so that its code is
     /// compiled once in this crate.
-    fn boxed_replica(
-        self,
-        autopilot: Autopilot,
+    fn start(
+        options: NodeOptions,
         wait: fn(&Replica) -> BoxFuture<'_, Result<()>>,
     ) -> BoxFuture<'static, Result<Replica>> {
         Box::pin(async move {
-            let replica = Replica::spawn(self, autopilot)?;
+            let replica = Self::spawn(options)?;
             if let Err(error) = wait(&replica).await {
                 // Release the port and the folder before the caller gets the error.
                 let _ = replica.shutdown().await;
@@ -164,30 +170,30 @@ impl NodeBuilder {
             Ok(replica)
         })
     }
-}
 
-impl Replica {
-    fn spawn(mut builder: NodeBuilder, mut autopilot: Autopilot) -> Result<Self> {
-        builder.check()?;
-        let options = autopilot.checked(&builder)?;
-        options::warn_of_placeholder(&builder.name);
-        let anchor = autopilot.link_anchor(&builder)?;
-        let listen = builder.listen_address();
-        if builder.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
-            builder.own_address()?;
+    fn spawn(mut options: NodeOptions) -> Result<Self> {
+        options.settle()?;
+        options.check_replica()?;
+        options::warn_of_placeholder(options.name());
+        let anchor = options.link_anchor()?;
+        let peers = Peers::new(&options, anchor.as_ref());
+        let listen = options.listen_address();
+        if options.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
+            options.own_address()?;
         }
-        let address = match builder.own_address() {
-            Err(_) if !autopilot.has_list() => Some(crate::wire::default_address(listen)?),
+        let address = match options.own_address() {
+            Err(_) if !options.has_list() => Some(crate::wire::default_address(listen)?),
             own => own.ok(),
         };
-        let host = autopilot.host_id.clone();
-        let roster = Arc::new(Roster::new(builder.name.clone(), address, options, host, anchor));
+        let name = options.name().to_owned();
+        let roster =
+            Arc::new(Roster::new(name, address, options.announced(), options.host(), anchor));
         // The application may change its working directory before the replica starts a member.
-        builder.folder = std::path::absolute(&builder.folder).unwrap_or(builder.folder);
-        builder.log_dir = builder.log_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
+        options.data_dir = std::path::absolute(options.folder()).ok().or(options.data_dir);
+        options.log_dir = options.log_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
         let runtime = PrivateRuntime::start()?;
         let shared = Arc::new(ReplicaShared::default());
-        shared.awaited.set(format!("the replicas in {}", autopilot.source()));
+        shared.awaited.set(format!("the replicas in {}", peers.source()));
         let clients = RuntimeHandle::of_replica(runtime.handle()).with_timer(runtime.timer());
         let diagnosed = Arc::clone(&roster);
         let no_permit = || Error::from(Reason::NoLeader).worded(Problem::NoPermit.to_string());
@@ -195,20 +201,20 @@ impl Replica {
         let service = relay::service(shared.route.subscribe());
         let client = Client::of_replica(service, clients.clone(), TIMEOUT, Some(diagnosis));
         clients.set_group(0);
-        let is_folder_durable = autopilot.is_folder_durable;
+        let is_folder_durable = options.durable_folder;
         let leave_within = roster.options.leave_within.min(DROP_WITHIN);
         let mut parts = ReplicaParts {
             shared: Arc::clone(&shared),
             roster: Arc::clone(&roster),
             client,
             clients: clients.clone(),
-            patience: builder.patience,
+            patience: options.patience(),
             drop_within: if is_folder_durable { Duration::ZERO } else { leave_within },
             is_folder_durable,
             task: JoinSet::new(),
             runtime,
         };
-        let driver = ReplicaDriver::new(builder, autopilot, &shared, &roster, clients);
+        let driver = ReplicaDriver::new(options, peers, &shared, &roster, clients);
         parts.task.spawn_on(run(driver, shared, roster), &parts.runtime.handle());
         Ok(Self(ForkSafe::new(parts)))
     }

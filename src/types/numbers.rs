@@ -32,8 +32,8 @@ macro_rules! number {
 }
 
 number! {
-    /// A point in the history of the group. An empty group is at revision 1, and each write that changes a key
-    /// increments the revision.
+    /// A point in the history of the group. A new group begins at the wall clock, in microseconds
+    /// since 1970, and each write that changes a key increments the revision.
     ///
     /// ```
     /// # use quorate::Revision;

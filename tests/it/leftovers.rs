@@ -13,7 +13,6 @@ fn a_path_option_with_a_comment_or_unexpanded_variable_is_refused_in_env_and_fil
         ("data ; SSD", "a comment"),
         ("data // SSD", "a comment"),
         (" # not set", "a comment"),
-        ("\"data\" # the \"SSD\"", "a comment"),
         ("$HOME/data", "a variable"),
         ("data/${POD}", "a variable"),
         ("data/$(POD)", "a variable"),
@@ -31,7 +30,7 @@ fn a_path_option_with_a_comment_or_unexpanded_variable_is_refused_in_env_and_fil
         ("None", "leave the value empty"),
         ("off", "leave the value empty"),
     ];
-    for field in ["data_dir", "log_dir", "cacert", "cert", "key"] {
+    for field in ["data_dir", "log_dir"] {
         for (value, why) in leftovers {
             let name = field.to_uppercase();
             let options = read(&[("DATA_DIR", "data"), (&name, value)]).unwrap();
@@ -99,9 +98,32 @@ async fn a_path_with_a_comment_or_unexpanded_variable_is_accepted_only_if_it_hol
     }
 }
 
+#[tokio::test]
+async fn a_quoted_path_or_group_name_is_refused_also_for_an_existing_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().to_str().unwrap();
+    Node::builder(data).group_name("jobs").solo().await.unwrap().shutdown().await.unwrap();
+    let plain = read(&[("SOLO", "true"), ("DATA_DIR", data), ("GROUP_NAME", "jobs")]).unwrap();
+    for (open, close) in [('"', '"'), ('\'', '\''), ('“', '”')] {
+        let quoted = |text: &str| format!("{open}{text}{close}");
+        for (name, value) in [("DATA_DIR", data), ("LOG_DIR", data), ("GROUP_NAME", "jobs")] {
+            bad_option(read(&[(name, &quoted(value))]), &[name, "without quotes"]);
+        }
+        // A program that fills in the fields does not pass the reader of variables.
+        let mut changed = [plain.clone(), plain.clone(), plain.clone()];
+        changed[0].data_dir = Some(quoted(data).into());
+        changed[1].log_dir = Some(quoted(data).into());
+        changed[2].group_name = Some(quoted("jobs"));
+        for options in changed {
+            bad_option(options.builder(), &["a quote has become a part"]);
+        }
+    }
+    plain.start().await.unwrap().shutdown().await.unwrap();
+}
+
 #[test]
 fn an_option_set_to_off_or_never_is_refused_with_advice_if_the_word_is_ambiguous() {
-    for word in ["off", "never", "\"Never\"\r"] {
+    for word in ["off", "never", "Never\r"] {
         let spellings = ["ambiguous", "QUORATE_KEEP_ALL_HISTORY", "QUORATE_KEEP_REVISIONS"];
         bad_option(read(&[("KEEP_HISTORY", word)]), &spellings);
         let said = parse(json!({ "keep_history": word })).unwrap_err();

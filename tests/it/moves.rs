@@ -92,8 +92,7 @@ async fn a_group_that_begins_at_the_clock_exceeds_the_revisions_of_a_lost_one() 
     let (list, mut last) = (addresses(3), 1 << 50);
     for _ in 0..2 {
         let folder = tempfile::tempdir().unwrap();
-        let start =
-            |index: usize| builder(folder.path(), index, &list[index]).revisions_from_clock();
+        let start = |index: usize| builder(folder.path(), index, &list[index]);
         let nodes =
             try_join_all((0..2).map(|index| start(index).form(list[..2].to_vec()))).await.unwrap();
         let revision = nodes[0].client().put("key", "value").await.unwrap().get();

@@ -15,7 +15,7 @@ async fn anchored(anchor: &MemoryAnchor, folder: &Path) -> Replica {
 }
 
 async fn solo(folder: &Path) -> Node {
-    Node::builder(folder).revisions_from_clock().solo().await.unwrap()
+    Node::builder(folder).solo().await.unwrap()
 }
 
 async fn save(client: Client, value: &'static str) -> u64 {
@@ -108,21 +108,18 @@ async fn each_restore_of_one_backup_has_higher_revisions_and_an_unused_one_is_ke
 }
 
 #[tokio::test]
-async fn fixed_members_of_an_app_begin_at_the_clock_unless_that_is_switched_off() {
-    for (switch, is_at_clock) in [("", true), ("false", false)] {
-        let folder = tempfile::tempdir().unwrap();
-        let address = free_address();
-        let variables = [
-            ("QUORATE_DATA_DIR", folder.path().to_str().unwrap()),
-            ("QUORATE_LISTEN", &address),
-            ("QUORATE_FORM", &address),
-            ("QUORATE_REVISIONS_FROM_CLOCK", switch),
-        ];
-        let clock = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
-        let run = App::from_vars("shop", variables).unwrap().run(async |app| {
-            assert_eq!(app.lock("a").await?.token().get() > clock, is_at_clock);
-            Result::<()>::Ok(())
-        });
-        run.await.unwrap();
-    }
+async fn fixed_members_of_an_app_begin_at_the_clock() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = free_address();
+    let variables = [
+        ("QUORATE_DATA_DIR", folder.path().to_str().unwrap()),
+        ("QUORATE_LISTEN", &address),
+        ("QUORATE_FORM", &address),
+    ];
+    let clock = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+    let run = App::from_vars("shop", variables).unwrap().run(async |app| {
+        assert!(app.lock("a").await?.token().get() > clock);
+        Result::<()>::Ok(())
+    });
+    run.await.unwrap();
 }

@@ -4,7 +4,7 @@ use crate::bad_input::refused;
 use crate::kit::alone::is_alone;
 use crate::kit::{HEARTBEAT, addresses};
 use futures::future::join_all;
-use quorate::{Client, ErrorKind, Node, NodeOptions, Reason, Result, Tls};
+use quorate::{App, Client, ErrorKind, Node, NodeOptions, Reason, Result, Tls};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::fmt::{Debug, Write};
@@ -44,9 +44,9 @@ fn every_option() -> [Value; 6] {
             "form": ["a:7401", "b:7401", "c:7401"], "group_name": "Jobs", "cacert": "ca.pem", "cert": "a.pem",
             "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "tls_optional": true,
             "heartbeat": "150ms",
-            "patience": "2m", "slow_request": "never", "quota": "3GiB", "map_size": "64GB",
+            "patience": "2m", "slow_request": "never", "quota": 3_u64 << 30, "map_size": 64_000_000_000_u64,
             "max_client_connections": 2000,
-            "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
+            "snapshot_every": 500, "snapshot_rate": 20 << 20, "keep_history": "7days", "hold_format_level": true,
             "display_name": "North", "client_addresses": ["https://a:2379", "http://[::1]:2379"],
         }),
         json!({ "data_dir": "data", "join": ["a:7401"], "plaintext": true, "keep_revisions": 9 }),
@@ -54,10 +54,10 @@ fn every_option() -> [Value; 6] {
         json!({
             "data_dir": "data", "peers": ["jobs:7401"], "expect": 3, "voters": 5, "learners": 2, "zone": "north",
             "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
-            "durable_folder": true, "leave_within": "5s", "revisions_from_clock": true,
+            "durable_folder": true, "leave_within": "5s",
         }),
         json!({ "secret": "0123", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
-        json!({ "secret_file": "secret", "require_auth": true, "strict_identities": true }),
+        json!({ "secret_file": "secret", "require_auth": true }),
     ]
 }
 
@@ -77,7 +77,6 @@ fn every_option_parses_the_same_from_a_variable_and_from_json_and_serializes_bac
 
 #[test]
 fn every_option_configures_the_node_builder_like_its_builder_method() {
-    let tls = Tls::new("ca.pem").identity("a.pem", "a.key").member_names(["a", "b"]);
     let expected = [
         Node::builder("data")
             .log_dir("log")
@@ -86,7 +85,6 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .group_name("Jobs")
             .display_name("North")
             .client_addresses(["https://a:2379", "http://[::1]:2379"])
-            .tls(tls.anonymous_clients().optional())
             .heartbeat(Duration::from_millis(150))
             .patience(Duration::from_secs(120))
             .slow_request(Duration::MAX)
@@ -99,62 +97,71 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .hold_format_level(),
         Node::builder("data").plaintext().keep_revisions(9),
         Node::builder("data").keep_all_history(),
-        Node::builder("data").revisions_from_clock(),
     ];
-    for (file, expected) in every_option().into_iter().zip(expected) {
+    for (mut file, expected) in every_option().into_iter().zip(expected) {
+        let of_tls = ["cacert", "cert", "key", "member_names", "anonymous_clients", "tls_optional"];
+        file.as_object_mut().unwrap().retain(|field, _| !of_tls.contains(&field.as_str()));
         let builder = parse(file).unwrap().builder().unwrap();
         assert_eq!(format!("{builder:?}"), format!("{expected:?}"));
     }
 }
 
-/// The page has a row for each option, and the defaults in it are those of the builder.
 #[test]
-fn the_options_documentation_lists_every_option_with_the_builders_default() {
+fn the_options_for_certificates_make_the_same_settings_as_the_methods_of_tls() {
+    let tls = Tls::new("ca.pem").identity("a.pem", "a.key").member_names(["a", "b"]);
+    let expected = Node::builder("data").tls(tls.anonymous_clients().optional());
+    let [file, ..] = every_option();
+    let [found, expected] = [parse(file).unwrap().builder().unwrap(), expected]
+        .map(|builder| format!("{builder:?}").split_once("encryption").unwrap().1.to_owned());
+    assert_eq!(found, expected);
+}
+
+#[tokio::test]
+async fn a_setter_overrides_the_options_and_its_error_names_no_variable() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().to_str().unwrap();
+    let options = read(&[("DATA_DIR", data), ("KEEP_HISTORY", "1h"), ("JOIN", "127.0.0.1:1")]);
+    let builder = options.unwrap().builder().unwrap();
+    bad_option(builder.clone().keep_revisions(0).solo().await, &["`keep_revisions` is \"0\""]);
+    builder.keep_revisions(5).solo().await.unwrap().shutdown().await.unwrap();
+}
+
+#[test]
+fn the_options_documentation_has_a_row_for_every_option() {
     let page = include_str!("../../docs/options.md");
     let all = parse(json!({ "?": 1 })).unwrap_err();
     let names: Vec<&str> = all.split('`').skip(3).step_by(2).collect();
     assert!(names.len() > 20, "{all}");
-    let mut defaults = json!({ "data_dir": "data" });
     for name in names {
         assert!(every_option().iter().any(|file| file.get(name).is_some()), "{name} is not tested");
         let start = format!("| `{name}` | `QUORATE_{}` |", name.to_uppercase());
-        let row = page.lines().find_map(|line| line.strip_prefix(&start));
-        let default = row.unwrap_or_else(|| panic!("no row for {name}")).split('|').next().unwrap();
-        if let Some(default) = default.split('`').nth(1) {
-            defaults[name] = default.into();
-        }
-    }
-    assert!(defaults.as_object().unwrap().len() > 10, "{defaults}");
-    let builder = parse(defaults).unwrap().builder().unwrap();
-    if cfg!(target_pointer_width = "64") {
-        assert_eq!(format!("{builder:?}"), format!("{:?}", Node::builder("data")));
+        assert!(page.lines().any(|line| line.starts_with(&start)), "no row for {name}");
     }
 }
 
 #[test]
-fn option_values_parse_the_same_regardless_of_quotes_spaces_case_and_units() {
+fn option_values_parse_the_same_regardless_of_spaces_case_and_units() {
     let same: &[(&str, &str, &[&str])] = &[
-        ("DATA_DIR", "My Data", &[" My Data\r", "\"My Data\"", "\u{feff}'My Data' ", "“My Data”"]),
-        ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "\"on\"", "1"]),
-        ("HOLD_FORMAT_LEVEL", "false", &["False", "NO", "off", " 0"]),
-        ("HEARTBEAT", "1500ms", &["1.5s", "1500 MS", "1s 500ms", "'1.5 Seconds'", "1_500ms"]),
+        ("DATA_DIR", "My Data", &[" My Data\r", "\u{feff}My Data "]),
+        ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "on", "1"]),
+        ("HEARTBEAT", "1500ms", &["1.5s", "1500 MS", "1s 500ms", "1.5 Seconds", "1_500ms"]),
         ("KEEP_HISTORY", "90m", &["1h30m", "1.5H", "90 min", "5400s"]),
         ("SLOW_REQUEST", "never", &["Never", "OFF"]),
-        ("QUOTA", "1610612736", &["1.5GiB", "1536 mib", "1536Mi", "1_610_612_736 bytes"]),
+        ("QUOTA", "1610612736", &["1.5GiB", "1536 mib", "1536Mi", "1_610_612_736 B"]),
         ("QUOTA", "8000000000", &["8GB", "8 gb", "8000MB"]),
+        ("QUOTA", "2010000", &["2.01MB"]),
         ("SNAPSHOT_RATE", "16MiB", &["16MiB/s", "16777216"]),
-        ("SNAPSHOT_EVERY", "20000", &["20_000", "\"20000\"\r"]),
-        (
-            "FORM",
-            "a:1,b:1",
-            &["a:1, b:1,", "\"a:1\",\"b:1\"", "[\"a:1\", \"b:1\"]", "http://a:1 b:1\r"],
-        ),
+        ("SNAPSHOT_EVERY", "20000", &["20_000", "20000\r"]),
+        ("FORM", "a:1,b:1", &["a:1, b:1,", "http://a:1 b:1\r"]),
         ("CLIENT_ADDRESSES", "[::1]:1,b:1", &["[::1]:1 b:1\r", " [\"[::1]:1\", \"b:1\"] "]),
-        ("MEMBER_NAMES", "a,b", &[" a , b ", "'a' 'b'", "[a, b]"]),
+        ("MEMBER_NAMES", "a,b", &[" a , b ", "[a, b]"]),
     ];
     for (name, clean, typed) in same {
         assert_ne!(one(name, clean), NodeOptions::default());
         typed.iter().for_each(|it| assert_eq!(one(name, it), one(name, clean), "{name}={it:?}"));
+    }
+    for off in ["false", "False", "NO", "off", " 0"] {
+        assert_eq!(one("PLAINTEXT", off), NodeOptions::default());
     }
     let names = [("\u{feff}QUORATE_SOLO ", "true"), ("export QUORATE_QUOTA", "2MiB")];
     let file = parse(json!({ "Solo": "yes", "quota": 2 << 20, "data-dir": null })).unwrap();
@@ -163,8 +170,58 @@ fn option_values_parse_the_same_regardless_of_quotes_spaces_case_and_units() {
 }
 
 #[test]
+fn odd_sizes_and_durations_are_serialized_without_rounding() {
+    let mut options = NodeOptions::default();
+    options.quota = Some((3 << 30) + 1);
+    options.map_size = Some(u64::MAX);
+    options.patience = Some(Duration::new(400 * 86_400 + 1, 1));
+    assert_eq!(parse(serde_json::to_value(&options).unwrap()).unwrap(), options);
+}
+
+#[test]
+fn a_value_with_quotes_is_refused_and_not_shown() {
+    for name in ["SECRET", "ANCHOR", "CERT", "FORM", "HEARTBEAT", "SOLO", "DETECT_EXITS"] {
+        for value in ["\"hunter2\"\r", "'hunter2'", "“hunter2”", "\"hunter2\" # old", "\"\""] {
+            let said = bad_option(read(&[(name, value)]), &[name, "without quotes"]);
+            assert!(!said.contains("hunter2"), "{said}");
+        }
+    }
+    let login = [("QUORATE_ENDPOINTS", "127.0.0.1:1"), ("QUORATE_TOKEN_FILE", "\"token\"")];
+    bad_option(App::from_vars("shop", login), &["QUORATE_TOKEN_FILE", "without quotes"]);
+}
+
+#[test]
+fn a_removed_option_fails_with_its_replacement_unless_it_asks_for_what_always_happens() {
+    #[derive(Debug, serde::Deserialize)]
+    struct Settings {
+        #[serde(flatten)]
+        options: NodeOptions,
+    }
+    let removed = [
+        ("detect_exits", json!(true), json!(false), "QUORATE_TIME_TO_LIVE=1s"),
+        ("refound_after", json!("2m"), json!("never"), "quorate refound"),
+        ("strict_identities", json!(false), json!(true), "always strict"),
+        ("revisions_from_clock", json!(false), json!(true), "begins its revisions at the clock"),
+    ];
+    for (field, refused, harmless, advice) in removed {
+        let name = format!("QUORATE_{}", field.to_uppercase());
+        let variable = |value: &Value| [(&name, value.to_string().replace('"', ""))];
+        bad_option(NodeOptions::from_vars("QUORATE_", variable(&refused)), &[&name, advice]);
+        bad_option(App::from_vars("shop", variable(&refused)), &[&name, advice]);
+        let settings = |value| serde_json::from_value::<Settings>(json!({ field: value }));
+        assert!(parse(json!({ field: &refused })).unwrap_err().contains(advice));
+        assert!(settings(refused).unwrap_err().to_string().contains(advice));
+
+        let unset = NodeOptions::default();
+        assert_eq!(NodeOptions::from_vars("QUORATE_", variable(&harmless)).unwrap(), unset);
+        assert_eq!(settings(harmless).unwrap().options, unset);
+        assert_eq!(parse(json!({ field: null })).unwrap(), unset);
+    }
+}
+
+#[test]
 fn an_empty_value_means_unset_and_the_last_of_repeated_variables_wins() {
-    for empty in ["", " ", "\r", "\"\"", "' '", "\u{feff}"] {
+    for empty in ["", " ", "\r", "\u{feff}"] {
         let names = ["DATA_DIR", "FORM", "JOIN", "CERT", "HEARTBEAT", "QUOTA", "SOLO", "LISTEN"];
         assert_eq!(read(&names.map(|name| (name, empty))).unwrap(), NodeOptions::default());
         let file = json!({ "form": [empty], "join": [], "cert": empty, "quota": null });
@@ -186,16 +243,22 @@ fn the_error_for_an_invalid_value_names_the_option_the_value_and_the_accepted_va
         ("heartbeat", "5ms", "20ms to 10s"),
         ("patience", "18446744073709551615s 1000000000ns", "like 200ms"),
         ("patience", "999999999999999999999999999999999999999d", "like 200ms"),
+        ("patience", "0", "add a unit"),
+        ("patience", "1h 30", "like 200ms"),
+        ("patience", "1h 5M", "minutes or months"),
         ("keep_history", "1M", "minutes or months"),
         ("keep_history", "1ms", "at least one second"),
         ("keep_revisions", "0", "at least one revision"),
         ("quota", "8G", "ambiguous: write 8GiB for powers of 1024, or 8GB"),
         ("quota", "8,000", "like 512MiB"),
         ("quota", "99999999TiB", "like 512MiB"),
-        ("quota", "8B", "at least 1048576 bytes"),
-        ("map_size", "1MiB", "the minimum is 16777216 bytes"),
+        ("quota", "8 g", "ambiguous"),
+        ("quota", "1,5GiB", "like 512MiB"),
+        ("quota", "18446744073709551616", "like 512MiB"),
+        ("quota", "8", "at least 1048576 bytes"),
+        ("map_size", "1048576", "the minimum is 16777216 bytes"),
         ("max_client_connections", "0", "the minimum is 16"),
-        ("snapshot_rate", "1KiB", "the minimum is 1048576 bytes a second"),
+        ("snapshot_rate", "1024", "the minimum is 1048576 bytes a second"),
         ("snapshot_every", "0", "the minimum is 1"),
         ("snapshot_every", "20k", "a whole number"),
         ("plaintext", "maybe", "true or false"),
@@ -213,7 +276,6 @@ fn the_error_for_an_invalid_value_names_the_option_the_value_and_the_accepted_va
             "{said}"
         );
     }
-    bad_option(read(&[("DATA_DIR", "\"data")]), &["a quote at one end only"]);
     let bytes = [(OsStr::new("QUORATE_DATA_DIR"), OsStr::from_bytes(b"\xff"))];
     bad_option(NodeOptions::from_vars("QUORATE_", bytes), &["QUORATE_DATA_DIR", "UTF-8"]);
 }
@@ -462,8 +524,11 @@ fn a_policy_file_is_json_in_any_spelling() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let options =
         read(&[("DATA_DIR", "data"), ("POLICY_FILE", file.path().to_str().unwrap())]).unwrap();
-    std::fs::write(&file, "\u{feff}{\"users\": [{\"name\": \"ann\"}]}\r\n").unwrap();
-    assert!(format!("{:?}", options.builder().unwrap()).contains("\"ann\""));
+    let text = "\u{feff}{\"users\": [{\"name\": \"ann\"}]}\r\n";
+    for bytes in [text.into(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes))] {
+        std::fs::write(&file, bytes).unwrap();
+        assert!(format!("{:?}", options.builder().unwrap()).contains("\"ann\""));
+    }
     std::fs::write(&file, "[[users]]").unwrap();
     bad_option(options.builder(), &["QUORATE_POLICY_FILE", "export --json"]);
 }

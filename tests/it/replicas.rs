@@ -280,9 +280,12 @@ async fn bad_options_and_lists_get_errors_that_name_them() {
     let (builder, good) = (service.place().0, service.autopilot(2));
     let nothing = Autopilot::from_fn(|| async { Ok::<_, String>(Vec::new()) }, 3);
     for (builder, autopilot, text) in [
-        (builder.clone(), good.clone().voters(4), "voters is 4"),
-        (builder.clone(), good.clone().voters(9), "voters is 9"),
-        (builder.clone(), service.autopilot(0), "expect is 0"),
+        (builder.clone(), good.clone().voters(4), r#"`voters` is "4": choose 3 or 5"#),
+        (builder.clone(), good.clone().voters(9), r#"`voters` is "9""#),
+        (builder.clone(), service.autopilot(0), r#"`expect` is "0""#),
+        (builder.clone(), good.clone().zone("z".repeat(1000)), "`zone` is"),
+        (builder.clone(), good.clone().permit(Duration::from_secs(30)), "with an anchor"),
+        (builder.clone(), Autopilot::dns("", 3), "`peers` is not set"),
         (builder.clone().group_name(""), good.clone(), "group_name"),
         (builder.clone().patience(Duration::from_secs(2)), nothing, "lists no address"),
     ] {

@@ -313,7 +313,9 @@ impl Group {
         member.is_in_trouble = false;
         *member.life.lock().unwrap_or_else(PoisonError::into_inner) = Life::Starting;
         let life = Arc::clone(&member.life);
+        // The model replays the history from revision 1.
         let builder = Node::builder(&member.folder)
+            .revisions_without_clock()
             .listen(&*member.address)
             .heartbeat(self.setup.heartbeat)
             .snapshot_every(self.setup.snapshot_every)

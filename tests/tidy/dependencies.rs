@@ -13,6 +13,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "replica", "recipes",
         ],
     ),
+    ("bytesize", &["node"]),
     (
         "crc32c",
         &["node", "replica", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"],
@@ -28,7 +29,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ),
     ("getrandom", &["backoff", "wire", "client", "raft", "member", "recipes"]),
     ("heed", &["lmdb", "mvcc"]),
-    ("humantime", &["recipes"]),
+    ("humantime", &["node", "recipes"]),
     ("jiff", &["recipes"]),
     ("metrics", &["meters", "telemetry", "node"]), // in `node` only the tests use it
     ("openraft", &["raft", "member"]),
@@ -50,6 +51,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("serde_json", &["anchor", "api", "client", "member", "node"]),
     ("smallvec", &["mvcc"]),
     ("socket2", &["wire"]),
+    ("strsim", &["node"]),
     ("sync_wrapper", &["client", "raft", "node"]),
     ("tarpc", &["wire"]),
     (

@@ -27,15 +27,18 @@ impl BackupCopy {
     pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
         let folder = private_folder()?;
         Backup::restore_with(file, folder.path(), 1).await?;
-        let node = Node::builder(folder.path()).hold_format_level().solo().await?;
-        Ok(Self { node, _folder: folder })
+        Self::start(folder).await
     }
 
     /// The data of a new group.
     pub(super) async fn empty() -> Result<Self, Failure> {
-        let folder = private_folder()?;
-        let node = Node::builder(folder.path()).hold_format_level().solo().await?;
-        Ok(Self { node, _folder: folder })
+        Self::start(private_folder()?).await
+    }
+
+    async fn start(folder: TempDir) -> Result<Self, Failure> {
+        // Commands show the revision of the copy, which has to stay near that of the backup.
+        let builder = Node::builder(folder.path()).hold_format_level().revisions_without_clock();
+        Ok(Self { node: builder.solo().await?, _folder: folder })
     }
 
     /// Like `to_read`, but an anchor that has never had data gives an empty copy.

@@ -63,17 +63,20 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("keep_history", "TIME", "Keep the history for this time"),
         ("keep_revisions", "NUMBER", "Keep this many revisions instead"),
         ("keep_all_history", SWITCH, "Keep all history instead"),
-        ("revisions_from_clock", SWITCH, "A new group takes its first revision from the clock"),
         ("hold_format_level", SWITCH, "Keep the way back to the old version open"),
     ]),
 ];
 
+/// Removed options keep a hidden flag, so that the library can say what replaces them.
+const REMOVED: [(&str, &str); 3] =
+    [("detect_exits", SWITCH), ("refound_after", "TIME"), ("revisions_from_clock", SWITCH)];
+
 /// The options whose flags every command has.
-const GLOBAL: [&str; 7] =
-    ["secret_file", "strict_identities", "cacert", "cert", "key", "member_names", "plaintext"];
+const GLOBAL: [&str; 6] = ["secret_file", "cacert", "cert", "key", "member_names", "plaintext"];
 
 fn fields() -> impl Iterator<Item = &'static str> {
-    FLAGS.iter().flat_map(|(_, flags)| *flags).map(|flag| flag.0).chain(GLOBAL)
+    let shown = FLAGS.iter().flat_map(|(_, flags)| *flags).map(|flag| flag.0);
+    shown.chain(GLOBAL).chain(REMOVED.map(|(field, _)| field))
 }
 
 fn variable(field: &str) -> String {
@@ -84,24 +87,27 @@ fn long(field: &str) -> String {
     field.replace('_', "-")
 }
 
+fn flag_of(field: &'static str, value: &'static str) -> Arg {
+    let arg = Arg::new(field).long(long(field)).value_name(value);
+    let arg = arg.value_parser(value_parser!(OsString));
+    match value {
+        SWITCH => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        _ => arg,
+    }
+}
+
 /// The flags that were given, by their fields.
 #[derive(Debug)]
 pub(super) struct Flags(BTreeMap<&'static str, OsString>);
 
 impl clap::Args for Flags {
     fn augment_args(command: Command) -> Command {
-        command.args(FLAGS.into_iter().flat_map(|(heading, flags)| {
+        let shown = FLAGS.into_iter().flat_map(|(heading, flags)| {
             flags.iter().map(move |&(field, value, help)| {
-                let arg = Arg::new(field).long(long(field)).value_name(value).help(help);
-                let arg = arg.help_heading(heading).value_parser(value_parser!(OsString));
-                match value {
-                    SWITCH => {
-                        arg.num_args(0..=1).require_equals(true).default_missing_value("true")
-                    }
-                    _ => arg,
-                }
+                flag_of(field, value).help(help).help_heading(heading)
             })
-        }))
+        });
+        command.args(shown).args(REMOVED.map(|(field, value)| flag_of(field, value).hide(true)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -219,9 +225,11 @@ mod tests {
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
         let of_app = ["time_to_live", "stop_within"];
         // Arguments are not secret, and the address of an anchor can have a password.
-        assert_eq!(
-            fields().chain(["anchor", "permit", "secret"]).chain(of_app).collect::<BTreeSet<_>>(),
-            expected
-        );
+        let mut flags: BTreeSet<_> =
+            fields().chain(["anchor", "permit", "secret"]).chain(of_app).collect();
+        for (field, _) in REMOVED {
+            flags.remove(field);
+        }
+        assert_eq!(flags, expected);
     }
 }

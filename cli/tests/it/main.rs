@@ -18,6 +18,7 @@ mod kit;
 mod members;
 mod names;
 mod queues;
+mod removed_flags;
 mod replicas;
 mod scripting;
 mod serve;

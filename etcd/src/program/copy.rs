@@ -89,7 +89,8 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         tempfile::Builder::new().prefix(".quorate-copy-").tempdir_in(parent).map_err(unwritable)?;
     let file = tempfile::NamedTempFile::new_in(folder.path()).map_err(unwritable)?;
     let builder = Node::builder(folder.path().join("data")).quota(u64::MAX).keep_revisions(1);
-    let node = builder.solo().await?;
+    // The copied keys need revisions near etcd's, from which the printed bump is computed.
+    let node = builder.revisions_without_clock().solo().await?;
     let target = node.client();
     let copied = async {
         let notes = match is_without_auth || authentication == Authentication::Missing {

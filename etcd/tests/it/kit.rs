@@ -49,7 +49,12 @@ impl Embedded {
     pub async fn start() -> Self {
         let _folder = tempfile::tempdir().unwrap();
         let builder = Node::builder(_folder.path()).heartbeat(Duration::from_millis(100));
-        Self::serve(builder.keep_all_history().solo().await.unwrap(), _folder).await
+        // The tests compare revisions with those of etcd.
+        Self::serve(
+            builder.revisions_without_clock().keep_all_history().solo().await.unwrap(),
+            _folder,
+        )
+        .await
     }
 
     pub async fn serve(node: Node, _folder: TempDir) -> Self {

@@ -152,7 +152,7 @@ impl Founders {
         self.addresses.iter().filter(|address| **address != self.own)
     }
 
-    pub(crate) fn is_first(&self) -> bool {
+    fn is_first(&self) -> bool {
         self.addresses.first() == Some(&self.own)
     }
 
@@ -223,14 +223,6 @@ impl Founders {
     fn check_record_base(&self, base: Option<Base>) -> Result<(), Error> {
         match (self.base, base) {
             (None, Some(base)) if base.is_empty() => Ok(()),
-            (None, None) if self.starts_at_clock => {
-                let (own, first) = (&self.own, &self.addresses[0]);
-                let detail = format!(
-                    "{own} has the option revisions_from_clock, and {first} has founded the group without it: set it on \
-                     all founders and empty their folders, or set it on none"
-                );
-                Err(Reason::FoundersDiffer { detail }.into())
-            }
             _ => self.check_base("the group", base),
         }
     }

@@ -12,7 +12,7 @@ impl NodeOptions {
     /// `quorate_anchors::open`.
     #[must_use]
     pub fn anchors(mut self, open: OpenAnchor) -> Self {
-        self.opener.open = Some(open);
+        self.code.open_anchor = Some(open);
         self
     }
 
@@ -20,7 +20,7 @@ impl NodeOptions {
     /// the service's own pool. Like that option, it excludes `solo`, `form` and `join`.
     #[must_use]
     pub fn with_anchor(mut self, anchor: impl Anchor) -> Self {
-        self.opener.object = Some(Arc::new(anchor));
+        self.code.anchor = Some(Arc::new(anchor));
         self
     }
 
@@ -52,24 +52,24 @@ impl NodeOptions {
     }
 
     pub(crate) fn open_anchor(&self) -> Result<Option<Arc<dyn Anchor>>> {
-        if let Some(anchor) = &self.opener.object {
+        if let Some(anchor) = &self.code.anchor {
             return Ok(Some(Arc::clone(anchor)));
         }
         let Some(address) = &self.anchor else { return Ok(None) };
         let option = self.naming.of("anchor");
-        let open = self.opener.open.ok_or_else(|| {
+        let open = self.code.open_anchor.ok_or_else(|| {
             bad_option(format!(
                 "{option} is set, but this program has no adapters: add the crate quorate-anchors, \
                  and call `.anchors(quorate_anchors::open)`"
             ))
         })?;
-        let opened = open(&address.0, self.group_name.as_deref().unwrap_or_default());
+        let opened = open(&address.0, self.name());
         opened.map(Some).map_err(|error| bad_option(format!("{option}: {error}")))
     }
 
     /// The address of the anchor, unless the application has passed an object in its place.
     pub(crate) fn anchor_address(&self) -> Option<&str> {
-        if self.opener.object.is_some() {
+        if self.code.anchor.is_some() {
             return None;
         }
         self.anchor.as_ref().map(|address| &*address.0)

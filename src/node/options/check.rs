@@ -1,6 +1,6 @@
 //! Validates [`NodeOptions`] after parsing: finds values out of range, options that exclude each other, and missing
-//! options. `NodeBuilder` makes most of these checks too, but its errors name its own methods. The errors here name the
-//! variable or field that the user has set.
+//! options. The builders have no checks of their own. An error names the variable, or the field
+//! and its setter, that the user has set.
 
 use super::{NodeOptions, bad_option, fields};
 use crate::api::address;
@@ -71,37 +71,34 @@ impl NodeOptions {
     #[cfg(feature = "node")]
     fn check_ranges(&self) -> Result<()> {
         use crate::node::map_size;
-        use crate::raft::config::{History, Quota, Timing};
         use crate::raft::rate_limit::RATE_MIN;
         use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
 
+        let history = if self.keep_history.is_some() { "keep_history" } else { "keep_revisions" };
         let refusals = [
-            ("heartbeat", self.heartbeat.and_then(|heartbeat| Timing { heartbeat }.check().err())),
-            ("keep_history", self.keep_history.and_then(|it| History::For(it).check().err())),
-            (
-                "keep_revisions",
-                self.keep_revisions.and_then(|it| History::Revisions(it).check().err()),
-            ),
-            ("quota", self.quota.and_then(|it| Quota(it).within(map_size::DEFAULT).err())),
+            ("heartbeat", self.timing().check().err()),
+            (history, self.history().check().err()),
+            ("quota", self.quota().within(map_size::DEFAULT).err()),
         ];
         for (field, refusal) in refusals {
             refusal.map_or(Ok(()), |why| Err(self.refuse(field, &why.to_string())))?;
         }
-        let counts = [
-            (
-                "expect",
-                self.expect.is_none_or(|it| (1..=1000).contains(&it)),
-                "choose from 1 to 1000, normally 3",
-            ),
-            ("voters", matches!(self.voters, None | Some(3 | 5)), "choose 3 or 5"),
-            ("learners", self.learners.is_none_or(|it| it <= 16), "the maximum is 16"),
-        ];
-        if let Some((field, _, why)) = counts.into_iter().find(|(_, is_valid, _)| !is_valid) {
-            return Err(self.refuse(field, why));
+        if self.expect.is_some_and(|count| !(1..=1000).contains(&count)) {
+            return Err(self.refuse("expect", "choose from 1 to 1000, normally 3"));
+        }
+        if !matches!(self.voters, None | Some(3 | 5)) {
+            let why = "choose 3 or 5. An even number survives no more losses than one voter \
+                less, and more than 5 slow down each write";
+            return Err(self.refuse("voters", why));
+        }
+        if self.learners.is_some_and(|count| count > 16) {
+            return Err(self.refuse("learners", "the maximum is 16, because each gets every write"));
         }
         let minimums = [
             ("map_size", self.map_size, map_size::MIN, " bytes"),
+            // The file of the state and the log grow while a snapshot is sent.
             ("snapshot_rate", self.snapshot_rate, RATE_MIN, " bytes a second"),
+            // Nodes that found or join a group connect as clients.
             ("max_client_connections", self.max_client_connections, CLIENT_CONNECTIONS_MIN, ""),
             ("snapshot_every", self.snapshot_every, 1, ""),
         ];
@@ -110,7 +107,23 @@ impl NodeOptions {
                 return Err(self.refuse(field, &format!("the minimum is {least}{unit}")));
             }
         }
-        Ok(())
+        self.profile().check().map_err(bad_option)
+    }
+
+    /// Checks the options that each start uses, and cleans up the address on which the node
+    /// listens. Unlike `check`, it reads files.
+    #[cfg(feature = "node")]
+    pub(crate) fn settle(&mut self) -> Result<()> {
+        use crate::api::auth::PolicyChange;
+        use crate::api::{Command, check_command, check_keys};
+
+        self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
+        self.check()?;
+        self.security().check()?;
+        let Some(policy) = self.policy.clone() else { return Ok(()) };
+        let change = PolicyChange::Apply(policy);
+        let checked = check_keys(&change).and(check_command(&Command::Policy(Box::new(change))));
+        checked.map_err(|why| bad_option(format!("the initial policy: {why}")))
     }
 
     /// Checks that no option of replicas is set without `peers`. Such an option would have no effect.
@@ -125,24 +138,61 @@ impl NodeOptions {
         }
     }
 
-    /// Checks that the options which a replica needs are set.
+    /// Checks that the options which a replica needs are set, and fit each other.
+    #[cfg(feature = "node")]
     pub(crate) fn check_replica(&self) -> Result<()> {
-        let needed = [
-            ("peers", "a replica needs the name of all replicas, such as jobs.internal:7401"),
-            ("expect", "a replica needs the number of replicas that found a group, normally 3"),
-            ("group_name", "replicas need a name, because their addresses pass to other services"),
-            ("listen", "a replica needs a port, such as 0.0.0.0:7401"),
-        ];
-        let unneeded = if self.is_set("anchor") && self.peers.is_empty() { 2 } else { 0 };
-        if let Some((field, why)) =
-            needed.into_iter().skip(unneeded).find(|(field, _)| !self.is_set(field))
-        {
-            return Err(self.missing(field, why));
+        use crate::api::locate::TEXT_BYTES_MAX;
+
+        let no_peers = "a replica needs the name of all replicas, such as jobs.internal:7401";
+        if !self.has_list() && !self.is_set("anchor") {
+            return Err(self.missing("peers", no_peers));
         }
-        let mut peers = self.peers.iter();
-        peers
-            .try_for_each(|peer| address::check_reachable(peer))
-            .map_err(|why| self.refuse("peers", &why.to_string()))
+        if self.has_list() && self.expect.is_none() {
+            let why = "a replica needs the number of replicas that found a group, normally 3";
+            return Err(self.missing("expect", why));
+        }
+        if self.name().trim().is_empty() {
+            let why = "replicas need a name, because their addresses pass to other services";
+            return Err(self.missing("group_name", why));
+        }
+        if self.listen.is_none() {
+            return Err(self.missing("listen", "a replica needs a port, such as 0.0.0.0:7401"));
+        }
+        let names =
+            [("group_name", &self.group_name), ("zone", &self.zone), ("host_id", &self.host_id)];
+        for (field, name) in names {
+            if name.as_ref().is_some_and(|name| name.len() > TEXT_BYTES_MAX) {
+                return Err(self.refuse(field, &format!("the maximum is {TEXT_BYTES_MAX} bytes")));
+            }
+        }
+        let peers = address::parse_list(&self.peers)?;
+        if peers.is_empty() && !self.peers.is_empty() {
+            return Err(self.missing("peers", no_peers));
+        }
+        for peer in &peers {
+            address::check_reachable(peer).map_err(|why| self.refuse("peers", &why.to_string()))?;
+        }
+        self.check_anchor()
+    }
+
+    #[cfg(feature = "node")]
+    fn check_anchor(&self) -> Result<()> {
+        let has_anchor = self.is_set("anchor");
+        if has_anchor && self.durable_folder {
+            let why = "an anchor decides by itself when a group is lost, so unset it";
+            return Err(self.refuse("durable_folder", why));
+        }
+        let Some(permit) = self.permit else { return Ok(()) };
+        if !has_anchor {
+            let why = "only a replica with an anchor has a permit: add one, or unset it";
+            return Err(self.refuse("permit", why));
+        }
+        let shortest = self.shortest_permit();
+        if !(shortest..=std::time::Duration::from_secs(3600)).contains(&permit) {
+            let why = format!("choose from {shortest:?} to an hour, normally 30s");
+            return Err(self.refuse("permit", &why));
+        }
+        Ok(())
     }
 
     /// Checks that `solo`, `form` or `join` is set. `form` and `join` also need a reachable address.
@@ -191,7 +241,7 @@ impl NodeOptions {
 
     fn is_set(&self, field: &str) -> bool {
         #[cfg(feature = "node")]
-        if field == "anchor" && self.opener.object.is_some() {
+        if field == "anchor" && self.code.anchor.is_some() {
             return true;
         }
         fields::get(self, field).is_some()

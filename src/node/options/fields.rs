@@ -1,29 +1,34 @@
 //! The table of all options: the name of each field of [`NodeOptions`], and how its value is read and written.
 
 use super::values::{self, OptionValue};
-use super::{Naming, NodeOptions, bad_option};
+use super::{Naming, NodeOptions, bad_option, removed};
 use crate::error::Result;
 
 /// The options whose values no message may quote.
 pub(super) const HIDDEN: [&str; 2] = ["anchor", "secret"];
 
 /// Defines `NAMES`, `set` and `get` from a table. Each row has the form `field: reader, writer;`, where `reader` and
-/// `writer` are the functions in `values` that parse and format the field's value.
+/// `writer` are the functions in `values` that parse and format the field's value. The list
+/// at the end names the functions in `removed`.
 macro_rules! fields {
-    ($($field:ident: $read:ident, $write:ident;)*) => {
+    ($($field:ident: $read:ident, $write:ident;)* [$($removed:ident),*]) => {
         /// The names of all options.
         pub(super) const NAMES: &[&str] = &[$(stringify!($field)),*];
+        /// The names that a reader looks for: also those of removed options.
+        pub(super) const KNOWN: &[&str] = &[$(stringify!($field),)* $(stringify!($removed)),*];
 
-        /// Sets an option. A blank value, or a name that is not in [`NAMES`], changes nothing.
+        /// Sets an option. A blank value, or a name that is not in [`KNOWN`], changes nothing.
         pub(super) fn set(options: &mut NodeOptions, field: &str, value: &OptionValue) -> Result<()> {
             let name = options.naming.of(field);
             let refuse = |why: String| bad_option(format!("{name} {why}"));
+            value.check_quotes().map_err(refuse)?;
             if let Some(why) = two_meanings(&options.naming, field, value) {
                 return Err(refuse(value.is_ambiguous(&why)));
             }
             match field {
                 _ if value.is_blank() => {}
                 $(stringify!($field) => options.$field = values::$read(value).map_err(refuse)?.into(),)*
+                $(stringify!($removed) => removed::$removed(value).map_err(refuse)?,)*
                 _ => {}
             }
             Ok(())
@@ -32,7 +37,7 @@ macro_rules! fields {
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
-            let NodeOptions { $($field,)* naming: _, #[cfg(feature = "node")] opener: _, policy: _, prefers_clock: _ } = options;
+            let NodeOptions { $($field,)* naming: _, #[cfg(feature = "node")] code: _, policy: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*
                 _ => None,
@@ -59,7 +64,6 @@ fields! {
     leave_within: duration, write_duration;
     anchor: hidden, write_hidden;
     permit: duration, write_duration;
-    revisions_from_clock: switch, write_flag;
     group_name: text, write_text;
     display_name: text, write_text;
     client_addresses: urls, write_list;
@@ -74,14 +78,13 @@ fields! {
     tls_optional: switch, write_flag;
     policy_file: path, write_path;
     require_auth: switch, write_flag;
-    strict_identities: switch, write_flag;
     heartbeat: duration, write_duration;
     patience: duration, write_duration;
     slow_request: duration, write_duration;
-    quota: size, write_size;
-    map_size: size, write_size;
+    quota: size, write_count;
+    map_size: size, write_count;
     snapshot_every: count, write_count;
-    snapshot_rate: rate, write_size;
+    snapshot_rate: rate, write_count;
     max_client_connections: count, write_count;
     keep_history: duration, write_finite_duration;
     keep_revisions: count, write_count;
@@ -89,6 +92,7 @@ fields! {
     hold_format_level: switch, write_flag;
     time_to_live: duration, write_duration;
     stop_within: duration, write_duration;
+    [detect_exits, refound_after, revisions_from_clock, strict_identities]
 }
 
 /// If `value` could mean both "zero" and "unlimited" for this option, returns advice on how to write each meaning.

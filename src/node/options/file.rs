@@ -12,7 +12,7 @@ use std::fmt;
 
 const NAME: &str = "NodeOptions";
 
-/// Writes only the options that are set, with units for durations and sizes.
+/// Writes only the options that are set, with units for durations, and sizes in bytes.
 impl Serialize for NodeOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let paths = [&self.data_dir, &self.log_dir, &self.cacert, &self.cert, &self.key];
@@ -37,7 +37,8 @@ impl Serialize for NodeOptions {
 
 impl<'de> Deserialize<'de> for NodeOptions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_struct(NAME, fields::NAMES, OptionsVisitor)
+        // With `#[serde(flatten)]`, serde passes on only the fields in this list.
+        deserializer.deserialize_struct(NAME, fields::KNOWN, OptionsVisitor)
     }
 }
 
@@ -54,7 +55,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
         let (mut options, mut seen) = (NodeOptions::default(), VecSet::new());
         while let Some(key) = map.next_key::<String>()? {
             let name = trim(&key).to_ascii_lowercase().replace('-', "_");
-            let field = fields::NAMES.iter().find(|field| **field == name);
+            let field = fields::KNOWN.iter().find(|field| **field == name);
             let field = *field.ok_or_else(|| de::Error::unknown_field(&key, fields::NAMES))?;
             if !seen.insert(field) {
                 return Err(de::Error::duplicate_field(field));

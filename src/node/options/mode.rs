@@ -26,11 +26,11 @@ const FIELDS_TO_START: &str = "no option says how to start. Set `solo`, `anchor`
 /// How the process of a service starts.
 pub(crate) enum StartMode {
     #[cfg(feature = "node")]
-    Solo(NodeOptions),
+    Solo,
     #[cfg(feature = "node")]
-    Replica(NodeOptions),
+    Replica,
     #[cfg(feature = "node")]
-    Member(NodeOptions),
+    Member,
     Remote(ClientBuilder),
 }
 
@@ -41,17 +41,18 @@ impl StartMode {
     /// Whether the start can wait for other processes.
     pub(crate) fn waits_for_others(&self) -> bool {
         #[cfg(feature = "node")]
-        if matches!(self, Self::Member(_)) {
+        if matches!(self, Self::Member) {
             return true;
         }
         matches!(self, Self::Remote(_))
     }
 
-    /// `variables` is empty if the application has set the options itself.
-    #[cfg_attr(not(feature = "node"), expect(unused_mut, unused_variables))]
+    /// Also fills in the defaults of the mode. `variables` is empty if the application has set
+    /// the options itself.
+    #[cfg_attr(not(feature = "node"), expect(unused_variables))]
     pub(crate) fn choose(
         service: &str,
-        mut options: NodeOptions,
+        options: &mut NodeOptions,
         variables: &[(OsString, OsString)],
     ) -> Result<Self> {
         let is_allowed = |it: char| it.is_alphanumeric() || "-_.".contains(it);
@@ -73,10 +74,7 @@ impl StartMode {
                 return Err(bad_option(why.to_owned()));
             }
             options.data_dir.get_or_insert(folder);
-            // Fencing tokens are revisions. If they began at 1 in each new folder, a developer's
-            // database would refuse them, because it has seen larger ones.
-            options.revisions_from_clock = true;
-            return Ok(Self::Solo(options));
+            return Ok(Self::Solo);
         }
         #[cfg(feature = "node")]
         if options.is_replica() {
@@ -86,15 +84,13 @@ impl StartMode {
             options.data_dir.get_or_insert(folder);
             options.group_name.get_or_insert(service.to_owned());
             options.expect.get_or_insert(3);
-            return Ok(Self::Replica(options));
+            return Ok(Self::Replica);
         }
         #[cfg(feature = "node")]
         if !options.form.is_empty() || !options.join.is_empty() {
             drop(options.builder()?);
             options.check_start()?;
-            // The service may have run as replicas, whose tokens have begun at the clock.
-            options.prefers_clock = variables.get("REVISIONS_FROM_CLOCK", |_| Ok(()))?.is_none();
-            return Ok(Self::Member(options));
+            return Ok(Self::Member);
         }
         if options.naming.0.is_none() {
             return Err(bad_option(FIELDS_TO_START.to_owned()));
@@ -108,7 +104,7 @@ impl StartMode {
                 "{folder}, which a client does not use, and {WAYS_TO_START}"
             )));
         }
-        let builder = with_security(Client::builder().endpoints(endpoints), &options)?;
+        let builder = with_security(Client::builder().endpoints(endpoints), options)?;
         Ok(Self::Remote(
             variables.credentials()?.into_iter().fold(builder, ClientBuilder::credentials),
         ))
@@ -146,7 +142,9 @@ impl ClientVariables<'_> {
         let name = format!("{PREFIX}{name}");
         let found = self.0.iter().rfind(|it| clean_name(&it.0.to_string_lossy()) == name);
         let value = found.map(|it| OptionValue::Text(it.1.to_string_lossy().into_owned()));
-        let parsed = value.filter(|it| !it.is_blank()).map(|it| parse(&it));
+        let parsed = value
+            .filter(|value| !value.is_blank())
+            .map(|value| value.check_quotes().and_then(|()| parse(&value)));
         parsed.transpose().map_err(|why| bad_option(format!("{name} {why}")))
     }
 

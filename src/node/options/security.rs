@@ -2,6 +2,7 @@
 
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
+use crate::text;
 use crate::types::Policy;
 #[cfg(feature = "tls")]
 use crate::wire::Tls;
@@ -19,14 +20,13 @@ impl NodeOptions {
             return Ok(self.policy.clone());
         };
         let refuse = |why| bad_option(format!("{}: {why}", self.describe("policy_file")));
-        let text =
-            std::fs::read_to_string(path).map_err(|it| refuse(format!("cannot read it: {it}")))?;
+        let text = text::read(path).map_err(|error| refuse(format!("cannot read it: {error}")))?;
         if let Err(error) = crate::client::check_json_syntax(text.as_bytes()) {
             return Err(refuse(format!(
                 "{error}: give the JSON that `quorate auth export --json` prints"
             )));
         }
-        serde_json::from_str(text.trim_start_matches('\u{feff}')).map(Some).map_err(|error| {
+        serde_json::from_str(&text).map(Some).map_err(|error| {
             refuse(format!("{error}: give the JSON that `quorate auth export --json` prints"))
         })
     }

@@ -1,6 +1,6 @@
 //! Turns [`NodeOptions`] into a builder, or a running node.
 
-use super::NodeOptions;
+use super::{Naming, NodeOptions};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Node, NodeBuilder};
 
@@ -25,38 +25,30 @@ impl NodeOptions {
     /// # Ok(()) }
     /// ```
     pub fn builder(&self) -> Result<NodeBuilder> {
+        // The program starts the builder in its own way, and errors then name its setters.
+        let mut options = self.completed()?;
+        options.naming = Naming::default();
+        options.solo = false;
+        options.form.clear();
+        options.join.clear();
+        Ok(NodeBuilder(options))
+    }
+
+    /// Checks the options of a member, and returns them with the policy and the TLS settings that
+    /// they describe.
+    pub(crate) fn completed(&self) -> Result<Self> {
         self.check()?;
         self.check_peers()?;
         self.check_leftovers()?;
-        let data_dir = self.data_dir.as_ref();
-        let data_dir =
-            data_dir.ok_or_else(|| self.missing("data_dir", "a member needs a folder"))?;
-        let builder = Node::builder(data_dir)
-            .with(self.log_dir.as_ref(), NodeBuilder::log_dir)
-            .with(self.listen.as_ref(), NodeBuilder::listen)
-            .with(self.advertise.as_ref(), NodeBuilder::advertise)
-            .with(self.group_name.as_ref(), NodeBuilder::group_name)
-            .with(self.display_name.as_ref(), NodeBuilder::display_name)
-            .client_addresses(&self.client_addresses)
-            .with_if(self.plaintext, NodeBuilder::plaintext)
-            .with(self.read_policy()?, NodeBuilder::initial_policy)
-            .with_if(self.require_auth, NodeBuilder::require_auth)
-            .with(self.heartbeat, NodeBuilder::heartbeat)
-            .with(self.patience, NodeBuilder::patience)
-            .with(self.slow_request, NodeBuilder::slow_request)
-            .with(self.quota, NodeBuilder::quota)
-            .with(self.map_size, NodeBuilder::map_size)
-            .with(self.snapshot_every, NodeBuilder::snapshot_every)
-            .with(self.snapshot_rate, NodeBuilder::snapshot_rate)
-            .with(self.max_client_connections, NodeBuilder::max_client_connections)
-            .with(self.keep_history, NodeBuilder::keep_history)
-            .with(self.keep_revisions, NodeBuilder::keep_revisions)
-            .with_if(self.keep_all_history, NodeBuilder::keep_all_history)
-            .with_if(self.revisions_from_clock, NodeBuilder::revisions_from_clock)
-            .with_if(self.hold_format_level, NodeBuilder::hold_format_level);
+        if self.data_dir.is_none() {
+            return Err(self.missing("data_dir", "a member needs a folder"));
+        }
+        let options = Self { policy: self.read_policy()?, ..self.clone() };
         #[cfg(feature = "tls")]
-        let builder = builder.with(self.tls()?, NodeBuilder::tls);
-        Ok(NodeBuilder { prefers_clock: self.prefers_clock, ..builder })
+        if let Some(tls) = self.tls()? {
+            return Ok(NodeBuilder(options).tls(tls).0);
+        }
+        Ok(options)
     }
 
     /// Starts the member with [`NodeBuilder::form`], [`NodeBuilder::join`] or [`NodeBuilder::solo`], whichever is set.
@@ -86,7 +78,7 @@ impl NodeOptions {
     /// # Ok(()) }
     /// ```
     pub async fn start(&self) -> Result<Node> {
-        let builder = self.builder()?;
+        let builder = NodeBuilder(self.completed()?);
         self.check_start()?;
         let started = if self.solo {
             builder.solo().await
@@ -109,21 +101,5 @@ impl NodeOptions {
         error.clone().worded(format!(
             "{error}: set {secret}, or set {cacert}, {cert} and {key}, or set {plaintext} to true"
         ))
-    }
-}
-
-impl SetIf for NodeBuilder {}
-
-/// Calls a method of a builder only if its option is set.
-pub(crate) trait SetIf: Sized {
-    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
-        match value {
-            Some(value) => set(self, value),
-            None => self,
-        }
-    }
-
-    fn with_if(self, is_set: bool, set: impl FnOnce(Self) -> Self) -> Self {
-        if is_set { set(self) } else { self }
     }
 }

@@ -26,8 +26,9 @@ impl NodeOptions {
     ///
     /// # Errors
     ///
-    /// [`Reason::BadOption`](crate::Reason::BadOption) if a value is not valid, or two options exclude each other. The
-    /// text names the variable, its value, and what is accepted.
+    /// [`Reason::BadOption`](crate::Reason::BadOption) if a value is not valid or has quotes
+    /// around it, or two options exclude each other. The text names the variable, and what is
+    /// accepted.
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {
@@ -49,7 +50,7 @@ impl NodeOptions {
     /// ```
     /// use quorate::NodeOptions;
     ///
-    /// let file = "JOBS_DATA_DIR=data\r\nJOBS_FORM=\"a:7401, b:7401, c:7401\"\r\n";
+    /// let file = "JOBS_DATA_DIR=data\r\nJOBS_FORM=a:7401, b:7401, c:7401\r\n";
     /// let options = NodeOptions::from_vars("JOBS_", file.lines().filter_map(|line| line.split_once('=')))?;
     /// assert_eq!(options.form, ["a:7401", "b:7401", "c:7401"]);
     ///
@@ -75,7 +76,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
     let mut variables: VecMap<String, OsString> = variables.into_iter().map(named).collect();
     let mut options = NodeOptions { naming: Naming(Some(prefix)), ..NodeOptions::default() };
     let take = |field: &&'static str| Some((*field, variables.remove(&options.naming.of(field))?));
-    let known: Vec<_> = fields::NAMES.iter().filter_map(take).collect();
+    let known: Vec<_> = fields::KNOWN.iter().filter_map(take).collect();
     // Warn first, because a misspelled name may be the cause of an error below.
     for name in variables.keys() {
         if let Some(meant) = near_miss(name, &options.naming) {
@@ -97,7 +98,8 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
     Ok(options)
 }
 
-/// Removes white space and a leading `export ` from a name. Names from a `.env` file can have both.
+/// Removes white space, a byte order mark and a leading `export ` from a name. A file of variables
+/// can have all three, and its option would otherwise be ignored as an unknown name.
 pub(super) fn clean_name(name: &str) -> String {
     let name = trim(name);
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
@@ -113,29 +115,18 @@ fn near_miss(name: &str, naming: &Naming) -> Option<String> {
     let typed = letters(name);
     let near = fields::NAMES.iter().filter_map(|field| {
         let (variable, allowed) = (naming.of(field), if field.len() < 8 { 1 } else { 2 });
-        let errors =
-            (0..=allowed).find(|errors| is_within(&typed, &letters(&variable), *errors))?;
-        Some((errors, variable))
+        let meant = letters(&variable);
+        // Each variable of the process comes here, so skip the slow comparison where possible.
+        if typed.len().abs_diff(meant.len()) > allowed {
+            return None;
+        }
+        let errors = strsim::osa_distance(&typed, &meant);
+        (errors <= allowed).then_some((errors, variable))
     });
     near.min().map(|(_, variable)| variable)
 }
 
-fn letters(name: &str) -> Vec<u8> {
+fn letters(name: &str) -> String {
     let name = name.to_ascii_uppercase();
-    let words = name.split(['_', '-', '.']).filter(|word| !ADDED_WORDS.contains(word));
-    words.flat_map(str::bytes).collect()
-}
-
-/// Whether at most `errors` typing errors turn one string into the other. An error is a letter that is missing, added,
-/// replaced, or swapped with the next one.
-fn is_within(one: &[u8], other: &[u8], errors: usize) -> bool {
-    let same = one.iter().zip(other).take_while(|(one, other)| one == other).count();
-    let (one, other) = (&one[same..], &other[same..]);
-    if one.is_empty() || other.is_empty() {
-        return one.len() + other.len() <= errors;
-    }
-    let is_swap = matches!((one, other), ([a, b, ..], [c, d, ..]) if a == d && b == c);
-    let rest_is_within = |(a, b): (usize, usize)| is_within(&one[a..], &other[b..], errors - 1);
-    errors > 0
-        && [(1, 0), (0, 1), (1, 1)].into_iter().chain(is_swap.then_some((2, 2))).any(rest_is_within)
+    name.split(['_', '-', '.']).filter(|word| !ADDED_WORDS.contains(word)).collect()
 }

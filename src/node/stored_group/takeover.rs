@@ -298,7 +298,9 @@ impl Takeover {
             }
             // Replicas of the release before could not restore a backup of a higher level.
             let builder = Node::builder(folder).hold_format_level();
-            let builder = if backup.is_some() { builder } else { builder.revisions_from_clock() };
+            // A restored state has the revision of the claim already.
+            let builder =
+                if backup.is_some() { builder.revisions_without_clock() } else { builder };
             Ok(AnchorDraft { block, claim, node: builder.solo().await? })
         })
     }

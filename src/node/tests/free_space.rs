@@ -37,7 +37,7 @@ async fn until_it_is(client: &Client, refused: bool) {
 async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
     let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).snapshot_every(1000);
-    builder.retention.bytes = 16 << 20;
+    builder.0.code.retention.bytes = 16 << 20;
     let node = timeout(LONG, builder.solo()).await.expect("it hangs").unwrap();
     let client = node.client();
     let first = client.put("first", "1").await.unwrap();
@@ -132,7 +132,7 @@ pub(super) fn is_leader(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     let small = |_, mut builder: NodeBuilder| {
-        builder.retention.bytes = 8 << 20;
+        builder.0.code.retention.bytes = 8 << 20;
         builder.snapshot_rate(200 << 20)
     };
     let mut group = Group::start_with(3, small).await;

@@ -60,14 +60,14 @@ impl ReplicaDriver {
             if self.machine.is_search_due(&self.observe(&round), began) {
                 return None;
             }
-            sleep(self.builder.timing.heartbeat).await;
+            sleep(self.options.timing().heartbeat).await;
         }
     }
 
     /// Looks the replicas up, and asks all of them.
     pub(super) async fn search(&mut self) -> Round {
         self.machine.searched = Some(now());
-        let lookup = self.autopilot.look_up(self.builder.listen_address()).await;
+        let lookup = self.peers.look_up(self.options.listen_address()).await;
         let member = self.member();
         let anchor = self.roster.anchor.as_deref();
         let peers = member.as_ref().map(|member| member.other_addresses());
@@ -114,12 +114,12 @@ impl ReplicaDriver {
 
     /// The IP address from which this replica reaches a member, with the port on which it listens.
     async fn guess_address(&self, round: &Round) -> Option<String> {
-        let listen = self.builder.listen_address();
+        let listen = self.options.listen_address();
         let (_, port) = address::parse(listen).ok()?;
         let member =
             round.answers.values().find(|answer| answer.located.callee.member.is_some())?;
         let resolved =
-            timeout(self.builder.timing.patience(), wire::resolve(&member.address)).await;
+            timeout(self.options.timing().patience(), wire::resolve(&member.address)).await;
         let peers = resolved.ok()?.ok()?.into_iter();
         let mut peers = peers.filter(|peer| wire::accepts_version_of(listen, peer.ip()));
         Some(SocketAddr::new(peers.find_map(wire::source_towards)?, port).to_string())
@@ -128,7 +128,7 @@ impl ReplicaDriver {
     /// Connects to the addresses that have not answered, until one accepts the connection.
     pub(super) async fn port_states(&self, round: &Round) -> VecMap<String, PortState> {
         let limit = self.roster.heartbeats(REFUSAL_HEARTBEATS);
-        let security = &self.builder.security;
+        let security = &self.options.security();
         let connect = |at: String| async move { (port_state(&at, security, limit).await, at) };
         let addresses = stream::iter(round.unanswered.clone());
         let mut attempts = addresses.map(connect).buffer_unordered(CONNECTIONS_AT_ONCE);

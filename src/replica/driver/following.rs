@@ -69,8 +69,8 @@ impl ReplicaDriver {
         let others = others.map(|(_, address)| address);
         let endpoints = others.chain([&leader.address]).cloned().collect();
         let group = self.group().map_or(0, |group| group.id);
-        let timeout = self.builder.timing.patience();
-        let security = self.builder.security.clone();
+        let timeout = self.options.timing().patience();
+        let security = self.options.security();
         let lookup = self.lookup(group);
         let members =
             connect_router(endpoints, group, security, timeout + OPENING_TIME, lookup).await?;
@@ -85,17 +85,17 @@ impl ReplicaDriver {
 
     /// The function with which the client finds further members of `group`.
     fn lookup(&self, group: u128) -> Lookup {
-        let autopilot = self.autopilot.clone();
-        let listen = self.builder.listen_address().to_owned();
+        let peers = self.peers.clone();
+        let listen = self.options.listen_address().to_owned();
         let anchor = self.roster.anchor.clone().filter(|anchor| !anchor.is_adopting);
         Arc::new(move || {
             // The record of another group may be a copy, with the addresses of another service.
             if anchor.as_ref().is_some_and(|anchor| !anchor.rules().names(group)) {
                 return ready(Vec::new()).boxed();
             }
-            let autopilot = autopilot.clone();
+            let peers = peers.clone();
             let listen = listen.clone();
-            async move { Vec::from_iter(autopilot.look_up(&listen).await.addresses) }.boxed()
+            async move { Vec::from_iter(peers.look_up(&listen).await.addresses) }.boxed()
         })
     }
 

@@ -110,7 +110,7 @@ impl ReplicaDriver {
             FirstState::Restored => (run_blocking(move || files.renumber(first)).await??, None),
         };
         self.note_retired(kept).await;
-        let data = self.builder.folder.clone();
+        let data = self.options.folder().to_owned();
         if base.is_empty()
             && let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await
         {

@@ -33,7 +33,7 @@ impl ReplicaDriver {
         if bug(Bug::LeavesWithoutRemoval) {
             return Ok(());
         }
-        if self.autopilot.is_folder_durable {
+        if self.options.durable_folder {
             return Ok(());
         }
         self.roster.set_leaving(true);
@@ -49,7 +49,7 @@ impl ReplicaDriver {
 
     /// Returns `true` when the group no longer needs the member, and `false` if waiting is useless.
     async fn wait_for_removal(&mut self, member: &MemberContext) -> bool {
-        let heartbeat = self.builder.timing.heartbeat;
+        let heartbeat = self.options.timing().heartbeat;
         let anchor = self.roster.anchor.clone();
         while !member.is_removed(member.identity.node) {
             if let Some(error) = member.failure() {
@@ -67,7 +67,7 @@ impl ReplicaDriver {
                 _ = leadership.changed().fuse() => continue,
             };
             let knows_leader = member.known_leader().is_some();
-            if !knows_leader && !self.autopilot.has_list() {
+            if !knows_leader && !self.options.has_list() {
                 self.roster.set_leaderless(true);
             }
             let state = LeavingMember {

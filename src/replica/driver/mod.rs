@@ -29,7 +29,7 @@ use super::machine::ReplicaMachine;
 use super::machine::observed::{Observed, RolloutState, ServedBy};
 use super::machine::readiness::PortChecks;
 use super::machine::steps::{Conclusion, ReplicaStep};
-use super::options::Autopilot;
+use super::peers::Peers;
 use super::round::Round;
 use super::saved_keys::complete_backup;
 use super::shared::ReplicaShared;
@@ -46,7 +46,7 @@ use crate::member::addresses::locator::Locator;
 use crate::member::autopilot::manager::replica_presence;
 use crate::member::context::MemberContext;
 use crate::member::roster::{LostMajority, Roster};
-use crate::node::{Node, NodeBuilder};
+use crate::node::{Node, NodeOptions};
 use crate::telemetry::meters::Meters;
 use crate::types::{GroupEvent, Problem};
 use futures::future::OptionFuture;
@@ -63,8 +63,8 @@ fn now() -> Instant {
 }
 
 pub(super) struct ReplicaDriver {
-    builder: NodeBuilder,
-    autopilot: Autopilot,
+    options: NodeOptions,
+    peers: Peers,
     shared: Arc<ReplicaShared>,
     roster: Arc<Roster>,
     clients: RuntimeHandle,
@@ -88,20 +88,20 @@ pub(super) struct ReplicaDriver {
 
 impl ReplicaDriver {
     pub(super) fn new(
-        builder: NodeBuilder,
-        autopilot: Autopilot,
+        options: NodeOptions,
+        peers: Peers,
         shared: &Arc<ReplicaShared>,
         roster: &Arc<Roster>,
         clients: RuntimeHandle,
     ) -> Self {
         Self {
             machine: ReplicaMachine::default(),
-            locator: Locator::new(builder.security.clone(), builder.timing),
-            log: ReplicaLog::new(&builder, shared, roster),
-            note: NoteWriter::new(&builder.folder, autopilot.store_checksum),
+            locator: Locator::new(options.security(), options.timing()),
+            log: ReplicaLog::new(&options, shared, roster),
+            note: NoteWriter::new(options.folder(), options.store_checksum()),
             asked: now(),
-            builder,
-            autopilot,
+            options,
+            peers,
             shared: Arc::clone(shared),
             roster: Arc::clone(roster),
             clients,
@@ -163,7 +163,7 @@ impl ReplicaDriver {
             }
         }
         match self.leave().boxed().await {
-            Ok(()) => self.note.clear(self.builder.timing.heartbeat).await,
+            Ok(()) => self.note.clear(self.options.timing().heartbeat).await,
             Err(error) => _ = self.shared.kept_vote.set(error),
         }
         Ok(())
@@ -181,7 +181,7 @@ impl ReplicaDriver {
             self.note.update(member.identity.incarnation, &self.clients);
         }
         // Without a list, a replica gets a group whatever the old processes do.
-        if self.autopilot.has_list() {
+        if self.options.has_list() {
             let are_needed = PortChecks::are_needed(&self.observe(round));
             let ports = if are_needed { Some(self.port_states(round).await) } else { None };
             let steps = self.machine.ports.next(&self.observe(round), ports.as_ref());
@@ -203,9 +203,9 @@ impl ReplicaDriver {
             asked: self.asked,
             round,
             options: self.roster.options.clone(),
-            has_list: self.autopilot.has_list(),
-            list_name: self.autopilot.source(),
-            is_folder_durable: self.autopilot.is_folder_durable,
+            has_list: self.options.has_list(),
+            list_name: self.peers.source(),
+            is_folder_durable: self.options.durable_folder,
             own: self.presence(),
             state,
             revision: member.map_or(0, |member| member.progress().revision.get()),
@@ -245,7 +245,7 @@ impl ReplicaDriver {
                 self.roster.learn_protection(node);
             }
             // Without a list, another group can only be at an address that has passed to it.
-            if self.autopilot.has_list() || node.group == group {
+            if self.options.has_list() || node.group == group {
                 self.roster.look_for_two_groups(node);
             }
         }

@@ -4,7 +4,7 @@ use super::ReplicaDriver;
 use crate::client::relay::RelayRoute;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
-use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder, map_size};
+use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder};
 use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::wall_clock;
@@ -25,7 +25,7 @@ pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 impl ReplicaDriver {
     /// Opens the folder, with the note that an earlier process has left there.
     pub(super) async fn open_at_start(&mut self) -> Result<()> {
-        self.builder.check_advertised().await?;
+        self.options.check_advertised().await?;
         let note = if self.anchor().is_some() { self.note.read().await? } else { None };
         if let Some(note) = &note {
             self.roster.note_crash(note.incarnation, note.sessions.clone());
@@ -37,9 +37,9 @@ impl ReplicaDriver {
 
     /// Starts the member that the folder holds, if there is one.
     pub(super) async fn open_folder(&mut self) -> Result<()> {
-        let lock = lock_folder(&self.builder.folder).await?;
+        let lock = lock_folder(self.options.folder()).await?;
         let ReplicaFiles { data, log_dir, map_bytes } = self.files();
-        let clock = self.autopilot.has_list().then(wall_clock);
+        let clock = self.options.has_list().then(wall_clock);
         let is_empty = run_blocking(move || {
             retire::complete(&data, log_dir.as_deref())?;
             drop(lock);
@@ -50,29 +50,29 @@ impl ReplicaDriver {
         if is_empty.await?? {
             return self.open_port().await;
         }
-        let lookup = self.autopilot.look_up(self.builder.listen_address()).await;
+        let lookup = self.peers.look_up(self.options.listen_address()).await;
         self.machine.listed = Vec::from_iter(lookup.addresses);
         self.start_member(Entrance::Resume).await
     }
 
     pub(super) fn files(&self) -> ReplicaFiles {
         ReplicaFiles {
-            data: self.builder.folder.clone(),
-            log_dir: self.builder.log_dir.clone(),
-            map_bytes: map_size::to_reserve(self.builder.map_bytes),
+            data: self.options.folder().to_owned(),
+            log_dir: self.options.log_dir.clone(),
+            map_bytes: self.options.map_bytes(),
         }
     }
 
     /// If `entrance` is `Resume` and the folder holds no member, opens only the port.
     pub(super) async fn start_member(&mut self, entrance: Entrance) -> Result<()> {
         self.stop_member().await?;
-        let mut builder = self.builder.clone();
+        let mut options = self.options.clone();
         if matches!(entrance, Entrance::Join(_)) {
-            builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
+            options.patience = Some(self.roster.heartbeats(ATTEMPT_HEARTBEATS));
         }
         let seeds = self.machine.listed.clone();
         let start = ReplicaStart { roster: Arc::clone(&self.roster), seeds, entrance };
-        let opened = builder.open(Start::Replica(start)).await?;
+        let opened = options.open(Start::Replica(start)).await?;
         self.restored = None;
         let node = match opened {
             Opened::Member(node) => node,
@@ -119,7 +119,7 @@ impl ReplicaDriver {
             }
             _ => error,
         });
-        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
+        let _ = timeout(self.options.timing().patience(), self.forwarding.join_next()).await;
         self.forget_member();
         closed
     }
@@ -182,7 +182,7 @@ impl ReplicaDriver {
             sleep(Duration::from_millis(1)).await;
         }
         self.roster.own().restored = self.restored.map_or(0, |restored| restored.fallback);
-        self.port = Some(LocatePort::open(&self.builder, &self.roster).await?);
+        self.port = Some(LocatePort::open(&self.options, &self.roster).await?);
         Ok(())
     }
 

@@ -33,7 +33,7 @@ const TEST_FILE: &str = "disk-test";
 impl ReplicaDriver {
     /// A replica that wins the record, and cannot found its group, makes all wait for a permit.
     pub(super) async fn check_room_to_found(&self) -> Result<()> {
-        let folder = self.builder.folder.clone();
+        let folder = self.options.folder().to_owned();
         let detail = format!("disk full: {} has no space for a new group", folder.display());
         match run_blocking(move || lmdb::disk_space(&folder)).await? {
             Some(disk) if disk.left < FOUNDING_BYTES => Err(Reason::DiskFailed { detail }.into()),
@@ -62,7 +62,7 @@ impl ReplicaDriver {
     }
 
     pub(super) async fn give_up_bad_disk(&mut self, why: &str) {
-        let detail = format!("{why}, in {}", self.builder.folder.display());
+        let detail = format!("{why}, in {}", self.options.folder().display());
         self.machine.disk.note_stop(self.group());
         self.give_up_copy(Reason::DiskFailed { detail }.into()).boxed().await;
     }
@@ -80,7 +80,7 @@ impl ReplicaDriver {
         self.set_disk_fault(Some(fault));
         let first_pause = self.machine.disk.count_fault(&self.observe(&Round::default()));
         let pause = self.roster.heartbeats(TEST_HEARTBEATS);
-        let folders = [Some(self.builder.folder.clone()), self.builder.log_dir.clone()];
+        let folders = [Some(self.options.folder().to_owned()), self.options.log_dir.clone()];
         self.disk_test.spawn(async move {
             if let Some(node) = node {
                 _ = node.shutdown().await;
@@ -119,7 +119,7 @@ impl ReplicaDriver {
         // If the files are gone, the replica has forgotten its votes, and has to be a new member.
         self.roster.renew_incarnation();
         // A repair of the state must not keep the driver from its rounds for minutes.
-        self.builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
+        self.options.patience = Some(self.roster.heartbeats(ATTEMPT_HEARTBEATS));
         self.set_disk_fault(None);
         let opened = match self.machine.disk.note_test(&self.observe(&Round::default()), &fault) {
             Some(disposal) => self.begin_empty(disposal).await,

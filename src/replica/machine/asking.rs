@@ -14,7 +14,7 @@ use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
-use crate::replica::options::Listed;
+use crate::replica::peers::Listed;
 use crate::replica::round::Round;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -17,9 +17,9 @@ async fn an_invalid_option_is_refused_before_the_data_folder_is_created() {
         (node().heartbeat(Duration::ZERO), heartbeat),
         (node().heartbeat(Duration::from_millis(19)), heartbeat),
         (node().heartbeat(Duration::MAX), heartbeat),
-        (node().map_size(0), "a map has at least 16 MiB"),
-        (node().map_size((16 << 20) - 1), "a map has at least 16 MiB"),
-        (node().snapshot_every(0), "snapshot_every is at least 1"),
+        (node().map_size(0), "the minimum is 16777216 bytes"),
+        (node().map_size((16 << 20) - 1), "the minimum is 16777216 bytes"),
+        (node().snapshot_every(0), r#"`snapshot_every` is "0": the minimum is 1"#),
     ];
     for (node, text) in wrong {
         let error = refused(node.clone().solo().await, ErrorKind::InvalidInput, text);

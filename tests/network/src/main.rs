@@ -80,7 +80,8 @@ async fn member(name: &str, folder: &str, founders: &[&str]) -> Result<()> {
     let mut orders = orders();
     let builder =
         Node::builder(folder).listen("0.0.0.0:7401").advertise(format!("{name}:7401")).plaintext();
-    let node = builder.form(founders.iter().copied()).await?;
+    // The check reads the whole history, from revision 1.
+    let node = builder.revisions_without_clock().form(founders.iter().copied()).await?;
     log!("started");
     node.ready().await?;
     tokio::spawn(work::serve(node.client(), name.to_owned(), "m", sessions()));

@@ -185,7 +185,9 @@ impl Live<'_> {
 
 async fn start(setup: &Setup, root: &Path, index: usize) -> Node {
     let addresses: Vec<String> = (0..MEMBERS).map(|it| setup.address(it)).collect();
+    // The model replays the history from revision 1.
     let builder = Node::builder(folder(root, index))
+        .revisions_without_clock()
         .listen(setup.address(index))
         .heartbeat(setup.heartbeat)
         .snapshot_every(setup.snapshot_every)

@@ -10,7 +10,7 @@ use crate::replica::machine::asking::RoundPlan;
 use crate::replica::machine::observed::RolloutState::{Holds, Joined, Released};
 use crate::replica::machine::observed::{Observed, ServedBy};
 use crate::replica::machine::readiness::{MemberReadiness, of_member};
-use crate::replica::options::Listed;
+use crate::replica::peers::Listed;
 use crate::replica::round::Round;
 use crate::types::Problem;
 use crate::wire::PortState::{Accepts, Refuses, Silent};

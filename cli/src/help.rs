@@ -131,13 +131,13 @@ mod tests {
         let mut command = with_help(crate::Arguments::command());
         command.build();
         let head =
-            "# All commands\n\n`make commands` writes this page from the help of `quorate`.\n";
+            "# All commands\n\n`make generate` writes this page from the help of `quorate`.\n";
         let page = head.to_owned() + &sections(&command, "quorate");
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
         if std::env::var_os("WRITE_PAGE").is_some() {
             std::fs::write(path, &page).unwrap();
         }
-        assert!(std::fs::read_to_string(path).unwrap() == page, "run `make commands`");
+        assert!(std::fs::read_to_string(path).unwrap() == page, "run `make generate`");
     }
 
     #[test]

@@ -55,7 +55,9 @@ pub(crate) async fn read_keys(client: &Client) -> Result<(u64, BTreeMap<String, 
 }
 
 async fn read_events(client: &Client, newest: u64) -> Result<Vec<Change>> {
-    let mut watch = client.watch(KeyRange::all()).from(Revision::from(2)).prev().await?;
+    // A group begins at revision 1, or with a history that is compacted up to the clock.
+    let first = client.status().await?.compact_revision.max(Revision::from(1));
+    let mut watch = client.watch(KeyRange::all()).from(first.next()).prev().await?;
     let (mut events, mut seen) = (Vec::new(), 0);
     while seen < newest {
         let changes = watch.recv().await?;

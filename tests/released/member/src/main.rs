@@ -114,7 +114,8 @@ async fn run_member(
     address: &str,
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
-    let builder = Node::builder(folder).listen(address);
+    // The tests count the revisions of a group from 1.
+    let builder = Node::builder(folder).listen(address).revisions_without_clock();
     let builder = if std::env::var_os("HOLD_LEVEL").is_some() {
         builder.hold_format_level()
     } else {

@@ -35,11 +35,6 @@ pub(crate) struct MetricStore {
     table: Arc<SeriesTable>,
 }
 
-/// Gives the recipes the store of a client, which is not part of the public API.
-pub(crate) trait HasMetrics {
-    fn metric_store(&self) -> MetricStore;
-}
-
 impl MetricStore {
     /// Makes `render` also show the series of `other`, in place of those of the previous call.
     pub(crate) fn include(&self, other: Option<&Self>) {

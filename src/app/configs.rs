@@ -6,7 +6,7 @@ use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE, may_pass};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::Result;
-use crate::meters::{GaugeMeter, HasMetrics, Metric};
+use crate::meters::{GaugeMeter, Metric};
 use crate::recipes::config::{ConfigUse, reports_prefix};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};

@@ -10,7 +10,6 @@ use super::work_states::{WorkRow, labels};
 use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
-use crate::meters::HasMetrics;
 use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::config::IN_WORK;
 use crate::recipes::job::register_job_meters;

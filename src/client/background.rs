@@ -30,7 +30,7 @@ impl Client {
     /// Logs a warning, unless this client or its node has logged `message` in the last minute.
     /// A recipe that retries without end calls this after each failure. Another thread writes the
     /// line, so a blocked subscriber does not block the caller.
-    pub fn warn(&self, message: &'static str, detail: impl std::fmt::Display) {
+    pub(crate) fn warn(&self, message: &'static str, detail: impl std::fmt::Display) {
         if self.ended().is_none() {
             self.sender().runtime().warnings().warn_in_background(message, &detail);
         }
@@ -71,13 +71,7 @@ impl Client {
     /// # Cancel safety
     ///
     /// If the future is dropped after `work` has begun, `work` still runs to its end.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// let exists = client.run_blocking(|| std::path::Path::new("rules.toml").exists()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn run_blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {

@@ -117,15 +117,7 @@ impl<T> Map<T> {
     }
 
     /// The client, the prefix and the codec of the map.
-    ///
-    /// ```
-    /// # fn f(ports: quorate::Map<u16>) -> quorate::Result<()> {
-    /// let (client, prefix, codec) = ports.parts();
-    /// let put = quorate::Op::put([prefix, b"http"].concat(), codec.encode_readable(&80u16)?);
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn parts(&self) -> (&Client, &[u8], Codec) {
+    pub(crate) fn parts(&self) -> (&Client, &[u8], Codec) {
         (&self.client, &self.prefix, self.codec)
     }
 }
@@ -213,7 +205,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
     /// so it must not have side effects. The key stays attached to its lease.
-    /// Stored fields that `T` does not know [are kept](Codec::encode_over).
+    /// Stored fields that `T` does not know are kept, unless the new value no longer has the object
+    /// around them.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Gives the application the metrics of a client, and of the member that serves it in this process.
 
 use super::Client;
-use crate::meters::{HasMetrics, MetricStore};
+use crate::meters::MetricStore;
 
 #[cfg(feature = "metrics")]
 impl Client {
@@ -15,8 +15,8 @@ impl Client {
     }
 }
 
-impl HasMetrics for Client {
-    fn metric_store(&self) -> MetricStore {
+impl Client {
+    pub(crate) fn metric_store(&self) -> MetricStore {
         // In a forked child, a thread of the parent may have held the lock of the store.
         match self.is_forked() {
             true => MetricStore::default(),

@@ -135,14 +135,13 @@ use watch::handle::WatchMultiplexer;
 ///   [`update_if`](Self::update_if), [`delete_if`](Self::delete_if), [`txn`](Self::txn).
 /// - **Wait until an anchor has saved a write:** [`saved`](Self::saved), [`saving`](Self::saving).
 /// - **Connect, or derive a client:** [`connect`](Self::connect), [`builder`](Self::builder),
-///   [`namespace`](Self::namespace), [`namespace_prefix`](Self::namespace_prefix),
-///   [`concurrency`](Self::concurrency).
+///   [`namespace`](Self::namespace).
 /// - **Configuration:** [`config`](Self::config), [`config_with`](Self::config_with),
 ///   [`config_uses`](Self::config_uses).
 /// - **Sessions, for locks and elections:** [`session`](Self::session),
 ///   [`force_out`](Self::force_out), [`clear_up`](Self::clear_up).
 /// - **Leaders and shards:** [`election_leader`](Self::election_leader),
-///   [`election_view`](Self::election_view), [`ask_to_step_down`](Self::ask_to_step_down),
+///   [`ask_to_step_down`](Self::ask_to_step_down),
 ///   [`shard_owners`](Self::shard_owners), [`shard_status`](Self::shard_status).
 /// - **Jobs:** [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now),
 ///   [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job).
@@ -162,10 +161,9 @@ use watch::handle::WatchMultiplexer;
 ///   [`move_leader`](Self::move_leader).
 /// - **Backup and recovery:** [`backup`](Self::backup), [`refound`](Self::refound).
 /// - **Users and roles:** [`auth`](Self::auth).
-/// - **Write your own recipe:** [`spawn`](Self::spawn), [`run_blocking`](Self::run_blocking),
-///   [`sleep`](Self::sleep), [`system_time`](Self::system_time), [`warn`](Self::warn),
-///   [`ended`](Self::ended), [`is_final`](Self::is_final), [`is_forked`](Self::is_forked),
-///   [`has_stale_watches`](Self::has_stale_watches).
+/// - **Write your own recipe:** [`spawn`](Self::spawn), [`sleep`](Self::sleep),
+///   [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_final`](Self::is_final),
+///   [`is_forked`](Self::is_forked), [`has_stale_watches`](Self::has_stale_watches).
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ForkSafe<Shared>>,
@@ -278,43 +276,8 @@ impl Client {
     }
 
     /// The whole prefix of this client's [namespace](Self::namespace). It is empty without one.
-    #[must_use]
-    pub fn namespace_prefix(&self) -> bytes::Bytes {
+    pub(crate) fn namespace_prefix(&self) -> bytes::Bytes {
         self.sender().namespace().key(bytes::Bytes::new())
-    }
-
-    /// Returns a client that has at most `requests` reads and writes in flight; zero counts as one. Further requests
-    /// wait, and the wait counts towards their timeouts. This keeps bulk work from slowing down the other requests of a
-    /// process.
-    ///
-    /// All clones of the returned client share the limit, which replaces any limit that `self` has. Watches and the
-    /// renewal of sessions are not limited. Releasing a lock, closing a session and withdrawing a service registration
-    /// are limited and may have to wait, so use a client without a limit for these three.
-    ///
-    /// A started request counts towards the limit until its future completes or is dropped. Futures that are no longer
-    /// polled, for example in a `buffer_unordered` stream, can therefore use up the limit. Do not await another request
-    /// of this client while holding such futures: that request can block until its timeout.
-    ///
-    /// # Errors
-    ///
-    /// [`TooManyRequests`](crate::Reason::TooManyRequests) if a request times out while it waits for the limit. Such a
-    /// request was never sent.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let importer = client.concurrency(16);
-    /// let puts = (0..100).map(|row| importer.put(format!("rows/{row}"), "…").into_future());
-    /// futures::future::try_join_all(puts).await?;
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn concurrency(&self, requests: usize) -> Self {
-        let sender = self.sender().limited(requests);
-        Self::of(sender, Arc::clone(&self.shared.tasks))
     }
 
     /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application

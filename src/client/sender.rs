@@ -9,9 +9,7 @@
 //! ```
 //!
 //! Every request reaches the service through [`RequestSender::call`], which checks the request and enforces its
-//! deadline. If the application has limited the [concurrency](crate::Client::concurrency), a read or write waits for a
-//! permit first, and fails with `TooManyRequests` if it gets none in time. Concurrent small writes share a call for
-//! their first attempt ([`batches`]).
+//! deadline. Concurrent small writes share a call for their first attempt ([`batches`]).
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
@@ -55,7 +53,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tower::ServiceExt;
 use tower::retry::budget::{Budget, TpsBudget};
@@ -109,8 +106,6 @@ struct SenderParts {
     /// may go to another member.
     is_remote: bool,
     namespace: Namespace,
-    /// Limits how many reads and writes are in flight, if the application has asked for that.
-    permits: Option<Arc<Semaphore>>,
     retry_budget: Arc<TpsBudget>,
     diagnosis: Option<Diagnosis>,
     first_group: Option<FirstGroup>,
@@ -187,7 +182,6 @@ impl RequestSender {
             writes,
             is_remote: false,
             namespace: Namespace::default(),
-            permits: None,
             retry_budget: Arc::new(retry_budget),
             diagnosis: None,
             first_group: None,
@@ -227,12 +221,6 @@ impl RequestSender {
     /// Returns a sender that adds `prefix` to all keys.
     pub(super) fn within(&self, prefix: &[u8]) -> Self {
         self.clone().with(|it| it.namespace = it.namespace.within(prefix))
-    }
-
-    /// Returns a sender that has at most `requests` reads and writes in flight.
-    pub(super) fn limited(&self, requests: usize) -> Self {
-        let permits = Some(Arc::new(Semaphore::new(requests.clamp(1, Semaphore::MAX_PERMITS))));
-        self.clone().with(|it| it.permits = permits)
     }
 
     pub(super) fn namespace(&self) -> &Namespace {
@@ -355,10 +343,6 @@ impl RequestSender {
         if self.has_ended() {
             return Err(self.closed());
         }
-        let _permit = match self.0.permits {
-            Some(_) => self.permit(write.deadline).await?,
-            None => None,
-        };
         self.0.retry_budget.deposit();
         write.id = match self.0.writes.request_ids.try_next(write.deadline) {
             None => self.request_id(write.deadline, total).await?,
@@ -610,19 +594,6 @@ impl RequestSender {
     /// Records that this client has seen `revision`, so that later reads never return an older state.
     pub(crate) fn observe_revision(&self, revision: Revision) {
         self.0.revision_seen.fetch_max(revision.get(), Ordering::Relaxed);
-    }
-
-    /// Waits for a permit if the number of requests in flight is limited.
-    fn permit(&self, deadline: Instant) -> BoxFuture<'_, Result<Option<OwnedSemaphorePermit>>> {
-        Box::pin(async move {
-            let Some(permits) = self.0.permits.clone() else { return Ok(None) };
-            let permit = async { tokio::time::timeout_at(deadline, permits.acquire_owned()).await };
-            match self.0.runtime.poll_inside(permit).await {
-                Some(Ok(permit)) => Ok(permit.ok()),
-                Some(Err(_)) => Err(Error::new(Reason::TooManyRequests)),
-                None => Err(self.closed()),
-            }
-        })
     }
 
     /// Whether another attempt after `pause` could be answered before the deadline.

@@ -419,33 +419,6 @@ async fn connecting_without_endpoints_fails() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
 }
 
-/// A request that times out while it waits for one of the two concurrency permits is never sent.
-#[tokio::test(start_paused = true)]
-async fn requests_beyond_the_concurrency_limit_wait() {
-    let fake = Fake::new();
-    let client = fake.client().concurrency(2);
-    let second = Duration::from_secs(1);
-    client.put("k", "v").await.unwrap();
-    let before = fake.count(Kind::Propose);
-    fake.next(Kind::Propose, Fault::Delay(second * 3));
-    fake.next(Kind::Propose, Fault::Delay(second * 3));
-    let slow = [client.put("a", "1").into_future(), client.put("b", "2").into_future()];
-    let slow = futures::future::try_join_all(slow);
-    let late = async {
-        tokio::task::yield_now().await;
-        let error = client.put("c", "3").timeout(second).await.unwrap_err();
-        assert_eq!(*error.reason(), Reason::TooManyRequests);
-        assert!(error.is_retryable() && !error.may_have_applied());
-        assert_eq!(fake.count(Kind::Propose), before + 2, "it was not sent");
-        client.put("d", "4").await.unwrap();
-    };
-    let (slow, ()) = futures::future::join(slow, late).await;
-    slow.unwrap();
-    // Open watches do not count towards the concurrency limit.
-    let _watches = [client.watch("a").await.unwrap(), client.watch("b").await.unwrap()];
-    client.put("e", "5").await.unwrap();
-}
-
 /// The retry budget limits retries to a fraction of the requests, so that clients do not flood an unavailable group.
 #[tokio::test(start_paused = true)]
 async fn a_retry_budget_limits_the_retries_of_writes_during_an_outage() {

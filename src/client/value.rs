@@ -85,7 +85,7 @@ impl Codec {
     /// # Errors
     ///
     /// [`WrongType`](Reason::WrongType) if the value cannot be stored.
-    pub fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
+    pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         match scan.findings.iter().find(|finding| finding.loss.is_certain()) {
             Some(finding) => Err(self.refuse::<T>(&finding.path, finding.loss.text())),
@@ -104,7 +104,7 @@ impl Codec {
     ///
     /// let stored = Codec::Json.encode_readable(&0.5)?;
     /// assert_eq!(Codec::Json.decode::<f64>(b"ratio", &stored)?, 0.5);
-    /// assert!(Codec::Json.encode_readable(&f64::NAN).is_err() && Codec::Json.can_write(&f64::NAN));
+    /// assert!(Codec::Json.encode_readable(&f64::NAN).is_err());
     /// # Ok::<(), quorate::Error>(())
     /// ```
     pub fn encode_readable<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<Bytes> {
@@ -142,8 +142,7 @@ impl Codec {
     }
 
     /// Whether the codec can encode the value at all, even if a part of the value would be lost.
-    #[must_use]
-    pub fn can_write<T: Serialize>(self, value: &T) -> bool {
+    pub(crate) fn can_write<T: Serialize>(self, value: &T) -> bool {
         self.written(value).is_ok()
     }
 
@@ -166,7 +165,7 @@ impl Codec {
     /// # Errors
     ///
     /// As for `decode`.
-    pub fn decode_with_ignored<T: DeserializeOwned>(
+    pub(crate) fn decode_with_ignored<T: DeserializeOwned>(
         self,
         key: &[u8],
         value: &[u8],
@@ -181,22 +180,10 @@ impl Codec {
     ///
     /// This is for a strict check, and is slow. For each field that `T` does not write back, it
     /// decodes `stored` with that field repeated.
-    ///
-    /// ```
-    /// #[derive(serde::Serialize, serde::Deserialize)]
-    /// struct Limits {
-    ///     rate: u32,
-    /// }
-    ///
-    /// let stored = br#"{"rate":1,"burst":5}"#;
-    /// let json = quorate::Codec::Json;
-    /// assert_eq!(json.unknown_fields::<Limits>(stored), ["burst"]);
-    /// let (new, dropped) = json.encode_over(&Limits { rate: 2 }, stored)?;
-    /// assert!(new == r#"{"rate":2,"burst":5}"# && dropped.is_empty());
-    /// # Ok::<(), quorate::Error>(())
-    /// ```
-    #[must_use]
-    pub fn unknown_fields<T: Serialize + DeserializeOwned>(self, stored: &[u8]) -> Vec<String> {
+    pub(crate) fn unknown_fields<T: Serialize + DeserializeOwned>(
+        self,
+        stored: &[u8],
+    ) -> Vec<String> {
         let unread = self.json_text(stored).map(|it| unknown::unread_fields(&it, round_trip::<T>));
         let listed = BTreeSet::from_iter(unread.iter().flatten().cloned());
         let mut paths = self.decode_with_ignored::<T>(b"", stored).map_or(Vec::new(), |it| it.1);
@@ -212,7 +199,7 @@ impl Codec {
     /// # Errors
     ///
     /// As for [`encode_readable`](Self::encode_readable).
-    pub fn encode_over<T: Serialize + DeserializeOwned>(
+    pub(crate) fn encode_over<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
         stored: &[u8],

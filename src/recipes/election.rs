@@ -39,7 +39,7 @@ pub use view::LeaderView;
 use super::session_key::SessionKey;
 use crate::client::{Client, Session};
 use crate::error::Result;
-use crate::meters::{CounterMeter, GaugeMeter, HasMetrics, Metric};
+use crate::meters::{CounterMeter, GaugeMeter, Metric};
 use crate::types::{FencingToken, OpResult};
 use bytes::Bytes;
 use eligibility::Eligibility;
@@ -141,7 +141,7 @@ impl Client {
     /// # Cancel safety
     ///
     /// As for `election_leader`.
-    pub async fn election_view(&self, name: impl AsRef<str>) -> Result<LeaderView> {
+    pub(crate) async fn election_view(&self, name: impl AsRef<str>) -> Result<LeaderView> {
         let queue = PriorityQueue::new(name.as_ref()).entries.keys();
         LeaderView::open(self, leaders(self, queue).await?, Arc::default()).await
     }

@@ -47,11 +47,11 @@ macro_rules! guard_methods {
         /// # Cancel safety
         ///
         /// Dropping the future drops `work`.
-        pub fn try_run<V, E: Into<crate::recipes::AnyError>>(
+        pub fn try_run<V, E: Into<crate::error::AnyError>>(
             &self,
             work: impl Future<Output = Result<V, E>>,
         ) -> crate::error::Work<
-            impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::recipes::AnyError>,
+            impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::error::AnyError>,
             E,
         > {
             let running = async { self.key.run(work).await?.map_err(crate::error::Error::of_work) };

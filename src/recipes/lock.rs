@@ -13,13 +13,12 @@
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
 
-use super::AnyError;
 use super::process_name::process_name;
 use super::session_key::SessionKey;
 use super::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
-use crate::error::{DefaultsTo, Error, Result, Work};
-use crate::meters::{HasMetrics, Metric, TimeMeter};
+use crate::error::{AnyError, DefaultsTo, Error, Result, Work};
+use crate::meters::{Metric, TimeMeter};
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;
 use std::future::Future;

@@ -82,7 +82,6 @@ struct State<T> {
     written: BTreeMap<String, Revision>,
     revision: Revision,
     last_error: Option<Error>,
-    resyncs: u64,
     end: Option<Error>,
 }
 
@@ -251,25 +250,6 @@ impl<T> Mirror<T> {
         self.state.borrow().last_error.clone()
     }
 
-    /// How often the mirror has read all keys again, because the group had compacted changes that the mirror had not
-    /// received yet. That happens if an outage lasts longer than the group keeps its history. The copy is complete
-    /// afterwards, but [`changed`](Self::changed) may have skipped changes.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let mirror = client.mirror::<u64>("counters/").await?;
-    /// assert_eq!(mirror.resyncs(), 0);
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn resyncs(&self) -> u64 {
-        self.state.borrow().resyncs
-    }
-
     /// Why the copy gets no more updates; `None` while it is kept current. This is the error that
     /// [`changed`](Self::changed) returns. To get current data again, make a mirror with a new client.
     ///
@@ -342,10 +322,7 @@ async fn keep_current<T: DeserializeOwned>(
             Ok(RangeUpdate::Reread(entries, revision)) => {
                 tracing::info!(%revision, "a mirror has read all entries again, because history was compacted");
                 let edits = decoder.decode_all(&entries);
-                sender.send_if_modified(|state| {
-                    state.resyncs += 1;
-                    state.replace(edits, revision)
-                });
+                sender.send_if_modified(|state| state.replace(edits, revision));
             }
             Ok(RangeUpdate::Changes(mut changes)) => {
                 let (began, mut edits, mut bytes) = (Instant::now(), Vec::new(), 0);
@@ -388,7 +365,7 @@ fn value_bytes(event: &Event) -> usize {
 impl<T> State<T> {
     fn empty(revision: Revision) -> Self {
         let (entries, written) = (Arc::default(), BTreeMap::new());
-        Self { entries, written, revision, last_error: None, resyncs: 0, end: None }
+        Self { entries, written, revision, last_error: None, end: None }
     }
 
     /// Applies the edits. Returns whether an entry has changed.

@@ -11,7 +11,7 @@
 //! | shared data in the memory of each process | [`config`], [`mirror`] |
 //! | the instances of a service | [`registry`] |
 //!
-//! The recipes use only the public API, so an application can [write its own](crate::_docs::recipes#write-your-own-recipe).
+//! An application can also [write its own](crate::_docs::recipes#write-your-own-recipe).
 //!
 //! # Locks need fencing tokens
 //!
@@ -77,9 +77,6 @@ pub use rw_lock::{ReadGuard, RwLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use shards::{Shard, ShardOwners, Shards};
 pub use worker_id::WorkerId;
-
-/// The default error type of the application's [work](crate::Work).
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 fn bad_option(detail: String) -> crate::error::Error {
     crate::error::Reason::BadOption { detail }.into()

@@ -313,7 +313,8 @@ impl Replica {
     }
 
     /// For a test: ends the replica's sessions, but keeps its vote, as a crash would.
-    #[cfg(feature = "testing")]
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
     pub fn crash(mut self) {
         self.0.drop_within = Duration::ZERO;
     }

@@ -59,11 +59,6 @@ pub enum Permission {
 }
 
 /// What a [`Permission`] allows on its keys.
-///
-/// ```
-/// use quorate::auth::Access;
-/// assert!(Access::ReadWrite.reads() && !Access::Read.writes());
-/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
     /// Get, range, watch, and the comparisons of a transaction.
@@ -147,14 +142,12 @@ const SERVICE_KINDS: &[&str] = &["service", "service-down"];
 
 impl Access {
     /// Whether reading is allowed.
-    #[must_use]
-    pub fn reads(self) -> bool {
+    pub(crate) fn reads(self) -> bool {
         self != Self::Write
     }
 
     /// Whether writing is allowed.
-    #[must_use]
-    pub fn writes(self) -> bool {
+    pub(crate) fn writes(self) -> bool {
         self != Self::Read
     }
 }

@@ -161,7 +161,9 @@ async fn the_warnings_of_an_outage_set_no_subscriber() {
     if is_alone("blocked::the_warnings_of_an_outage_set_no_subscriber") {
         let (_folder, node, client) = node_and_remote_client().await;
         let session = client.session(TTL).await.unwrap();
-        client.warn("the group stops now", "");
+        // A task of another type causes the same kind of warning as a recipe in an outage.
+        client.queue::<bool>("tasks").push(&true).await.unwrap();
+        assert!(client.queue::<u32>("tasks").try_take(&session).await.unwrap().is_none());
         drop(node);
         session.lost().await;
         assert!(!tracing::dispatcher::has_been_set());

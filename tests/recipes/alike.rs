@@ -72,9 +72,10 @@ async fn a_party_that_does_not_wait_is_counted_only_if_it_passes() {
 }
 
 #[tokio::test]
-async fn views_report_changes_and_their_end_and_need_no_session() {
+async fn views_report_changes_and_their_end() {
     let group = with_clients(1).await;
-    let mut view = group.on(0, async |it| it.election_view("a").await).await.unwrap();
+    let observed = session(&group, 0, TTL).await.election("a");
+    let mut view = group.on(0, async |_| observed.view().await).await.unwrap();
     let owners = group.on(0, async |it| it.shard_owners("a").await).await.unwrap();
     let election = session(&group, 1, TTL).await.election("a");
     let mut own = group.on(1, async |_| election.view().await).await.unwrap();

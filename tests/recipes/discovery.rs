@@ -391,7 +391,7 @@ async fn a_list_with_a_fallback_is_read_again_after_a_compaction_and_ends_with_i
     };
     let _both = group.on(other, change).await;
     group.heal().await;
-    group.run_until(|| far.resyncs() == 1).await;
+    group.run_until(|| !names(&far).is_empty()).await;
     assert_eq!([&far, &near].map(|it| names(it).concat()), ["ab", "ab"]);
 
     group.shutdown(cut_off).await;

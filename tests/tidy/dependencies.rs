@@ -27,7 +27,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "member", "node", "replica", "recipes",
         ],
     ),
-    ("getrandom", &["backoff", "wire", "client", "raft", "member", "recipes"]),
+    ("getrandom", &["backoff", "member"]), // in `member` only for salts and tokens
     ("heed", &["lmdb", "mvcc"]),
     ("humantime", &["node", "recipes"]),
     ("jiff", &["recipes"]),

@@ -147,7 +147,7 @@ fn read(source: &Source, known: &BTreeSet<Module>) -> File {
 }
 
 /// What stands before `use` in a line that begins such a statement, and what follows.
-pub(crate) fn statement(line: &str) -> Option<(&str, &str)> {
+fn statement(line: &str) -> Option<(&str, &str)> {
     let (before, after) = line.trim_start().split_once("use ")?;
     // A line of a text can begin with this word as well, but not with a path behind it.
     let is_statement = after.starts_with(is_name)
@@ -156,7 +156,7 @@ pub(crate) fn statement(line: &str) -> Option<(&str, &str)> {
 }
 
 /// `a::{b, c::{d, e}}` as `a::b`, `a::c::d` and `a::c::e`.
-pub(crate) fn expanded(tree: &str) -> Vec<String> {
+fn expanded(tree: &str) -> Vec<String> {
     let Some((prefix, rest)) = tree.split_once('{') else {
         return vec![tree.trim().to_owned()];
     };
@@ -179,7 +179,7 @@ pub(crate) fn expanded(tree: &str) -> Vec<String> {
 }
 
 /// The paths in code: names that are joined by `::`.
-pub(crate) fn paths(body: &str) -> Vec<Vec<String>> {
+fn paths(body: &str) -> Vec<Vec<String>> {
     let is_path = |c: char| is_name(c) || c == ':';
     let words = body.split(|c: char| !is_path(c)).filter(|word| word.contains("::"));
     let segments = |word: &str| -> Vec<String> {

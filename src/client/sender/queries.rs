@@ -1,6 +1,6 @@
 //! Sends reads, and other requests that are safe to repeat.
 
-use super::{Freshness, RequestSender, attempt_timeout, time_left};
+use super::{Freshness, RequestSender, attempt_timeout};
 use crate::api::{Query, Request, Response};
 use crate::backoff::Backoff;
 use crate::client::answers::{is_transient, unexpected};
@@ -39,14 +39,10 @@ impl RequestSender {
     ) -> Result<Response> {
         let total = self.timeout_or_default(timeout);
         let failure = |error| self.final_error(error, total);
-        if !self.0.is_remote && self.0.permits.is_none() {
+        if !self.0.is_remote {
             return self.call(request, timeout).await.map_err(failure);
         }
         let mut deadline = Instant::now() + total;
-        let _permit = self.permit(deadline).await?;
-        if !self.0.is_remote {
-            return self.call(request, Some(time_left(deadline))).await.map_err(failure);
-        }
         let mut backoff = Backoff::retry();
         self.0.retry_budget.deposit();
         // The attempts come before this wait, because a member answers some requests alone.

@@ -6,6 +6,7 @@ use crate::client::request_ids::RequestId;
 use crate::error::{Reason, Result};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,9 +35,8 @@ impl RequestSender {
     /// Returns a sender for the task that asks the group for a client id.
     ///
     /// The new sender gets its own `writes`: `self.0.writes` owns the task, so sharing it would create a reference cycle.
-    /// The sender has no concurrency limit, because writes that wait for the client id may hold all permits.
     fn without_request_ids(&self) -> Self {
-        self.clone().with(|it| (it.writes, it.permits) = Default::default())
+        self.clone().with(|sender| sender.writes = Arc::default())
     }
 
     /// Asks the group for a client id. If the request is sent twice, the group gives two ids, and later forgets the

@@ -33,7 +33,7 @@ impl KeySuffix {
     ///
     /// This is optional. A deleted key stays in the history until a compaction, and reads of its range have to skip it.
     /// So code that often creates and deletes keys, such as a lock, is faster if it reuses their names.
-    pub fn reuse(self) {
+    pub(crate) fn reuse(self) {
         *self.numbers.free.lock().ignore_poison() = Some(self.number);
     }
 }
@@ -88,7 +88,7 @@ impl Session {
     /// # Cancel safety
     ///
     /// May be dropped and called again.
-    pub async fn wait_for_deletions(&self, prefix: impl AsRef<[u8]>) -> Result<()> {
+    pub(crate) async fn wait_for_deletions(&self, prefix: impl AsRef<[u8]>) -> Result<()> {
         let client = self.client();
         let prefix = client.sender().namespace().key(Bytes::copy_from_slice(prefix.as_ref()));
         let answered = async { client.keep_alive().deletions.until_answered(prefix).await };

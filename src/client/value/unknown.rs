@@ -252,3 +252,6 @@ fn is_same_item(stored: &str, known: &str) -> bool {
         |(one, other)| text(one) == text(other) && one.parse::<f64>().ok() == other.parse().ok(),
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,6 @@ use super::reload::{InOutage, Patience, Reload};
 use super::rules::{ValueCheck, ValueRules};
 use crate::client::Client;
 use crate::error::{Error, Reason, Result};
-use crate::meters::HasMetrics;
 use crate::types::Revision;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, select_biased};
@@ -145,7 +144,7 @@ impl<T> ConfigBuilder<T> {
     /// Adds a check that a value has to pass before this process writes or uses it. A value has to pass all checks. A
     /// check that panics refuses the value.
     ///
-    /// After a change of the key, the check runs on [another thread](Client::run_blocking).
+    /// After a change of the key, the check runs on a thread for blocking work.
     /// Opening the configuration and methods such as [`Config::set`] run it in the calling task. It
     /// should depend only on the value, because a refused value is not checked again. The text of
     /// its error is logged, so it should contain no secret.
@@ -162,8 +161,8 @@ impl<T> ConfigBuilder<T> {
     /// such fields are named in the log, and kept by [`Config::set`].
     ///
     /// A misspelled field then has no effect. But during a rolling update, the old release also
-    /// refuses each value that has a field of the new one. The check is that of
-    /// [`Codec::unknown_fields`](crate::Codec::unknown_fields).
+    /// refuses each value that has a field of the new one. The check is slow: for each
+    /// field that `T` does not write back, it decodes the value once more.
     pub fn deny_unknown_fields(mut self) -> Self {
         self.denies_unknown = true;
         self

@@ -39,7 +39,7 @@ impl<T: Send + Sync + 'static> Config<T> {
     /// - Changes in quick succession may cause one call of `build`, with the newest value.
     ///
     /// During this call `build` runs in the calling task, and after a change on
-    /// [another thread](crate::Client::run_blocking). It is no
+    /// a thread for blocking work. It is no
     /// [check](super::ConfigBuilder::validate), so [`set`](Self::set) and the history accept a value for which it fails.
     ///
     /// # Errors

@@ -12,9 +12,8 @@
 //! never begins while this one works, or tells a request handler that it leads.
 
 use crate::client::Task;
-use crate::error::{DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::meters::RaisedGauge;
-use crate::recipes::AnyError;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;

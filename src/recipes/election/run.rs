@@ -11,8 +11,7 @@
 
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
-use crate::error::{DefaultsTo, Error, Reason, Result, Work};
-use crate::recipes::AnyError;
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::recipes::lost_session::{Recovery, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};

@@ -158,7 +158,7 @@ async fn after_a_lost_session_run_as_leader_does_not_wait_for_its_old_key_to_exp
     let election = session.election("e");
     let mut lead = Box::pin(election.run_as_leader("me", async |_| {
         terms.fetch_add(1, Ordering::Relaxed);
-        std::future::pending::<crate::Result<()>>().await
+        std::future::pending::<crate::error::Result<()>>().await
     }));
     assert!(timeout(TTL, lead.as_mut()).await.is_err());
     fake.down();
@@ -199,9 +199,10 @@ async fn run_as_leader_returns_when_its_work_ends_or_its_session_is_closed() {
     session.election("e").run_as_leader("me", async |_| Ok(())).await.unwrap();
     assert!(fake.keys().is_empty());
     let election = session.election("e");
-    let mut lead = Box::pin(
-        election.run_as_leader("me", async |_| std::future::pending::<crate::Result<()>>().await),
-    );
+    let mut lead =
+        Box::pin(election.run_as_leader("me", async |_| {
+            std::future::pending::<crate::error::Result<()>>().await
+        }));
     assert!(timeout(Duration::from_secs(1), lead.as_mut()).await.is_err());
     session.clone().close().await.unwrap();
     assert_eq!(lead.await.unwrap_err().reason(), &Reason::SessionLost);
@@ -234,9 +235,10 @@ async fn run_as_leader_with_a_new_session_returns_when_the_first_session_is_clos
     let (fake, [session]) = group_with_sessions().await;
     let first = session.lease_id();
     let election = session.election("e");
-    let mut lead = Box::pin(
-        election.run_as_leader("me", async |_| std::future::pending::<crate::Result<()>>().await),
-    );
+    let mut lead =
+        Box::pin(election.run_as_leader("me", async |_| {
+            std::future::pending::<crate::error::Result<()>>().await
+        }));
     assert!(timeout(Duration::from_secs(1), lead.as_mut()).await.is_err());
     fake.expire(first);
     assert!(timeout(TTL, lead.as_mut()).await.is_err());

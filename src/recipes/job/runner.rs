@@ -11,11 +11,9 @@ use super::state::{
 };
 use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
-use crate::error::{DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::fault::{Bug, bug};
-use crate::meters::HasMetrics;
 use crate::poison::{IgnorePoison, panic_text};
-use crate::recipes::AnyError;
 use crate::recipes::guard::guard_methods;
 use crate::recipes::lost_session::{Recovery, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
@@ -151,7 +149,7 @@ impl Job {
     /// After a run of this process has failed, lets it try later slots this much too late, until
     /// one of its runs succeeds. Other processes then get the slots. The default is no delay.
     /// With [`Missed::SkipAfter`], the delay is at most half of that time.
-    pub fn late_after_failure(self, delay: Duration) -> Self {
+    pub(crate) fn late_after_failure(self, delay: Duration) -> Self {
         Self { late_after_failure: delay, ..self }
     }
 

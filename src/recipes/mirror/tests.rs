@@ -109,7 +109,7 @@ async fn a_mirror_resumes_after_a_temporary_refusal_but_ends_on_a_group_mismatch
     fake.put("n/a", "1");
     fake.outage(None);
     mirror.changed().await.unwrap();
-    assert_eq!((shown(&mirror), mirror.resyncs()), (entries(&[("a", 1)]), 0));
+    assert_eq!(shown(&mirror), entries(&[("a", 1)]));
     // Unlike an expired certificate, `GroupMismatch` ends the mirror.
     fake.outage(Some(Reason::GroupMismatch));
     assert_eq!(mirror.changed().await.unwrap_err().kind(), ErrorKind::WrongGroup);

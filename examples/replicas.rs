@@ -66,7 +66,7 @@ async fn replica(name: &str, folder: &Path, address: &str) -> Result {
     let (client, id) = (replica.client(), replica.member_id());
     println!("is ready, as {}", id.map_or("a client".to_owned(), |id| format!("member {id}")));
     // The group survives the next kill only when this replica has the vote of the killed one.
-    let votes = |member: &quorate::Member| member.address == address && member.is_voter;
+    let votes = |member: &quorate::admin::Member| member.address == address && member.is_voter;
     while !client.members().await.is_ok_and(|members| members.iter().any(votes)) {
         tokio::time::sleep(HEARTBEAT).await;
     }

@@ -68,8 +68,8 @@
 //!
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
 //! - [`auth`] has users, roles and permissions.
-//! - [`Status`], [`Health`] and [`GroupEvent`] show an operator the condition of a member and its group.
-//! - [`Backup`] inspects and restores the backups that [`Node::backup`] writes.
+//! - [`Health`] and [`GroupEvent`] show the condition of a member and its group.
+//! - [`admin`] has statuses and alarms, restores backups, and reads and replaces an anchor's data.
 //!
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
 //!
@@ -96,6 +96,7 @@ compile_error!(
 #[cfg(doc)]
 #[path = "manual.rs"]
 pub mod _docs;
+pub mod admin;
 #[cfg(all(feature = "node", unix))]
 pub mod anchor;
 mod api;
@@ -162,19 +163,13 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[doc(hidden)]
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
-pub use node::{
-    AnchorContents, AnchorDraft, Backup, Node, NodeBuilder, NodeOptions, RecordInfo, SecretText,
-    StoredGroup, Takeover,
-};
+pub use node::{Node, NodeBuilder, NodeOptions, SecretText};
 #[cfg(all(feature = "node", unix))]
 pub use replica::{Autopilot, Replica};
-#[cfg(all(feature = "node", unix))]
-pub use types::Restored;
 pub use types::{
-    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, BackupInfo, Changes, Comparand, Compare,
-    Consistency, Event, FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId,
-    LeaseStatus, LostWrites, Member, MemberProfile, NodeId, Op, OpResult, Page, Problem,
-    RecentEvent, Revision, RevisionMark, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
+    Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent, Health, KeyRange,
+    KeyValue, LeaderLoss, LeaseId, LeaseStatus, NodeId, Op, OpResult, Page, Problem, Revision,
+    SortBy, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

@@ -9,8 +9,9 @@ use crate::failure::is_denial;
 use crate::names::Names;
 use crate::ui::text::printable;
 use futures::TryStreamExt;
+use quorate::admin::SessionOwner;
 use quorate::auth::recipe_prefix;
-use quorate::{Client, KeyRange, KeyValue, LeaseId, LeaseStatus, Result, SessionOwner, SortBy};
+use quorate::{Client, KeyRange, KeyValue, LeaseId, LeaseStatus, Result, SortBy};
 use std::collections::{BTreeMap, BTreeSet};
 
 const LOCKS: &str = "quorate/lock/";

@@ -1,6 +1,7 @@
 //! The names that operators have given to a group and to its members.
 
-use quorate::{Client, NodeId, Status};
+use quorate::admin::Status;
+use quorate::{Client, NodeId};
 use std::collections::BTreeMap;
 
 /// The names of the members that have one.

@@ -7,7 +7,8 @@ use crate::survey::{self, Survey, confirm_majority};
 use crate::ui::text;
 use crate::{progress, typed};
 use futures::future::select_ok;
-use quorate::{AutopilotStatus, Client, ClientBuilder, NodeId, Problem, Status};
+use quorate::admin::{AutopilotStatus, Status};
+use quorate::{Client, ClientBuilder, NodeId, Problem};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -112,7 +113,7 @@ pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
     timeout(ANSWER_TIMEOUT, client.autopilot_status()).await.ok()?.ok()?
 }
 
-pub(crate) async fn anchor(client: &Client) -> Option<quorate::AnchorStatus> {
+pub(crate) async fn anchor(client: &Client) -> Option<quorate::admin::AnchorStatus> {
     timeout(ANSWER_TIMEOUT, client.anchor_status()).await.ok()?.ok()?
 }
 

@@ -15,10 +15,8 @@ use crate::resilience::{WITHOUT_ANCHOR, WITHOUT_MAJORITY};
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::{join_all, select_ok};
 use indicatif::HumanBytes;
-use quorate::{
-    Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, GroupEvent, NodeId, Problem, Reason,
-    RecentEvent, Status,
-};
+use quorate::admin::{Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, RecentEvent, Status};
+use quorate::{GroupEvent, NodeId, Problem, Reason};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::SystemTime;

@@ -16,8 +16,9 @@
 //!
 //! The numbers are hexadecimal. Two additions at the same time foresee the same id, so the group refuses the second role.
 
+use quorate::admin::Status;
 use quorate::auth::{AccessRole, Auth, Permission, PolicyRefusal};
-use quorate::{KeyRange, Node, NodeId, Reason, Replica, Result, Status};
+use quorate::{KeyRange, Node, NodeId, Reason, Replica, Result};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;

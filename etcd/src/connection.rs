@@ -58,7 +58,7 @@ pub(crate) struct Shared {
 
 /// What a server needs of its member.
 pub(crate) struct MemberParts {
-    pub(crate) status: quorate::Status,
+    pub(crate) status: quorate::admin::Status,
     pub(crate) authenticator: Authenticator,
     pub(crate) admissions: Admissions,
 }
@@ -272,7 +272,7 @@ impl Connection {
         Ok(self.header(self.revision().await?))
     }
 
-    pub(crate) async fn status(&self) -> Result<quorate::Status, Status> {
+    pub(crate) async fn status(&self) -> Result<quorate::admin::Status, Status> {
         self.client.status().await.map_err(to_status)
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::admissions::Admissions;
 use crate::connection::{Leader, MemberParts, Shared};
-use quorate::{Error, GroupEvent, Node, Replica, Status};
+use quorate::admin::Status;
+use quorate::{Error, GroupEvent, Node, Replica};
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -5,7 +5,8 @@ use crate::metrics::page::{cluster_version, metrics};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, Uri, header};
 use http_body_util::Full;
-use quorate::{Alarm, Health, Role, Status};
+use quorate::Health;
+use quorate::admin::{Alarm, Role, Status};
 use serde_json::json;
 use tonic::body::Body;
 

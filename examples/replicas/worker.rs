@@ -118,7 +118,7 @@ async fn answer(client: Client, mut commands: mpsc::Receiver<String>) {
 
 async fn execute(client: &Client, command: &str) -> Result<Vec<String>> {
     if command == "members" {
-        let describe = |it: &quorate::Member| {
+        let describe = |it: &quorate::admin::Member| {
             let silent = it.silent_for.unwrap_or_default().as_secs_f64();
             format!("{},{},{silent:.3}", it.address, it.is_voter)
         };

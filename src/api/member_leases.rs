@@ -89,7 +89,7 @@ impl Status {
     /// # let node = quorate::Node::builder(folder.path()).solo().await?;
     /// let session = node.client().session(std::time::Duration::from_secs(10)).await?;
     /// let owner = node.status().session_owner(session.lease_id());
-    /// assert_eq!(owner, Some(quorate::SessionOwner::Member(node.id())));
+    /// assert_eq!(owner, Some(quorate::admin::SessionOwner::Member(node.id())));
     /// # Ok(()) }
     /// ```
     #[must_use]

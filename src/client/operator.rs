@@ -175,7 +175,7 @@ impl Client {
     /// let mut file = tokio::fs::File::create(&path).await?;
     /// let info = client.backup(&mut file).await?;
     /// file.sync_all().await?;
-    /// assert_eq!(quorate::Backup::inspect(&path).await?, info);
+    /// assert_eq!(quorate::admin::Backup::inspect(&path).await?, info);
     /// # Ok(()) }
     /// ```
     pub async fn backup(&self, mut writer: impl AsyncWrite + Unpin + Send) -> Result<BackupInfo> {

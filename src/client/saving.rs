@@ -150,7 +150,7 @@ request!(Saved -> ());
 
 impl Saved<'_> {
     /// Succeeds without saving if the data is too large for the anchor. The leader then has the
-    /// alarm [`NotSaved`](crate::Alarm::NotSaved).
+    /// alarm [`NotSaved`](crate::admin::Alarm::NotSaved).
     pub(crate) fn unless_too_large(mut self) -> Self {
         self.may_be_too_large = true;
         self

@@ -440,7 +440,7 @@ pub enum Reason {
         /// The revision that was asked for.
         revision: Revision,
     },
-    /// The group's data exceeds the [limit](crate::AnchorUsage) of its anchor.
+    /// The group's data exceeds the [limit](crate::admin::AnchorUsage) of its anchor.
     TooLargeToSave,
     /// A successor has replaced the group between a write and the request to
     /// [save](crate::Client::saved) it. Read whether the write is still there.

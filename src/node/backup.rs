@@ -150,7 +150,8 @@ fn not_written(error: io::Error) -> Error {
 /// # let folder = tempfile::tempdir()?;
 /// # let in_folder = |name: &str| folder.path().join(name);
 /// # let (path, old, new) = (in_folder("backup"), in_folder("old"), in_folder("new"));
-/// use quorate::{Backup, Node};
+/// use quorate::admin::Backup;
+/// use quorate::Node;
 ///
 /// let node = Node::builder(old).solo().await?;
 /// let written = node.client().put("greeting", "hello").await?;
@@ -184,7 +185,7 @@ impl Backup {
     /// other bump is a minimum for them.
     ///
     /// ```
-    /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);
+    /// assert_eq!(quorate::admin::Backup::REVISION_BUMP, 1_000_000_000);
     /// ```
     pub const REVISION_BUMP: u64 = crate::api::founding::REVISION_BUMP;
 
@@ -223,7 +224,8 @@ impl Backup {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// # let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
-    /// use quorate::{Backup, Node};
+    /// use quorate::admin::Backup;
+    /// use quorate::Node;
     ///
     /// let node = Node::builder(&data).solo().await?;
     /// node.client().put("greeting", "hello").await?;
@@ -287,7 +289,8 @@ impl Backup {
     /// # let mut bytes = Vec::new();
     /// # let written = node.backup(&mut bytes).await?;
     /// # std::fs::write(&path, &bytes)?;
-    /// use quorate::{Backup, Reason};
+    /// use quorate::admin::Backup;
+    /// use quorate::Reason;
     ///
     /// assert_eq!(Backup::inspect(&path).await?, written);
     ///
@@ -335,7 +338,8 @@ impl Backup {
     /// # let path = folder.path().join("backup");
     /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
     /// # node.backup(&mut tokio::fs::File::create(&path).await?).await?;
-    /// use quorate::{Backup, Reason};
+    /// use quorate::admin::Backup;
+    /// use quorate::Reason;
     ///
     /// let data = folder.path().join("new");
     /// Backup::restore(&path, &data).await?;
@@ -368,7 +372,7 @@ impl Backup {
     /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
     /// # node.backup(&mut tokio::fs::File::create(&path).await?).await?;
     /// // The backup is old, and the group has made many revisions since.
-    /// let restored = quorate::Backup::restore_with(&path, data, 1_000_000_000_000).await?;
+    /// let restored = quorate::admin::Backup::restore_with(&path, data, 1_000_000_000_000).await?;
     /// assert!(restored.revision.get() > 1_000_000_000_000);
     /// # Ok(()) }
     /// ```
@@ -389,7 +393,7 @@ impl Backup {
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {
-    /// use quorate::Backup;
+    /// use quorate::admin::Backup;
     ///
     /// Backup::restore_without_auth("group.backup", "data", Backup::REVISION_BUMP).await?;
     /// # Ok(()) }

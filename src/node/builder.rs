@@ -182,7 +182,7 @@ impl NodeBuilder {
     }
 
     /// While authentication is off, serves only members and the clients in this process, and raises
-    /// the alarm [`AuthIsOff`](crate::Alarm::AuthIsOff). Also refuses to switch it off.
+    /// the alarm [`AuthIsOff`](crate::admin::Alarm::AuthIsOff). Also refuses to switch it off.
     pub fn require_auth(mut self) -> Self {
         self.0.require_auth = true;
         self
@@ -270,7 +270,7 @@ impl NodeBuilder {
     ///
     /// When the quota is used up, the group refuses writes that need space, with [`Reason::NoSpace`]. It still deletes
     /// keys, compacts history, ends leases and answers reads. When a tenth of the quota is free again, it accepts all
-    /// writes. A deleted key uses space until its history is compacted. [`Status`](crate::Status) shows how much is in
+    /// writes. A deleted key uses space until its history is compacted. [`Status`](crate::admin::Status) shows how much is in
     /// use.
     ///
     /// The leader compares its own usage with its own quota. So if the members have different quotas, the limit changes
@@ -349,14 +349,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets a human-readable name for this member: see [`MemberProfile`](crate::MemberProfile). The name may change at each start, and is
+    /// Sets a human-readable name for this member: see [`MemberProfile`](crate::admin::MemberProfile). The name may change at each start, and is
     /// limited to 300 bytes.
     pub fn display_name(mut self, name: impl Into<String>) -> Self {
         self.0.display_name = Some(name.into());
         self
     }
 
-    /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`](crate::MemberProfile). They may change at
+    /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`](crate::admin::MemberProfile). They may change at
     /// each start. The limit is 16 addresses of at most 300 bytes each.
     pub fn client_addresses<A: Into<String>>(
         mut self,
@@ -378,7 +378,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Keeps the group's format [level](crate::Status::format_level) from rising, so that the members can go back to
+    /// Keeps the group's format [level](crate::admin::Status::format_level) from rising, so that the members can go back to
     /// the version that they had before an upgrade. The level says which formats of data and messages the group uses.
     ///
     /// Without this, a group uses the formats of a new version as soon as all its members have that version. To try a
@@ -455,7 +455,7 @@ impl NodeBuilder {
     ///   folder is a copy of the folder of a running member.
     /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group exists and this node is
     ///   not a member of it.
-    ///   Also if not all founders have [restored](crate::Backup::restore) the same backup.
+    ///   Also if not all founders have [restored](crate::admin::Backup::restore) the same backup.
     /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data folder.
     ///   A member that has lost its data has also lost its votes, so it must not come back under the same id.
     /// - [`Reason::Unreachable`], with the addresses, if the other founders do not answer within

@@ -448,7 +448,7 @@ impl Replica {
 
     /// Completes when the replica has failed, and returns the cause. End the process then.
     /// The removal of its member is no failure. Neither is a fault of its disk after the replica
-    /// has been ready: it then works [without a copy](crate::Alarm::NoCopy).
+    /// has been ready: it then works [without a copy](crate::admin::Alarm::NoCopy).
     ///
     /// # Cancel safety
     ///

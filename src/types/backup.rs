@@ -3,7 +3,7 @@
 use super::Revision;
 
 /// A summary of a backup, returned by [`Node::backup`](crate::Node::backup) and
-/// [`Backup::inspect`](crate::Backup::inspect).
+/// [`Backup::inspect`](crate::admin::Backup::inspect).
 ///
 /// ```
 /// # #[tokio::main]
@@ -38,7 +38,7 @@ pub struct BackupInfo {
     pub state_hash: u128,
 }
 
-/// The result of [`Backup::restore`](crate::Backup::restore).
+/// The result of [`Backup::restore`](crate::admin::Backup::restore).
 ///
 /// ```
 /// # #[tokio::main]
@@ -49,7 +49,7 @@ pub struct BackupInfo {
 /// # let mut bytes = Vec::new();
 /// # node.backup(&mut bytes).await?;
 /// # std::fs::write(&path, bytes)?;
-/// let restored = quorate::Backup::restore(path, data).await?;
+/// let restored = quorate::admin::Backup::restore(path, data).await?;
 /// assert_eq!(restored.revision.get(), restored.backup.revision.get() + 1_000_000_000);
 /// println!("must be the same on all founders: {:032x}", restored.state_hash);
 /// # Ok(()) }

@@ -166,7 +166,7 @@ impl Alarm {
     /// A short name that does not change between versions, such as `no_space`. Metrics use it as a label.
     ///
     /// ```
-    /// assert_eq!(quorate::Alarm::SlowDisk.name(), "slow_disk");
+    /// assert_eq!(quorate::admin::Alarm::SlowDisk.name(), "slow_disk");
     /// ```
     #[must_use]
     pub fn name(&self) -> &'static str {

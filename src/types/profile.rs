@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A member's name, and the addresses at which its process serves clients (etcd clients, for example). quorate only
 /// reports them. They are set with `NodeBuilder::display_name` and `NodeBuilder::client_addresses`, and listed in
-/// [`Status::profiles`](crate::Status::profiles).
+/// [`Status::profiles`](crate::admin::Status::profiles).
 ///
 /// ```
 /// # #[tokio::main]

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// [`Client::revision_marks`](crate::Client::revision_marks).
 ///
 /// ```
-/// # fn f(marks: Vec<quorate::RevisionMark>, entry: quorate::KeyValue) {
+/// # fn f(marks: Vec<quorate::admin::RevisionMark>, entry: quorate::KeyValue) {
 /// if let Some(mark) = marks.iter().find(|mark| mark.revision >= entry.mod_revision) {
 ///     println!("the key has not changed for at least {:?}", mark.age);
 /// }

@@ -169,7 +169,7 @@ impl Status {
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let folder = tempfile::tempdir()?;
 /// let node = quorate::Node::builder(folder.path()).solo().await?;
-/// assert_eq!(node.status().role, Some(quorate::Role::Leader));
+/// assert_eq!(node.status().role, Some(quorate::admin::Role::Leader));
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,8 +200,8 @@ impl std::fmt::Display for Role {
 /// The process that has opened a session. Returned by [`Status::session_owner`].
 ///
 /// ```
-/// # fn f(status: quorate::Status, lease: quorate::LeaseId) {
-/// if let Some(quorate::SessionOwner::Member(member)) = status.session_owner(lease) {
+/// # fn f(status: quorate::admin::Status, lease: quorate::LeaseId) {
+/// if let Some(quorate::admin::SessionOwner::Member(member)) = status.session_owner(lease) {
 ///     println!("the process of member {member} renews lease {lease}");
 /// }
 /// # }

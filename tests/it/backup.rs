@@ -5,9 +5,10 @@ use crate::kit::group::Nodes;
 use crate::kit::load::Load;
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough, wait_for};
 use futures::future::join_all;
+use quorate::admin::{Backup, BackupInfo, Restored};
 use quorate::{
-    Backup, BackupInfo, Client, Error, ErrorKind, FencingToken, KeyRange, KeyValue, LeaseId, Node,
-    Op, Reason, Restored, Result, Revision,
+    Client, Error, ErrorKind, FencingToken, KeyRange, KeyValue, LeaseId, Node, Op, Reason, Result,
+    Revision,
 };
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! Comments, variables and quotes that a loader of variables has left in the options, and words with two meanings.
 
 use crate::options::{bad_option, one, parse, read};
-use quorate::{Backup, Node, NodeOptions};
+use quorate::admin::Backup;
+use quorate::{Node, NodeOptions};
 use serde_json::json;
 use std::time::Duration;
 

@@ -3,7 +3,8 @@
 use crate::kit::group::Nodes;
 use crate::kit::load::Load;
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough};
-use quorate::{Backup, Client, KeyRange, Node, NodeBuilder, NodeId, Reason, Status};
+use quorate::admin::{Backup, Status};
+use quorate::{Client, KeyRange, Node, NodeBuilder, NodeId, Reason};
 use std::path::PathBuf;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,9 +2,10 @@
 //! its tokens rise.
 
 use crate::kit::free_address;
+use quorate::admin::Backup;
 use quorate::anchor::AnchorSlot;
 use quorate::testing::MemoryAnchor;
-use quorate::{App, Autopilot, Backup, Client, Node, Replica, Result};
+use quorate::{App, Autopilot, Client, Node, Replica, Result};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

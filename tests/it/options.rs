@@ -406,7 +406,7 @@ async fn members_configured_by_environment_variables_form_and_join_a_tls_group()
 fn the_futures_of_node_options_start_and_backup_from_folder_are_send() {
     fn is_send(_: impl Future + Send) {}
     is_send(NodeOptions::default().start());
-    is_send(quorate::Backup::from_folder("data", None, Vec::new()));
+    is_send(quorate::admin::Backup::from_folder("data", None, Vec::new()));
 }
 
 /// Collects the warnings of this process.

@@ -38,9 +38,10 @@ use anchor_data::{
 };
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_with_log_dir};
 use groups::{assert_equal_states, join};
+use quorate::admin::Backup;
 use quorate::auth::Credentials;
 use quorate::recipes::job::RunOutcome;
-use quorate::{Backup, Client, ErrorKind, Node, Replica, Revision};
+use quorate::{Client, ErrorKind, Node, Replica, Revision};
 use replica_data::{LEASE_TTL, PASSWORD, ReplicaNotes, log_in, start_replicas};
 use std::fmt::Debug;
 use std::fs;

@@ -6,7 +6,8 @@ mod rollouts;
 
 use crate::kit::{HEARTBEAT, PATIENCE, free_address};
 use futures::future::{join_all, try_join_all};
-use quorate::{Alarm, Autopilot, Client, Node, NodeBuilder, Problem, Reason, Replica};
+use quorate::admin::Alarm;
+use quorate::{Autopilot, Client, Node, NodeBuilder, Problem, Reason, Replica};
 use quorate_test_kit::eventually;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

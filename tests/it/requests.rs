@@ -2,10 +2,11 @@
 
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
+use quorate::admin::Member;
 use quorate::client::LeaseGranted;
 use quorate::{
-    Changes, Client, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Member,
-    Node, NodeId, Op, OpResult, Page, Reason, Result, SortBy, TxnOutcome, Watch,
+    Changes, Client, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Node,
+    NodeId, Op, OpResult, Page, Reason, Result, SortBy, TxnOutcome, Watch,
 };
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
 //! Services with an anchor: what their recipes and clients see of recoveries and of a bad store.
 
 use crate::kit::{SECOND, assert_refused, session};
+use quorate::admin::Alarm;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
 use quorate::recipes::Schedule;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
-use quorate::{Alarm, App, AppBuilder, GroupEvent, NodeOptions, Problem, Reason, Result};
+use quorate::{App, AppBuilder, GroupEvent, NodeOptions, Problem, Reason, Result};
 use std::sync::{Arc, Mutex};
 
 pub(crate) async fn serve(_: usize, builder: AppBuilder) -> Result<()> {

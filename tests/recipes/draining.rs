@@ -1,9 +1,10 @@
 //! Replicas between `App::stop` and their shutdown: they give up their votes, and keep their locks.
 
 use crate::kit::SECOND;
+use quorate::admin::Status;
 use quorate::recipes::LockGuard;
 use quorate::testing::{Group, MemoryAnchor};
-use quorate::{App, AppBuilder, Result, Status};
+use quorate::{App, AppBuilder, Result};
 use std::future::pending;
 
 /// A service whose drain lasts until the test ends it.

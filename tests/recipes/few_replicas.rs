@@ -2,10 +2,11 @@
 
 use crate::anchor::{serve, start};
 use crate::kit::SECOND;
+use quorate::admin::Alarm;
 use quorate::anchor::AnchorSlot;
 use quorate::recipes::Config;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
-use quorate::{Alarm, Problem, Result};
+use quorate::{Problem, Result};
 
 async fn open_limit(group: &Group, index: usize) -> Config<u32> {
     let app = group.app(index).await;

@@ -1,8 +1,9 @@
 //! Founders that lose the first founder before it has sent them a log entry.
 
 use crate::kit::{SECOND, with_clients};
+use quorate::Node;
+use quorate::admin::Status;
 use quorate::testing::Group;
-use quorate::{Node, Status};
 use std::sync::{Arc, Mutex};
 use tokio::time::sleep;
 

@@ -3,7 +3,8 @@
 use crate::kit::*;
 use futures::FutureExt;
 use futures::future::try_join_all;
-use quorate::{Backup, Client, ErrorKind, Node};
+use quorate::admin::Backup;
+use quorate::{Client, ErrorKind, Node};
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::timeout;

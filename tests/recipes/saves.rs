@@ -2,11 +2,12 @@
 
 use crate::anchor::{alarms, serve, start};
 use crate::kit::{SECOND, session};
+use quorate::admin::Alarm;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
 use quorate::limits::ANCHOR_BYTES_MAX;
 use quorate::testing::{AnchorFault, MemoryAnchor};
-use quorate::{Alarm, Error, ErrorKind, Result};
+use quorate::{Error, ErrorKind, Result};
 
 fn has(anchor: &MemoryAnchor, text: &str) -> bool {
     anchor.get(Backup).is_some_and(|it| String::from_utf8_lossy(&it).contains(text))

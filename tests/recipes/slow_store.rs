@@ -2,7 +2,7 @@
 
 use crate::anchor::{alarms, serve};
 use crate::kit::{SECOND, session};
-use quorate::StoredGroup;
+use quorate::admin::StoredGroup;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::recipes::Schedule;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};

@@ -112,6 +112,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "replica", "recipes",
         ],
     ),
+    ("admin", &["types", "node"]),                   // only exports
     ("auth", &["types", "error", "client", "node"]), // only exports
     (
         "testing",

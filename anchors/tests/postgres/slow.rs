@@ -1,8 +1,9 @@
 //! A database that answers late is used, and one that never answers is given up.
 
 use crate::{create, read};
+use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::{Backup, Record};
-use quorate::{Autopilot, Node, StoredGroup};
+use quorate::{Autopilot, Node};
 use quorate_anchors::open;
 use quorate_test_kit::{Postgres, free_address};
 use std::io::{self, Read, Write};

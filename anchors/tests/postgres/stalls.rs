@@ -2,8 +2,9 @@
 
 use crate::create;
 use futures::future::try_join_all;
+use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::Record;
-use quorate::{Autopilot, Node, StoredGroup};
+use quorate::{Autopilot, Node};
 use quorate_anchors::open;
 use quorate_test_kit::{Postgres, eventually, free_address, until};
 use std::time::Duration;

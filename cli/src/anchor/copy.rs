@@ -3,9 +3,10 @@
 use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
+use quorate::admin::{AnchorContents, Backup, StoredGroup};
 use quorate::anchor::AnchorSlot;
 use quorate::auth::{Login, Permission};
-use quorate::{AnchorContents, Backup, Client, Node, StoredGroup};
+use quorate::{Client, Node};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -19,8 +19,8 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table, counted, hex, millis, or_dash, rounded};
 use copy::BackupCopy;
 use indicatif::HumanBytes;
+use quorate::admin::{AnchorUsage, StoredGroup};
 use quorate::anchor::AnchorSlot;
-use quorate::{AnchorUsage, StoredGroup};
 use replace::Replacing;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 //! anchor's record, and serve no request meanwhile.
 
 use crate::output::counted;
-use quorate::{RecordInfo, StoredGroup};
+use quorate::admin::{RecordInfo, StoredGroup};
 use std::time::Duration;
 
 #[derive(Debug)]

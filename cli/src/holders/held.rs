@@ -12,9 +12,8 @@
 //! Invariant: a time is never too long. If the start is not known, the time is a lower bound.
 
 use crate::output::rounded;
-use quorate::{
-    Client, Consistency, KeyRange, Op, OpResult, Result, Revision, RevisionMark, Status,
-};
+use quorate::admin::{RevisionMark, Status};
+use quorate::{Client, Consistency, KeyRange, Op, OpResult, Result, Revision};
 use std::fmt;
 use std::time::Duration;
 

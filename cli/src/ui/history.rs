@@ -3,7 +3,8 @@
 //! Most events are seen by each member, at slightly different times. They become one entry that names these members.
 //! One process of a member never reports the same occurrence twice, so its second report starts a new entry.
 
-use quorate::{Alarm, GroupEvent, LeaderLoss, NodeId, RecentEvent};
+use quorate::admin::{Alarm, RecentEvent};
+use quorate::{GroupEvent, LeaderLoss, NodeId};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 

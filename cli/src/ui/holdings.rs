@@ -10,10 +10,11 @@ use super::text::printable;
 use crate::holders::held::{Head, Held, Timeline};
 use crate::holders::unescape;
 use crate::scan::after_prefix;
+use quorate::admin::Status;
 use quorate::{
     Client, Consistency, KeyRange, KeyValue, LeaseId, LeaseStatus, NodeId, Page, Reason,
 };
-use quorate::{Result, Revision, SortBy, Status};
+use quorate::{Result, Revision, SortBy};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -17,10 +17,8 @@ use super::view;
 use super::work::{self, Work};
 use crate::failure::{Failure, is_denial};
 use axum::body::Bytes;
-use quorate::{
-    AnchorUsage, AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent,
-    Result, Status,
-};
+use quorate::admin::{AnchorUsage, AutopilotStatus, Member, RecentEvent, Status};
+use quorate::{Client, ClientBuilder, Error, Reason, Result};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -9,7 +9,8 @@
 
 use crate::failure::Failure;
 use crate::names::Names;
-use quorate::{AnchorUsage, AutopilotStatus, Member, NodeId, Status};
+use quorate::NodeId;
+use quorate::admin::{AnchorUsage, AutopilotStatus, Member, Status};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;

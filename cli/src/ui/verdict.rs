@@ -3,7 +3,8 @@
 use super::survey::{Contact, MemberState, Survey};
 use super::text;
 use crate::replicas::{MAJORITY_LOST, has_lost_majority};
-use quorate::{Alarm, NodeId, Status};
+use quorate::NodeId;
+use quorate::admin::{Alarm, Status};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 use super::process;
 use super::text::write_head;
 use crate::connection::Connection;
-use quorate::{Role, Status};
+use quorate::admin::{Role, Status};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 

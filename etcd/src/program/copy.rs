@@ -16,7 +16,8 @@ use crate::source::{self, Authentication, PATIENCE, ask};
 use crate::urls::Url;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate::{Backup, Client, Node, limits};
+use quorate::admin::Backup;
+use quorate::{Client, Node, limits};
 use quorate_etcd::client::GrpcClient;
 use quorate_etcd::messages::{
     KeyValue, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,

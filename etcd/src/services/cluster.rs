@@ -28,7 +28,7 @@ const DISPLACED: u64 = 1 << 48;
 /// The members of the group, and the open admissions.
 struct Roll<'a> {
     connection: &'a Connection,
-    status: quorate::Status,
+    status: quorate::admin::Status,
     open: Vec<Admission>,
 }
 
@@ -182,7 +182,9 @@ fn peer_address(connection: &Connection, urls: &[String]) -> Result<String, Stat
 }
 
 /// The status of this member after it has applied all committed entries, which include the changes of the membership.
-pub(super) async fn current_status(connection: &Connection) -> Result<quorate::Status, Status> {
+pub(super) async fn current_status(
+    connection: &Connection,
+) -> Result<quorate::admin::Status, Status> {
     connection.client.txn().await.map_err(to_status)?;
     connection.status().await
 }

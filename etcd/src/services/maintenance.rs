@@ -12,11 +12,12 @@ use crate::messages::{
 };
 use futures::TryStreamExt;
 use prost::Message;
+use quorate::admin::{Alarm, Role};
 use quorate::auth::Permission;
-use quorate::{Alarm, Consistency, KeyRange, NodeId, Role};
+use quorate::{Consistency, KeyRange, NodeId};
 use tonic::{Code, Status};
 
-fn alarms(status: &quorate::Status) -> Vec<AlarmMember> {
+fn alarms(status: &quorate::admin::Status) -> Vec<AlarmMember> {
     let alarm = |member: NodeId, alarm: AlarmType| AlarmMember {
         member_id: member.get(),
         alarm: alarm.into(),

@@ -2,8 +2,9 @@
 
 use crate::kit::*;
 use futures::StreamExt;
+use quorate::KeyRange;
+use quorate::admin::Backup;
 use quorate::auth::{AccessRole, Issuer, Permission as Right, Policy, User};
-use quorate::{Backup, KeyRange};
 use quorate_etcd::client::GrpcClient;
 use quorate_etcd::messages::request_op::Request;
 use quorate_etcd::messages::watch_request::RequestUnion;

@@ -162,8 +162,9 @@ async fn a_snapshot_of_etcd_is_refused_with_the_way_to_move_its_keys() {
     let folder = tempfile::tempdir().unwrap();
     let (etcd, file) = (Process::etcd(folder.path()).await, folder.path().join("etcd.db"));
     succeeded(etcdctl(&etcd.url(), &["snapshot", "save", file.to_str().unwrap()]).await);
-    let restored = quorate::Backup::restore(&file, folder.path().join("restored")).await;
-    for error in [restored.unwrap_err(), quorate::Backup::inspect(&file).await.unwrap_err()] {
+    let restored = quorate::admin::Backup::restore(&file, folder.path().join("restored")).await;
+    for error in [restored.unwrap_err(), quorate::admin::Backup::inspect(&file).await.unwrap_err()]
+    {
         assert!(error.to_string().contains("quorate-etcd copy --from"), "{error}");
     }
 }

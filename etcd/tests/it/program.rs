@@ -5,7 +5,8 @@ mod members;
 mod settings;
 
 use crate::kit::*;
-use quorate::{Backup, KeyRange};
+use quorate::KeyRange;
+use quorate::admin::Backup;
 use quorate_etcd::messages::*;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use std::path::Path;

@@ -4,7 +4,8 @@
 //! which one is lost survive no further loss. Only the leader knows at once which voters answer. The probe must not wait
 //! for the leader, so a task asks it in the background.
 
-use quorate::{App, Member, NodeId, Status};
+use quorate::admin::{Member, Status};
+use quorate::{App, NodeId};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;

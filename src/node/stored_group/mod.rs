@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(200);
 ///
 /// ```
 /// # async fn f(anchor: impl quorate::anchor::Anchor) -> quorate::Result<()> {
-/// let contents = quorate::StoredGroup::new(anchor, "billing").contents().await?;
+/// let contents = quorate::admin::StoredGroup::new(anchor, "billing").contents().await?;
 /// println!("{} keys are saved", contents.backup.map_or(0, |it| it.keys));
 /// # Ok(()) }
 /// ```
@@ -74,7 +74,7 @@ pub struct AnchorContents {
     pub record: Option<RecordInfo>,
     /// `None` if the backup is missing or damaged.
     pub backup: Option<BackupInfo>,
-    /// The backup in the form that [`Backup`](crate::Backup) restores, or else the damaged object.
+    /// The backup in the form that [`Backup`](crate::admin::Backup) restores, or else the damaged object.
     pub bytes: Option<Bytes>,
     /// Why a new replica refuses to found a group from these objects, with the next step.
     pub fault: Option<String>,

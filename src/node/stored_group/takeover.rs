@@ -253,7 +253,7 @@ impl Takeover {
     ///
     /// # Errors
     ///
-    /// Those of [`StoredGroup::take_over`] and of [`Backup::restore`](crate::Backup::restore).
+    /// Those of [`StoredGroup::take_over`] and of [`Backup::restore`](crate::admin::Backup::restore).
     ///
     /// # Cancel safety
     ///

@@ -1,4 +1,4 @@
-//! Deserializes a [`Status`](crate::Status) that version 0.1.0 wrote in a format without field names, such as bincode.
+//! Deserializes a [`Status`](crate::admin::Status) that version 0.1.0 wrote in a format without field names, such as bincode.
 //!
 //! A status has 13 fields in 0.1.0 and 25 later, with no end marker. So a deserializer cannot tell whether the next
 //! bytes belong to the status or to the enclosing value. But all statuses in one value have the same *form* (set of

@@ -6,7 +6,8 @@ use crate::kit::PATIENCE;
 use crate::kit::alone::is_alone_by;
 use crate::kit::small_disk::{Disk, enter};
 use futures::future::{Either, join_all, select};
-use quorate::{Backup, Error, ErrorKind, Node, Reason};
+use quorate::admin::Backup;
+use quorate::{Error, ErrorKind, Node, Reason};
 use std::fs::{self, File};
 use std::path::Path;
 use std::pin::pin;
@@ -235,7 +236,7 @@ async fn a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails() {
     let node = node.solo().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     let is_short = async |expected: bool| {
-        while node.status().alarms.contains(&quorate::Alarm::DiskNearlyFull) != expected
+        while node.status().alarms.contains(&quorate::admin::Alarm::DiskNearlyFull) != expected
             || node.status().is_short_of_room != expected
         {
             sleep(Duration::from_millis(10)).await;

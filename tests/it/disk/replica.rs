@@ -3,8 +3,9 @@
 use crate::bad_input::builder;
 use crate::kit::PATIENCE;
 use crate::kit::small_disk::enter;
+use quorate::admin::{Alarm, StoredGroup};
 use quorate::testing::MemoryAnchor;
-use quorate::{Alarm, Autopilot, Replica, StoredGroup};
+use quorate::{Autopilot, Replica};
 use quorate_test_kit::free_address;
 use std::path::Path;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;
-use quorate::{Backup, ErrorKind, Reason};
+use quorate::admin::Backup;
+use quorate::{ErrorKind, Reason};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

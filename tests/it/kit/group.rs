@@ -2,7 +2,8 @@
 
 use super::{CALM, HEARTBEAT, addresses};
 use futures::future::join_all;
-use quorate::{Client, Node, NodeBuilder, NodeId, Result, Status};
+use quorate::admin::Status;
+use quorate::{Client, Node, NodeBuilder, NodeId, Result};
 use quorate_test_kit::{eventually, until};
 use std::path::PathBuf;
 use std::time::Duration;

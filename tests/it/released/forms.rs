@@ -2,6 +2,7 @@
 //! says how they were made.
 
 use crate::bad_input::builder;
+use quorate::admin::*;
 use quorate::*;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::Debug;

@@ -4,7 +4,8 @@
 use super::data::{ADDRESSES, AFTER, member_of, start_three};
 use super::{VERSIONS, check, noted, reserve_ports, unpack};
 use crate::kit::{PATIENCE, free_address};
-use quorate::{Client, Node, Status};
+use quorate::admin::Status;
+use quorate::{Client, Node};
 use quorate_test_kit::eventually;
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,9 @@
 //! Data that programs have stored as JSON: later versions read it, and write what the released one reads.
 
+use quorate::admin::{Member, Status};
 use quorate::{
     Changes, Codec, Consistency, Event, FencingToken, KeyRange, KeyValue, LeaseId, LeaseStatus,
-    Member, Node, NodeId, OpResult, Page, Revision, SortBy, Status, TxnOutcome, limits,
+    Node, NodeId, OpResult, Page, Revision, SortBy, TxnOutcome, limits,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;

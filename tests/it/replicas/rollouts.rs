@@ -1,7 +1,7 @@
 //! When a replica holds a rolling update, and when it lets the update go on.
 
 use super::*;
-use quorate::SessionOwner;
+use quorate::admin::SessionOwner;
 
 async fn until_released(pod: &Pod) {
     eventually("the rollout goes on", async || pod.replica.rollout_waits_for().is_none()).await;

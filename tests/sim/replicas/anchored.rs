@@ -335,7 +335,7 @@ impl Run {
             |it: quorate::Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
         let Some((stored, _)) = self.fleet.request(host, read) else { return };
         for ack in acks.iter().filter(|ack| !stored.iter().any(|it| it.key == ack.key)) {
-            let covers = |it: &quorate::LostWrites| {
+            let covers = |it: &quorate::admin::LostWrites| {
                 it.after.get() < ack.revision && ack.revision < it.before.get()
             };
             if saved.iter().any(|it| it.key == ack.key) {

@@ -10,8 +10,9 @@ use super::process::HEARTBEAT;
 use super::store::StoreFault;
 use super::{Plot, Run};
 use crate::net::HostId;
+use quorate::admin::Alarm;
 use quorate::anchor::AnchorSlot;
-use quorate::{Alarm, Problem, Replica};
+use quorate::{Problem, Replica};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 

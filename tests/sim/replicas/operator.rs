@@ -15,10 +15,11 @@ use super::traps::Effect;
 use super::{EXPECT, READY_BEATS};
 use crate::net::HostId;
 use futures::executor::block_on;
+use quorate::admin::Backup;
 use quorate::anchor::AnchorSlot;
 use quorate::sim::Point;
 use quorate::testing::MemoryAnchor;
-use quorate::{Backup, Client, KeyRange};
+use quorate::{Client, KeyRange};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 

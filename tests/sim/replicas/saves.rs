@@ -13,10 +13,11 @@ use super::store::{StoreClient, StoreFault};
 use super::traps::Effect;
 use super::{Plot, READY_BEATS, Run};
 use crate::history::Moment;
+use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
 use quorate::sim::Point;
-use quorate::{Client, Error, ErrorKind, StoredGroup};
+use quorate::{Client, Error, ErrorKind};
 use std::path::Path;
 
 /// The history of one configuration exceeds this limit.

@@ -5,7 +5,7 @@ use crate::dice::{Delay, Dice};
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::FutureExt;
-use quorate::LostWrites;
+use quorate::admin::LostWrites;
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::testing::MemoryAnchor;
 use std::collections::BTreeMap;

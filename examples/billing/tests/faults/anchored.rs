@@ -1,7 +1,8 @@
 //! One and two processes whose anchor is in their own database. `--nocapture` shows the times.
 
 use super::{SETTINGS, Service, check_data, number};
-use quorate::{Backup, Client};
+use quorate::Client;
+use quorate::admin::Backup;
 use quorate_test_kit::{Signal, free_address};
 use tokio::time::Instant;
 

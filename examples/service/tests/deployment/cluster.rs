@@ -8,7 +8,8 @@
 use crate::manifest::{Workload, text};
 use crate::pod::Pod;
 use crate::{PATIENCE, eventually};
-use quorate::{Client, Member};
+use quorate::Client;
+use quorate::admin::Member;
 use quorate_test_kit::free_port;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //!
 //! Most types have no public constructor, so the values are read from JSON.
 
+use quorate::admin::*;
 use quorate::*;
 use serde::{Serialize, de::DeserializeOwned};
 

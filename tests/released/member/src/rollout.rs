@@ -22,8 +22,9 @@
 
 use crate::recipes::{TTL, stand};
 use crate::{REST, orders, say};
+use quorate::admin::Member;
 use quorate::recipes::Config;
-use quorate::{Autopilot, Client, Event, KeyRange, Member, Node};
+use quorate::{Autopilot, Client, Event, KeyRange, Node};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -9,7 +9,8 @@ use crate::anchor_data::{
 };
 use crate::data::AFTER;
 use crate::write_replicas::fill;
-use quorate::{Replica, StoredGroup};
+use quorate::Replica;
+use quorate::admin::StoredGroup;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::data::{AFTER, member_of, start_three};
 use crate::level;
-use quorate::Backup;
+use quorate::admin::Backup;
 use std::error::Error;
 use std::fs;
 use std::path::Path;

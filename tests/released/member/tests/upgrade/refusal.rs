@@ -6,7 +6,7 @@
 
 use crate::group::{CLIENTS, Group, MEMBERS, NEW_LEVEL, OLD_LEVEL, Stop, Version};
 use crate::process::{NEW, Process, addresses, old};
-use quorate::{Backup, BackupInfo};
+use quorate::admin::{Backup, BackupInfo};
 use quorate_test_kit::wait_for;
 use std::fs;
 use std::path::Path;

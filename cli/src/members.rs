@@ -66,7 +66,7 @@ pub(crate) struct Replace {
 pub(crate) async fn list(connection: &Connection, out: Output) -> Result<(), Failure> {
     let (client, members) = connect(connection).await?;
     let status = client.status().await?;
-    let (names, group_name) = (Names::of([&status]), names::of_group(&client, &status).await);
+    let (names, group_name) = (Names::of([&status]), names::of_group(&client).await);
     if out.is_json() {
         let members = members.iter().map(|it| {
             json!({

@@ -43,7 +43,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
     })?;
     let names = Names::of(survey.answers().map(|answer| &answer.status));
     let group_name = match survey.answers().next() {
-        Some(answer) => names::of_group(&answer.client, &answer.status).await,
+        Some(answer) => names::of_group(&answer.client).await,
         None => None,
     };
     let autopilot = autopilot(&survey).await;

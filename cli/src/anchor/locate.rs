@@ -136,7 +136,7 @@ async fn is_beside_replica(connection: &Connection) -> bool {
 async fn local_replica(connection: &Connection) -> Option<Answer> {
     let answer = survey::ask(connection.builder().ok()?, ENDPOINT_DEFAULT).await.ok()?;
     let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !it.trim().is_empty());
-    if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client, &answer.status).await)
+    if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client).await)
         && wanted.trim() != name
     {
         return None;

@@ -163,7 +163,7 @@ async fn the_backup_of_a_folder_that_is_damaged_or_marked_for_repair_is_refused(
     type Damage = fn(&Path);
     let damages: [(&str, Damage); 3] = [
         ("UNTRUSTED", |data| fs::write(data.join("UNTRUSTED"), "").unwrap()),
-        ("log-00000001", |data| assert!(flip(&log_file(data), b"leased", 0) > 0)),
+        ("log-00000002", |data| assert!(flip(&log_file(data), b"leased", 0) > 0)),
         ("old", |data| assert!(flip(&state_file(data), b"in the tables", 0) > 0)),
     ];
     for (number, (text, damage)) in damages.into_iter().enumerate() {

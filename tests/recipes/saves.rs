@@ -93,11 +93,10 @@ async fn each_kind_of_client_learns_of_an_outage_and_waits_for_a_slow_store() {
                 auth.add_user(User::new(format!("user{index}"))),
                 async { client.saved(client.put("key", "").await?).await },
             );
-            for error in [set.unwrap_err(), added.unwrap_err()] {
+            for error in [set.unwrap_err(), added.unwrap_err(), saved.unwrap_err()] {
                 assert_not_saved(&error, "store is not reached");
                 assert!(error.is_retryable());
             }
-            assert_eq!(saved.unwrap_err().kind(), ErrorKind::Timeout);
             anchor.set_fault(Some(AnchorFault::Slow(SECOND * 3 / 4)));
             limit.set(&index).await
         });

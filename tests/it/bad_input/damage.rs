@@ -140,7 +140,7 @@ async fn a_damaged_log_is_refused_at_the_start_with_the_position() {
     for at in places.collect::<Vec<_>>() {
         let bit = dice.roll(8);
         flip_bit(&folder.log(), at, bit);
-        let error = refused(folder.start().await, ErrorKind::Storage, "log-00000001: byte ");
+        let error = refused(folder.start().await, ErrorKind::Storage, "log-00000002: byte ");
         is_corrupt(&error, &format!("byte {}: ", at / 512 * 512));
         flip_bit(&folder.log(), at, bit);
     }

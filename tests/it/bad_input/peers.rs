@@ -27,6 +27,8 @@ const VOTE: u16 = 2;
 const PRE_VOTE: u16 = 3;
 const TRANSFER: u16 = 4;
 const SNAPSHOT_BEGIN: u16 = 5;
+/// The body of `SNAPSHOT_BEGIN`.
+const TRANSFER_AND_SIZE: [u8; 16] = [0; 16];
 const SNAPSHOT_CHUNK: u16 = 6;
 const SNAPSHOT_END: u16 = 7;
 
@@ -247,21 +249,21 @@ async fn an_invalid_snapshot_is_refused() {
     for (method, body, expected) in [
         (SNAPSHOT_CHUNK, chunk(0, b"before it has begun"), refused),
         (SNAPSHOT_END, vote(1 << 40, UNKNOWN_NODE, true), refused),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
         (SNAPSHOT_CHUNK, chunk(1, b"not the first"), refused),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
         (SNAPSHOT_CHUNK, chunk(0, &[0xff; 100_000]), done),
         (SNAPSHOT_END, vote(1 << 40, UNKNOWN_NODE, true), refused),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
         (SNAPSHOT_CHUNK, vec![1, 2, 3], refused),
-        (SNAPSHOT_BEGIN, vec![], done),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
         // An empty snapshot, with the vote of the caller and with that of the leader.
         (SNAPSHOT_END, vote(1 << 40, UNKNOWN_NODE, true), refused),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
         (SNAPSHOT_END, vote(group.leader_and_term.1, group.leader_and_term.0.get(), true), refused),
         (VOTE, vote_request(1 << 40, UNKNOWN_NODE), refused),
-        (SNAPSHOT_BEGIN, vec![], done),
+        (SNAPSHOT_BEGIN, TRANSFER_AND_SIZE.to_vec(), done),
     ] {
         assert_eq!(request(&mut connection, method, &body).await, expected, "method {method}");
     }
@@ -292,7 +294,7 @@ async fn unfinished_snapshots_of_many_senders_use_limited_disk_space() {
         let (mut connection, status) =
             RawConnection::open_as_member(group.address(0), preamble, hello).await;
         assert_eq!(status, OK);
-        assert_eq!(request(&mut connection, SNAPSHOT_BEGIN, b"").await, 1);
+        assert_eq!(request(&mut connection, SNAPSHOT_BEGIN, &TRANSFER_AND_SIZE).await, 1);
     }
     let states = std::fs::read_dir(group.trio.data(0)).unwrap();
     let states = states.filter(|it| it.as_ref().unwrap().path().is_dir()).count();

@@ -28,6 +28,7 @@ async fn an_idle_member_fails_if_a_data_file_is_moved_and_can_restart_once_it_is
         "data",
         "data/raft",
         "data/raft/log-00000001",
+        "data/raft/log-00000002",
         "data/state-000001",
         "data/state-000001/data.mdb",
         "data/CURRENT",

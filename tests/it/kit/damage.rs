@@ -9,8 +9,9 @@ pub(crate) fn files(folder: &Path) -> [PathBuf; 2] {
     [log_file(folder), state_file(folder)]
 }
 
+/// The file with the first writes of a new group. It begins with the entry that raises the level.
 pub(crate) fn log_file(folder: &Path) -> PathBuf {
-    folder.join("raft/log-00000001")
+    folder.join("raft/log-00000002")
 }
 
 /// The file of the current state.

@@ -3,10 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub(crate) fn trim(text: &str) -> &str {
-    text.trim()
-}
-
 /// Splits a list at commas, semicolons and white space.
 pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
     let items = text.split(|char: char| char.is_whitespace() || char == ',' || char == ';');

@@ -66,7 +66,11 @@ fn every_option_parses_the_same_from_a_variable_and_from_json_and_serializes_bac
     for file in every_option() {
         let options = parse(file.clone()).unwrap();
         assert_eq!(serde_json::to_value(&options).unwrap(), file);
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = |value: &Value| match value {
+            Value::String(text) => text.clone(),
+            Value::Array(items) => Vec::from_iter(items.iter().filter_map(Value::as_str)).join(","),
+            other => other.to_string(),
+        };
         let variables = file.as_object().unwrap().iter();
         let variables =
             variables.map(|(name, it)| (format!("JOBS_{}", name.to_uppercase()), text(it)));

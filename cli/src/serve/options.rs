@@ -4,7 +4,7 @@
 //! name variables, and [`Sources::explain`] puts in the flag or the field that the operator has written.
 
 use crate::failure::Failure;
-use crate::{input, syntax, typed};
+use crate::{input, syntax};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use quorate::{NodeOptions, Reason};
@@ -139,7 +139,7 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
     let mut sources = Sources(fields().map(|field| (variable(field), flag(field))).collect());
     let mut values = BTreeMap::new();
     let mut set = |variable: String, value: OsString, source: String| {
-        if !typed::trim(&value.to_string_lossy()).is_empty() {
+        if !value.to_string_lossy().trim().is_empty() {
             sources.0.entry(variable.clone()).and_modify(|it| *it = source);
             values.insert(variable, value);
         }
@@ -155,7 +155,7 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
     }
     // The library gets all variables, so that it can warn about misspelled names.
     for (name, value) in std::env::vars_os() {
-        let name = typed::trim(&name.to_string_lossy()).to_owned();
+        let name = name.to_string_lossy().trim().to_owned();
         set(name.clone(), value, name);
     }
     for (field, value) in flags.0 {

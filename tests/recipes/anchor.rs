@@ -339,8 +339,8 @@ async fn wrong_options_of_an_anchor_are_named_without_its_password() {
     for (variable, words) in [
         (("QUORATE_SOLO", "true"), "QUORATE_ANCHOR is set, but they exclude"),
         (("QUORATE_PERMIT", "1s"), "choose from 6s"),
-        (("QUORATE_DURABLE_FOLDER", "true"), "unset durable_folder"),
-        (("QUORATE_ANCHOR", "'postgres://ann:hunter2@host"), "a quote at one end"),
+        (("QUORATE_DURABLE_FOLDER", "true"), "so unset it"),
+        (("QUORATE_ANCHOR", "'postgres://ann:hunter2@host"), "begins or ends with a quote"),
     ] {
         let start = async {
             let builder = App::from_vars("test", [address, variable])?;

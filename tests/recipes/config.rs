@@ -187,8 +187,9 @@ async fn concurrent_writers_never_exceed_the_length_of_the_history() {
                 config.set(&(writer * 10 + value)).await.unwrap();
             }
         };
+        let first = revision(&client).await;
         futures::future::join_all((0..6).map(write)).await;
-        for at in 2..=revision(&client).await {
+        for at in first..=revision(&client).await {
             let read = client.range(KeyRange::prefix("quorate/config/")).at(at.into());
             assert!(read.await.unwrap().count <= 3, "at revision {at}");
         }

@@ -3,7 +3,7 @@
 use futures::{FutureExt, StreamExt};
 use quorate::recipes::{Mirror, Registration};
 use quorate::testing::Group;
-use quorate::{Client, ErrorKind, Event, KeyRange, Revision, Session};
+use quorate::{Client, ErrorKind, Event, KeyRange, Session};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -42,7 +42,8 @@ fn names(mirror: &Mirror<String>) -> Vec<String> {
 /// The keys of all services after each revision that has changed one, as `+value` if it serves, and else as `-value`.
 async fn history(client: Client) -> Vec<String> {
     let end = client.put("quorate/service~end", "").await.unwrap();
-    let watch = client.watch(KeyRange::prefix("quorate/service")).from(Revision::from(1));
+    let first = client.status().await.unwrap().compact_revision;
+    let watch = client.watch(KeyRange::prefix("quorate/service")).from(first);
     let (mut watch, mut keys, mut states) = (watch.await.unwrap(), BTreeMap::new(), Vec::new());
     loop {
         let changes = watch.recv().await.unwrap();

@@ -18,7 +18,6 @@
 //! | [`addresses`] | members that come back at other addresses |
 //! | [`backup`] | makes and restores backups |
 //! | [`credentials`] | passwords and tokens |
-//! | [`exits`] | ends the leases of processes that have exited |
 //! | [`integrity`] | finds a state that differs from the group's, and replaces it |
 //! | [`leases`] | the leader's tasks that expire leases |
 //! | [`observation`] | the events, alarms and figures that an operator sees |

@@ -129,11 +129,7 @@ impl Live<'_> {
         }
         let addresses: Vec<String> = (0..MEMBERS).map(|it| self.setup.address(it)).collect();
         for worker in 0..WORKERS {
-            work::remote(
-                self.worker(format!("remote.w{worker}"), CLIENTS),
-                addresses.clone(),
-                false,
-            );
+            work::remote(self.worker(format!("remote.w{worker}"), CLIENTS), addresses.clone());
         }
         let third = self.setup.lasts / 3;
         let away = dice.roll(MEMBERS as u64) as usize;

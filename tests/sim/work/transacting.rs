@@ -5,7 +5,7 @@ use crate::transact::{
     ACCOUNTS, ClosureRun, DEPOSIT, Read, SEATS, SEATS_MAX, STAMP, TALLY, number,
 };
 use quorate::client::Transaction;
-use quorate::{Client, Compare, ErrorKind, KeyRange, Reason, Result, limits};
+use quorate::{Client, Compare, ErrorKind, KeyRange, Result, limits};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -219,7 +219,10 @@ impl NodeOptions {
                     self.founders_of(founding.ok_or_else(unknown)?, own)?
                 }
             };
-            let bootstrap = BootstrapState::new(founders.on(base, at_clock), records);
+            // An empty state that this founder has made from its record is no restored backup. The
+            // founders that still lack the record would refuse it as one.
+            let restored = if records.first_revision().is_some() { None } else { base };
+            let bootstrap = BootstrapState::new(founders.on(restored, at_clock), records);
             handler.begin_bootstrap(bootstrap.clone());
             let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
                 Some(identity) => identity,

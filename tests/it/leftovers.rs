@@ -23,7 +23,6 @@ fn a_path_option_with_a_comment_or_unexpanded_variable_is_refused_in_env_and_fil
         ("%S/jobs", "a variable"),
         ("jobs-%i", "a variable"),
         ("~jobs/data", "the whole path"),
-        ("data\rQUORATE_SOLO=true", "its own line"),
         ("data QUORATE_SOLO=true", "its own line"),
         ("data/\"jobs\"/1", "a quote"),
         ("data;", "a separator"),
@@ -120,6 +119,25 @@ async fn a_quoted_path_or_group_name_is_refused_also_for_an_existing_member() {
         }
     }
     plain.start().await.unwrap().shutdown().await.unwrap();
+}
+
+#[test]
+fn a_file_of_variables_gives_the_same_options_or_an_error_that_hides_its_secret() {
+    let file = "QUORATE_DATA_DIR=data\nQUORATE_SECRET=hunter2\nQUORATE_QUOTA=1.5GiB\n";
+    let load = |file: &str| {
+        let variables = file.split('\n').filter_map(|line| line.split_once('='));
+        NodeOptions::from_vars("QUORATE_", variables)
+    };
+    let plain = load(file).unwrap();
+    assert_eq!(plain.data_dir, Some("data".into()));
+    for same in [format!("\u{feff}{file}"), file.replace('\n', "\r\n"), file.replace('\n', " \n")] {
+        assert_eq!(load(&same).unwrap(), plain, "{same:?}");
+    }
+    for (end, cause) in [("\r", "LF or CRLF"), (" ", "its own line")] {
+        let builder = load(&file.replace('\n', end)).and_then(|options| options.builder());
+        let said = bad_option(builder, &["QUORATE_DATA_DIR", cause]);
+        assert!(!said.contains("hunter2"), "{said}");
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ macro_rules! fields {
         pub(super) fn set(options: &mut NodeOptions, field: &str, value: &OptionValue) -> Result<()> {
             let name = options.naming.of(field);
             let refuse = |why: String| bad_option(format!("{name} {why}"));
-            value.check_quotes().map_err(refuse)?;
+            value.check_loaded().map_err(refuse)?;
             if let Some(why) = two_meanings(&options.naming, field, value) {
                 return Err(refuse(value.is_ambiguous(&why)));
             }

@@ -144,7 +144,7 @@ impl ClientVariables<'_> {
         let value = found.map(|it| OptionValue::Text(it.1.to_string_lossy().into_owned()));
         let parsed = value
             .filter(|value| !value.is_blank())
-            .map(|value| value.check_quotes().and_then(|()| parse(&value)));
+            .map(|value| value.check_loaded().and_then(|()| parse(&value)));
         parsed.transpose().map_err(|why| bad_option(format!("{name} {why}")))
     }
 

@@ -49,26 +49,33 @@ impl OptionValue {
     /// The value in quotes for an error message, cut to `QUOTED_MAX` characters.
     pub(super) fn quoted(&self) -> String {
         let text = self.text();
-        match text.char_indices().nth(QUOTED_MAX) {
-            Some((end, _)) => format!("{:?}…", &text[..end]),
-            None => format!("{text:?}"),
-        }
+        // An `=` may belong to a second setting on the same line, whose value may be a secret.
+        let shown: String = text.chars().take_while(|char| *char != '=').take(QUOTED_MAX).collect();
+        if shown.len() < text.len() { format!("{shown:?}…") } else { format!("{shown:?}") }
     }
 
-    /// Fails if the value, or an item of the list, begins or ends with a quote. The quote would
-    /// become a part of a path or a secret. The error hides the value, which may be a secret.
-    pub(super) fn check_quotes(&self) -> Result<(), String> {
+    /// Fails if a loader of variables has left quotes or further lines in the value. They would
+    /// become a part of a path or a secret. The error hides the value, which may hold a secret.
+    pub(super) fn check_loaded(&self) -> Result<(), String> {
         let items = match self {
             Self::Text(text) => std::slice::from_ref(text),
             Self::List(items) => items,
             Self::Switch(_) | Self::Count(_) => return Ok(()),
         };
-        if items.iter().all(|item| trim(item).trim_matches(QUOTES) == trim(item)) {
-            return Ok(());
+        for item in items.iter().map(|item| trim(item)) {
+            if item.lines().any(|line| line.contains('\r')) {
+                let why = "has a carriage return in it, so the next lines have become a part of \
+                    the value: save the file with LF or CRLF at the ends of its lines";
+                return Err(why.to_owned());
+            }
+            if item.starts_with(QUOTES) || item.ends_with(QUOTES) {
+                let why = "begins or ends with a quote, which has become a part of the value: \
+                    write the value without quotes, because `docker --env-file` and similar tools \
+                    keep them";
+                return Err(why.to_owned());
+            }
         }
-        Err("begins or ends with a quote, which has become a part of the value: write the value \
-             without quotes, because `docker --env-file` and similar tools keep them"
-            .to_owned())
+        Ok(())
     }
 
     fn is_not(&self, what: &str, accepted: &str) -> String {

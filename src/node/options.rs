@@ -40,8 +40,6 @@ mod start;
 mod values;
 mod variables;
 
-#[cfg(all(doc, feature = "node"))]
-use super::{Node, NodeBuilder};
 use crate::error::{Error, Reason};
 use crate::types::Policy;
 use std::path::PathBuf;
@@ -54,9 +52,10 @@ pub use values::SecretText;
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
 /// them, and says how values are written.
 ///
-/// If a field is `None`, empty or `false`, the default of [`NodeBuilder`] applies. The environment variable for a field
-/// is `QUORATE_` followed by the field's name in upper case. Deserialization rejects unknown fields, and needs a
-/// self-describing format such as JSON, TOML or YAML.
+/// If a field is `None`, empty or `false`, the default of [`NodeBuilder`](crate::NodeBuilder)
+/// applies. The environment variable for a field is `QUORATE_` followed by the field's name in upper
+/// case. Deserialization rejects unknown fields, and needs a self-describing format such as JSON,
+/// TOML or YAML.
 ///
 /// ```
 /// # #[tokio::main]
@@ -76,20 +75,22 @@ pub use values::SecretText;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// The data folder, as for [`Node::builder`]. Required.
+    /// The data folder, as for [`Node::builder`](crate::Node::builder). Required.
     pub data_dir: Option<PathBuf>,
-    /// A folder of its own for the log: [`NodeBuilder::log_dir`].
+    /// A folder of its own for the log: [`NodeBuilder::log_dir`](crate::NodeBuilder::log_dir).
     pub log_dir: Option<PathBuf>,
-    /// The address on which the node listens: [`NodeBuilder::listen`]. Required unless `solo` is set.
+    /// The address on which the node listens: [`NodeBuilder::listen`](crate::NodeBuilder::listen).
+    /// Required unless `solo` is set.
     pub listen: Option<String>,
-    /// The address at which other members reach the node: [`NodeBuilder::advertise`].
+    /// The address at which other members reach the node:
+    /// [`NodeBuilder::advertise`](crate::NodeBuilder::advertise).
     pub advertise: Option<String>,
-    /// Starts a group of one: [`NodeBuilder::solo`].
+    /// Starts a group of one: [`NodeBuilder::solo`](crate::NodeBuilder::solo).
     /// Exactly one of `solo`, `form`, `join` and `peers` is required, or else `anchor`.
     pub solo: bool,
-    /// The addresses of all founders: [`NodeBuilder::form`].
+    /// The addresses of all founders: [`NodeBuilder::form`](crate::NodeBuilder::form).
     pub form: Vec<String>,
-    /// Addresses of members of an existing group: [`NodeBuilder::join`].
+    /// Addresses of members of an existing group: [`NodeBuilder::join`](crate::NodeBuilder::join).
     pub join: Vec<String>,
     /// The names of all replicas, each with a port:
     /// [`Autopilot::dns`](crate::Autopilot::dns). Needs `expect`, `group_name` and `listen`.
@@ -115,13 +116,16 @@ pub struct NodeOptions {
     /// How long a replica that shuts down may take to leave:
     /// [`Autopilot::leave_within`](crate::Autopilot::leave_within).
     pub leave_within: Option<Duration>,
-    /// The name of the group: [`NodeBuilder::group_name`].
+    /// The name of the group: [`NodeBuilder::group_name`](crate::NodeBuilder::group_name).
     pub group_name: Option<String>,
-    /// A human-readable name for this member: [`NodeBuilder::display_name`].
+    /// A human-readable name for this member:
+    /// [`NodeBuilder::display_name`](crate::NodeBuilder::display_name).
     pub display_name: Option<String>,
-    /// The addresses at which this process serves the application's clients: [`NodeBuilder::client_addresses`].
+    /// The addresses at which this process serves the application's clients:
+    /// [`NodeBuilder::client_addresses`](crate::NodeBuilder::client_addresses).
     pub client_addresses: Vec<String>,
-    /// Allows unencrypted connections on addresses that are not loopback: [`NodeBuilder::plaintext`].
+    /// Allows unencrypted connections on addresses that are not loopback:
+    /// [`NodeBuilder::plaintext`](crate::NodeBuilder::plaintext).
     pub plaintext: bool,
     /// The PEM file of the certificate authority. TLS needs `cacert`, `cert`, `key`, and the feature `tls`.
     pub cacert: Option<PathBuf>,
@@ -135,29 +139,40 @@ pub struct NodeOptions {
     pub anonymous_clients: bool,
     /// Also uses plain text with peers that have no TLS yet, as `Tls::optional` does.
     pub tls_optional: bool,
-    /// The interval of the leader's heartbeats: [`NodeBuilder::heartbeat`].
+    /// The interval of the leader's heartbeats:
+    /// [`NodeBuilder::heartbeat`](crate::NodeBuilder::heartbeat).
     pub heartbeat: Option<Duration>,
-    /// How long a start waits for other nodes: [`NodeBuilder::patience`].
+    /// How long a start waits for other nodes:
+    /// [`NodeBuilder::patience`](crate::NodeBuilder::patience).
     pub patience: Option<Duration>,
-    /// How long a request must take to be logged as slow: [`NodeBuilder::slow_request`].
+    /// How long a request must take to be logged as slow:
+    /// [`NodeBuilder::slow_request`](crate::NodeBuilder::slow_request).
     pub slow_request: Option<Duration>,
-    /// The maximum size of keys, history and leases, in bytes: [`NodeBuilder::quota`].
+    /// The maximum size of keys, history and leases, in bytes:
+    /// [`NodeBuilder::quota`](crate::NodeBuilder::quota).
     pub quota: Option<u64>,
-    /// The address space for the state, in bytes: [`NodeBuilder::map_size`].
+    /// The address space for the state, in bytes:
+    /// [`NodeBuilder::map_size`](crate::NodeBuilder::map_size).
     pub map_size: Option<u64>,
-    /// The number of entries after which the log is compacted: [`NodeBuilder::snapshot_every`].
+    /// The number of entries after which the log is compacted:
+    /// [`NodeBuilder::snapshot_every`](crate::NodeBuilder::snapshot_every).
     pub snapshot_every: Option<u64>,
-    /// The maximum rate of snapshots, in bytes per second: [`NodeBuilder::snapshot_rate`].
+    /// The maximum rate of snapshots, in bytes per second:
+    /// [`NodeBuilder::snapshot_rate`](crate::NodeBuilder::snapshot_rate).
     pub snapshot_rate: Option<u64>,
-    /// How many connections of clients the member accepts: [`NodeBuilder::max_client_connections`].
+    /// How many connections of clients the member accepts:
+    /// [`NodeBuilder::max_client_connections`](crate::NodeBuilder::max_client_connections).
     pub max_client_connections: Option<u64>,
-    /// How long history is kept: [`NodeBuilder::keep_history`]. At most one of the three `keep_` options may be set.
+    /// How long history is kept: [`NodeBuilder::keep_history`](crate::NodeBuilder::keep_history).
+    /// At most one of the three `keep_` options may be set.
     pub keep_history: Option<Duration>,
-    /// How many revisions are kept: [`NodeBuilder::keep_revisions`].
+    /// How many revisions are kept:
+    /// [`NodeBuilder::keep_revisions`](crate::NodeBuilder::keep_revisions).
     pub keep_revisions: Option<u64>,
-    /// Keeps all history: [`NodeBuilder::keep_all_history`].
+    /// Keeps all history: [`NodeBuilder::keep_all_history`](crate::NodeBuilder::keep_all_history).
     pub keep_all_history: bool,
-    /// Keeps the group's format level from rising: [`NodeBuilder::hold_format_level`].
+    /// Keeps the group's format level from rising:
+    /// [`NodeBuilder::hold_format_level`](crate::NodeBuilder::hold_format_level).
     pub hold_format_level: bool,
     /// The store of the replicas' anchor:
     /// [`Autopilot::anchor`](crate::Autopilot::anchor), or with `peers`
@@ -173,9 +188,11 @@ pub struct NodeOptions {
     pub secret: Option<SecretText>,
     /// A file with that secret, as for `Tls::secret_file`.
     pub secret_file: Option<PathBuf>,
-    /// A JSON file with the policy of each new group: [`NodeBuilder::initial_policy`].
+    /// A JSON file with the policy of each new group:
+    /// [`NodeBuilder::initial_policy`](crate::NodeBuilder::initial_policy).
     pub policy_file: Option<PathBuf>,
-    /// Serves no client while authentication is off: [`NodeBuilder::require_auth`].
+    /// Serves no client while authentication is off:
+    /// [`NodeBuilder::require_auth`](crate::NodeBuilder::require_auth).
     pub require_auth: bool,
     /// Only for an `App`, where it overrides [`time_to_live`](crate::AppBuilder::time_to_live).
     pub time_to_live: Option<Duration>,

@@ -286,7 +286,7 @@ async fn bad_options_and_lists_get_errors_that_name_them() {
         (builder.clone(), service.autopilot(0), r#"`expect` is "0""#),
         (builder.clone(), good.clone().zone("z".repeat(1000)), "`zone` is"),
         (builder.clone(), good.clone().permit(Duration::from_secs(30)), "with an anchor"),
-        (builder.clone(), Autopilot::dns("", 3), "`peers` is not set"),
+        (builder.clone(), Autopilot::dns("", 3), "has no address"),
         (builder.clone().group_name(""), good.clone(), "group_name"),
         (builder.clone().patience(Duration::from_secs(2)), nothing, "lists no address"),
     ] {

@@ -143,9 +143,9 @@ impl NodeOptions {
     pub(crate) fn check_replica(&self) -> Result<()> {
         use crate::api::locate::TEXT_BYTES_MAX;
 
-        let no_peers = "a replica needs the name of all replicas, such as jobs.internal:7401";
         if !self.has_list() && !self.is_set("anchor") {
-            return Err(self.missing("peers", no_peers));
+            let why = "a replica needs the name of all replicas, such as jobs.internal:7401";
+            return Err(self.missing("peers", why));
         }
         if self.has_list() && self.expect.is_none() {
             let why = "a replica needs the number of replicas that found a group, normally 3";
@@ -165,11 +165,7 @@ impl NodeOptions {
                 return Err(self.refuse(field, &format!("the maximum is {TEXT_BYTES_MAX} bytes")));
             }
         }
-        let peers = address::parse_list(&self.peers)?;
-        if peers.is_empty() && !self.peers.is_empty() {
-            return Err(self.missing("peers", no_peers));
-        }
-        for peer in &peers {
+        for peer in &address::parse_list(&self.peers)? {
             address::check_reachable(peer).map_err(|why| self.refuse("peers", &why.to_string()))?;
         }
         self.check_anchor()

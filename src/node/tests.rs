@@ -113,7 +113,7 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
     let (address, runtime) = (group.addresses[follower].clone(), Handle::current());
     let stub = RpcClient::new(address, Endpoint::client(), Security::Loopback, runtime);
     let call = |request| stub.call(Call { request, timeout: LONG });
-    let revision_min = Some(Revision::from(1000));
+    let revision_min = Some(Revision::from(1 << 60));
     let read =
         Query { txn: TxnOp::default(), consistency: Consistency::Serializable, revision_min };
     let stop = async {

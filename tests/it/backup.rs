@@ -83,10 +83,12 @@ struct StateBefore {
     keys: Vec<KeyValue>,
     lease: LeaseId,
     token: FencingToken,
+    compacted: Revision,
     last: Revision,
 }
 
 async fn write_before(client: &Client) -> StateBefore {
+    let compacted = Revision::from(client.put("kept/first", "v").await.unwrap().get() + 50);
     for round in 0..5u32 {
         for key in 0..40 {
             client.put(format!("kept/{key:02}"), format!("{round}")).await.unwrap();
@@ -94,7 +96,7 @@ async fn write_before(client: &Client) -> StateBefore {
     }
     client.put("kept/large", vec![7; 100_000]).await.unwrap();
     client.delete(KeyRange::from("kept/10".."kept/12")).await.unwrap();
-    client.compact(Revision::from(50)).await.unwrap();
+    client.compact(compacted).await.unwrap();
     let lease = client.lease_grant(Duration::from_secs(3)).await.unwrap().id;
     client.put("leased/a", "v").lease(lease).await.unwrap();
     client.put("leased/b", "v").lease(lease).await.unwrap();
@@ -104,7 +106,7 @@ async fn write_before(client: &Client) -> StateBefore {
     lock.release().await.unwrap();
     session.close().await.unwrap();
     let last = client.put("kept/last", "v").await.unwrap();
-    StateBefore { keys: all(client, "kept/").await, lease, token, last }
+    StateBefore { keys: all(client, "kept/").await, lease, token, compacted, last }
 }
 
 /// Backs up a group during writes, inspects the backup, restores it into three folders, and founds a new group from
@@ -131,7 +133,7 @@ async fn a_group_can_be_founded_from_a_backup() {
     load.end(&group.client(0)).await;
     assert!(info.revision >= before.last);
     assert_eq!(info.group, group.node(0).status().group);
-    assert_eq!(info.compact_revision, Revision::from(50));
+    assert_eq!(info.compact_revision, before.compacted);
     assert_eq!(Backup::inspect(&path).await.unwrap(), info);
     let old_group = info.group;
     group.shutdown().await;

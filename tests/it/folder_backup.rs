@@ -33,7 +33,8 @@ fn states(data: &Path) -> usize {
 /// Makes a stopped member whose log has `values` puts of a mebibyte more than its tables. Returns the summary of a
 /// backup from the running member.
 async fn with_tables_behind(data: &Path, values: u8) -> BackupInfo {
-    let node = builder(data).group_name("jobs").solo().await.unwrap();
+    // A group that begins at the clock would purge the entries that the old tables lack.
+    let node = builder(data).group_name("jobs").revisions_without_clock().solo().await.unwrap();
     node.client().put("old", "in the tables").await.unwrap();
     node.shutdown().await.unwrap();
     let tables = fs::read(state_file(data)).unwrap();

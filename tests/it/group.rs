@@ -197,11 +197,12 @@ async fn a_remote_client_supports_all_operations() {
 async fn a_member_that_misses_purged_entries_gets_a_snapshot() {
     let mut group = Nodes::start_with(3, 100).await;
     let behind = (group.leader().await + 1) % 3;
-    group.client(0).put("before", "v").await.unwrap();
+    let before = group.client(0).put("before", "v").await.unwrap();
     group.drop_node(behind);
     let writer = group.client((behind + 1) % 3);
     let lease = writer.lease_grant(Duration::from_secs(60)).await.unwrap();
     let (writes, compacted) = if is_thorough() { (600, 300) } else { (250, 120) };
+    let compacted = before.get() + compacted;
     for number in 0..writes {
         writer.put(format!("k{}", number % 50), format!("{number}")).await.unwrap();
     }
@@ -222,7 +223,7 @@ async fn a_member_that_misses_purged_entries_gets_a_snapshot() {
     let mut watch = client.watch("k7").from(Revision::from(compacted + 30)).prev().await.unwrap();
     let changes = watch.recv().await.unwrap();
     assert!(matches!(&changes.events[..], [Event::Put { prev: Some(_), .. }]));
-    let refused = client.get("k7").at(Revision::from(5)).await.unwrap_err();
+    let refused = client.get("k7").at(before).await.unwrap_err();
     assert_eq!(*refused.reason(), Reason::Compacted { at: Revision::from(compacted) });
     // The member follows the log after the snapshot, and survives a restart.
     client.put("after", "v").await.unwrap();

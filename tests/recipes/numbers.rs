@@ -16,8 +16,9 @@ async fn concurrent_additions_share_writes_and_each_gets_a_value_of_its_own() {
         let counters = [client.counter("visits"), client.counter("visits")];
         try_join_all((0..1000).map(|it| counters[it % 2].add(1))).await
     };
+    let before = revision(&group).await.get();
     assert_eq!(BTreeSet::from_iter(group.on(1, add).await.unwrap()), (1..=1000).collect());
-    assert!(revision(&group).await.get() < 20);
+    assert!(revision(&group).await.get() < before + 20);
 }
 
 #[tokio::test]

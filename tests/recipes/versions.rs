@@ -39,7 +39,9 @@ async fn play(client: &Client, script: &str) -> Vec<Change> {
 #[tokio::test]
 async fn each_limit_gives_the_newest_versions_after_a_compaction_at_each_revision() {
     for script in ["pp.d.pdp.ppp.", "p.ppd..", ".."] {
-        let group = Group::start(1).await.unwrap();
+        // Only a group that begins at revision 1 has a history without a compaction.
+        let group = Group::builder(1).node(quorate::NodeBuilder::revisions_without_clock);
+        let group = group.start().await.unwrap();
         let remote = group.add_client().await.unwrap();
         let test = async |root: Client| {
             let client = root.namespace("shop/");
@@ -78,6 +80,7 @@ async fn each_limit_gives_the_newest_versions_after_a_compaction_at_each_revisio
 async fn more_versions_than_a_watch_buffers_are_listed_without_a_gap() {
     let test = async |client: Client| {
         let value = vec![7; 8 * 1024];
+        let before = client.put("other", "").await.unwrap().get();
         for _ in 0..50 {
             let puts = (0..100).map(|_| client.put("key", value.clone()).into_future());
             futures::future::try_join_all(puts).await.unwrap();
@@ -85,7 +88,7 @@ async fn more_versions_than_a_watch_buffers_are_listed_without_a_gap() {
         for (limit, count) in [(0, 5000), (3, 3), (4999, 4999), (u32::MAX, 5000)] {
             let got = client.versions("key").limit(limit).await.unwrap();
             let revisions: Vec<_> = got.events.iter().map(|it| it.revision().get()).collect();
-            assert_eq!(revisions, Vec::from_iter((2..=5001).rev().take(count)));
+            assert_eq!(revisions, Vec::from_iter((before + 1..=before + 5000).rev().take(count)));
             assert_eq!(got.more, count < 5000);
         }
     };

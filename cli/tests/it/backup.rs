@@ -52,7 +52,8 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
     });
     let read = new.run(&["get", "b", "--json"]).ok().json();
     assert_eq!(read["entries"][0]["value"], "2");
-    assert!((1000..2000).contains(&read["revision"].as_u64().unwrap()), "{read}");
+    let bump = read["revision"].as_u64().unwrap() - saved["revision"].as_u64().unwrap();
+    assert!((1000..2000).contains(&bump), "{read}");
 
     let mut bytes = fs::read(&file).unwrap();
     bytes.pop();
@@ -63,7 +64,7 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
 
 #[test]
 fn a_restore_behind_the_clock_names_the_bump_that_keeps_tokens_rising() {
-    let first = Group::start(1);
+    let first = Group::start_at_revision_1(1);
     let file = first.path("state");
     let restore =
         |folder: &str, flags: &[&str]| run(quorate(&["restore", &file, folder]).args(flags)).ok();

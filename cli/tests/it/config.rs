@@ -60,11 +60,8 @@ async fn only_accepted_values_enter_the_history_and_a_rollback_replaces_a_refuse
     let (_, good) = (set("0"), set("8"));
     wait_for("the copy", || (revisions(&history()).len() > 1).then_some(()));
     assert_eq!(revisions(&history()), [&good, &first]);
-    let table = format!(
-        "REVISION  CURRENT  VALUE\n{:8}  yes      8\n{:8}  -        4\n",
-        good.to_string(),
-        first.to_string()
-    );
+    let table =
+        format!("REVISION          CURRENT  VALUE\n{good}  yes      8\n{first}  -        4\n");
     assert_eq!(config(&["history", "api/workers"]).ok().stdout, table);
     assert_eq!(config(&["get", "api/workers", "--json"]).ok().json()["is_accepted"], true);
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[test]
 fn keys_are_written_read_and_deleted() {
-    let group = Group::start(1);
+    let group = Group::start_at_revision_1(1);
     let first = group.run(&["put", "a/1", "old", "--json"]).ok().json()["revision"].to_string();
     group.run(&["put", "a/1", "new"]).ok();
     group.run(&["put", "a/2", "-5"]).ok();
@@ -111,7 +111,7 @@ async fn leases_show_their_owners_and_keys_and_can_be_revoked() {
 
 #[test]
 fn watch_prints_changes_and_says_when_it_may_be_stale() {
-    let mut group = Group::start(2);
+    let mut group = Group::start_at_revision_1(2);
     group.run(&["put", "w/past", "1"]).ok();
     let mut command = group.command(&["watch", "w/", "--prefix"]);
     let watch = Running::start(command.env("QUORATE_ENDPOINTS", &group.members[0].address));

@@ -224,7 +224,17 @@ impl Group {
     }
 
     /// Like `start`. `prepare` gets the data folder of each founder before the founder starts.
-    pub fn start_with(size: usize, has_tls: bool, mut prepare: impl FnMut(&Path)) -> Self {
+    pub fn start_with(size: usize, has_tls: bool, prepare: impl FnMut(&Path)) -> Self {
+        Self::form(size, has_tls, "form", prepare)
+    }
+
+    /// Like `start`, for a group whose revisions begin at 1, as those of an earlier release can.
+    pub fn start_at_revision_1(size: usize) -> Self {
+        Self::form(size, false, "form_at_1", |_| {})
+    }
+
+    /// `option` tells [`member_process`] how to found the group.
+    fn form(size: usize, has_tls: bool, option: &str, mut prepare: impl FnMut(&Path)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut group = Self { members: Vec::new(), has_tls, folder };
         for _ in 0..size {
@@ -233,7 +243,7 @@ impl Group {
         }
         let founders = json!(group.addresses());
         for at in 0..size {
-            group.members[at].options["form"] = founders.clone();
+            group.members[at].options[option] = founders.clone();
             group.spawn(at);
         }
         (0..size).for_each(|at| group.wait_until_ready(at));
@@ -388,9 +398,10 @@ async fn member_process() {
         println!("ready as {}", replica.member_id().map_or(0, |id| id.get()));
         return eprintln!("{}", replica.failed().await);
     }
-    let node = match list("form") {
-        Ok(founders) => builder.form(founders).await.unwrap(),
-        Err(_) => builder.join(list("join").unwrap()).await.unwrap(),
+    let node = match (list("form"), list("form_at_1")) {
+        (Ok(founders), _) => builder.form(founders).await.unwrap(),
+        (_, Ok(founders)) => builder.revisions_without_clock().form(founders).await.unwrap(),
+        _ => builder.join(list("join").unwrap()).await.unwrap(),
     };
     while let Err(error) = node.ready().await {
         assert!(error.is_retryable(), "{error}");

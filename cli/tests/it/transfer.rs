@@ -90,7 +90,7 @@ fn a_bad_line_is_named_before_any_write_and_a_denied_import_says_how_far_it_came
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recipes_are_imported_only_into_a_group_that_cannot_repeat_their_ids() {
-    let [old, new] = [1, 1].map(Group::start);
+    let [old, new] = [1, 1].map(Group::start_at_revision_1);
     let from = old.client().await.namespace("shop/");
     let to = new.client().await.namespace("shop/");
     let task = from.queue("mail").push(&1).await.unwrap();
@@ -115,9 +115,18 @@ async fn recipes_are_imported_only_into_a_group_that_cannot_repeat_their_ids() {
     import(of_0_1_2).ok();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_are_imported_into_a_new_group_and_keep_rising() {
+    let old = Group::start(1);
+    let id = old.client().await.ids("orders").next().await.unwrap();
+    let new = Group::start(1);
+    import(&new, old.run(&["export", ""]).ok().stdout).ok();
+    assert!(new.client().await.ids("orders").next().await.unwrap() > id);
+}
+
 #[tokio::test]
 async fn a_queue_of_0_1_2_is_imported_and_later_pushes_replace_no_task() {
-    let group = Group::start(1);
+    let group = Group::start_at_revision_1(1);
     let client = group.client().await;
     client.counter("invoices").add(50).await.unwrap();
     let mut file = r#"{"key":"quorate/counter/invoices/value","value":"7"}

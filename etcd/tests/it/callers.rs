@@ -96,7 +96,9 @@ async fn group() -> Vec<Embedded> {
     let member = async |address: &String| {
         let folder = tempfile::tempdir().unwrap();
         let builder = Node::builder(folder.path()).heartbeat(Duration::from_millis(300));
-        let node = builder.listen(address).form(addresses.clone()).await?;
+        // The compaction among the calls names a fixed revision.
+        let node =
+            builder.revisions_without_clock().listen(address).form(addresses.clone()).await?;
         Ok::<_, quorate::Error>(Embedded::serve(node, folder).await)
     };
     let mut members = try_join_all(addresses.iter().map(member)).await.unwrap();

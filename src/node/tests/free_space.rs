@@ -38,7 +38,9 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
     let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).snapshot_every(1000);
     builder.0.code.retention.bytes = 16 << 20;
-    let node = timeout(LONG, builder.solo()).await.expect("it hangs").unwrap();
+    // A group that begins at the clock purges its log once, whatever its free space is.
+    let node =
+        timeout(LONG, builder.revisions_without_clock().solo()).await.expect("it hangs").unwrap();
     let client = node.client();
     let first = client.put("first", "1").await.unwrap();
     for _ in 0..40 {

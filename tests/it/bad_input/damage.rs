@@ -18,7 +18,8 @@ struct Folder(TempDir);
 impl Folder {
     async fn filled() -> Self {
         let folder = Self(tempfile::tempdir().unwrap());
-        let node = builder(&folder.path()).solo().await.unwrap();
+        // A group that begins at the clock would purge the entries that the tests damage.
+        let node = builder(&folder.path()).revisions_without_clock().solo().await.unwrap();
         for key in keys() {
             node.client().put(&key, value_of(key.as_bytes())).await.unwrap();
         }
@@ -319,4 +320,16 @@ async fn a_node_refuses_to_start_without_its_log_but_rebuilds_a_missing_state_fr
     node.shutdown().await.unwrap();
     lose_the_state();
     is_corrupt(&folder.start().await.unwrap_err(), "purged");
+}
+
+/// The log alone would give the writes other revisions than they had.
+#[tokio::test]
+async fn a_group_that_began_at_the_clock_refuses_to_start_without_its_state() {
+    let folder = Folder(tempfile::tempdir().unwrap());
+    let node = folder.start().await.unwrap();
+    node.client().put("key", "value").await.unwrap();
+    node.shutdown().await.unwrap();
+    fs::remove_dir_all(folder.state().parent().unwrap()).unwrap();
+    fs::remove_file(folder.path().join("CURRENT")).unwrap();
+    is_corrupt(&folder.start().await.unwrap_err(), "the data folder has nothing");
 }

@@ -331,7 +331,7 @@ async fn the_error_for_a_future_revision_names_the_current_revision() {
     let kept = Kept::write(&client, "future").await;
     let kind = ErrorKind::Compacted;
     let text = "the revision has not happened yet: the group is at ";
-    for future in [Revision::from(1 << 40), Revision::from(u64::MAX)] {
+    for future in [Revision::from(1 << 60), Revision::from(u64::MAX)] {
         for error in [
             refused(client.range("history").at(future).await, kind, text),
             refused(client.compact(future).await, kind, text),

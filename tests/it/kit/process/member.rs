@@ -45,7 +45,9 @@ pub(super) fn say(line: &str) {
 
 async fn run(member: usize) {
     let addresses: Vec<String> = told(ADDRESSES).split(',').map(str::to_owned).collect();
+    // The checks compare the whole history, from revision 1.
     let started = Node::builder(PathBuf::from(told(DATA)))
+        .revisions_without_clock()
         .listen(&addresses[member])
         .heartbeat(HEARTBEAT)
         .snapshot_every(told(SNAPSHOT).parse().unwrap())

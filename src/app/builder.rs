@@ -83,7 +83,7 @@ impl App {
 
     /// A service that is a remote client of a group that runs elsewhere. It reads no variable.
     pub fn from_client(client: ClientBuilder) -> AppBuilder {
-        AppBuilder::new(AppStart::Mode(StartMode::Remote(client)))
+        AppBuilder::new(AppStart::Mode(StartMode::Remote(Box::new(client))))
     }
 }
 

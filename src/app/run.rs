@@ -219,7 +219,7 @@ fn warn_if_unspecified(address: &str) {
 }
 
 /// A fixed member and a remote client can wait for other processes, and tell `awaited` so.
-#[cfg_attr(not(feature = "node"), expect(unused_variables))]
+#[cfg_attr(not(feature = "node"), expect(unused_variables, clippy::needless_pass_by_value))]
 fn start_participant(
     start: AppStart,
     options: NodeOptions,

@@ -279,6 +279,12 @@ impl Book {
 }
 
 impl Pages {
+    /// Records the revision at which the group has begun. It has no history before that.
+    pub fn note_first_revision(&mut self, first: u64) {
+        self.seen_at.insert(first, self.now);
+        self.compactions.push(first);
+    }
+
     /// Records that a member has shown all revisions up to `upto`.
     pub fn note_seen(&mut self, upto: u64) {
         let known = self.seen_at.last_key_value().map_or(1, |(revision, _)| *revision);

@@ -60,6 +60,9 @@ pub struct Setup {
     pub has_closures: bool,
     /// Whether the clients use shards, jobs and the smaller recipes.
     pub has_recipes: bool,
+    /// Whether the revisions begin at the clock. Otherwise they begin at 1, as in old groups and in
+    /// quorate-etcd, and a new member can replay the log from its first entry.
+    pub begins_at_clock: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
     pub is_short: bool,
     pub weather: Weather,
@@ -313,9 +316,7 @@ impl Group {
         member.is_in_trouble = false;
         *member.life.lock().unwrap_or_else(PoisonError::into_inner) = Life::Starting;
         let life = Arc::clone(&member.life);
-        // The model replays the history from revision 1.
         let builder = Node::builder(&member.folder)
-            .revisions_without_clock()
             .listen(&*member.address)
             .heartbeat(self.setup.heartbeat)
             .snapshot_every(self.setup.snapshot_every)
@@ -326,6 +327,8 @@ impl Group {
             History::For(time) => builder.keep_history(time),
             History::Revisions(count) => builder.keep_revisions(count),
         };
+        let builder =
+            if self.setup.begins_at_clock { builder } else { builder.revisions_without_clock() };
         let builder = if self.setup.is_tight { builder.quota(TIGHT_BYTES) } else { builder };
         let name = format!("m{index}.{}", member.starts);
         let seed = self.setup.seed;

@@ -65,6 +65,7 @@ pub fn setup(seed: u64) -> Setup {
         has_users: false,
         has_closures: false,
         has_recipes: false,
+        begins_at_clock: false,
         is_short: false,
         snapshot_every: *dice.pick(&[2, 5, 20, 100]),
         weather: Weather { latency: (millis(1), millis(2)), loss: 0, twice: 0, again: millis(200) },

@@ -137,6 +137,14 @@ impl Run {
         let peeks: Vec<_> = self.group.members.iter().map(|it| (it, it.peek())).collect();
         let peeks: Vec<_> = peeks.into_iter().filter_map(|(it, peek)| Some((it, peek?))).collect();
         self.consensus.observe(&self.group.book, &peeks, &mut violations);
+        if self.group.setup.begins_at_clock
+            && self.truth.first == 1
+            && let Some((_, peek)) = peeks.iter().find(|(_, peek)| peek.revision > 1)
+        {
+            // The first state is compacted up to its revision, and no client has compacted yet.
+            self.truth.first = peek.compacted;
+            self.group.book.pages().note_first_revision(peek.compacted);
+        }
         self.note_revisions(&peeks);
         self.check_history(&peeks, &mut violations);
         if self.group.setup.has_users {
@@ -320,7 +328,7 @@ impl Run {
         let counts = [
             ("members", self.group.members.len() as u64),
             ("starts of members", self.group.members.iter().map(|it| u64::from(it.starts)).sum()),
-            ("revisions", self.truth.head()),
+            ("revisions", self.truth.head() - self.truth.first),
             ("operations", pages.operations.len() as u64),
             ("operations answered", answered as u64),
             ("ranges read", pages.reads.len() as u64),

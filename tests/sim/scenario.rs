@@ -120,6 +120,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
         has_users: false,
         has_closures: false,
         has_recipes: false,
+        begins_at_clock: Dice::new(seed).fork("clock").percent(50),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
         weather: Weather {

@@ -31,7 +31,7 @@ pub(crate) enum StartMode {
     Replica,
     #[cfg(feature = "node")]
     Member,
-    Remote(ClientBuilder),
+    Remote(Box<ClientBuilder>),
 }
 
 /// Reads the variables that only a client has.
@@ -105,9 +105,9 @@ impl StartMode {
             )));
         }
         let builder = with_security(Client::builder().endpoints(endpoints), options)?;
-        Ok(Self::Remote(
-            variables.credentials()?.into_iter().fold(builder, ClientBuilder::credentials),
-        ))
+        let builder =
+            variables.credentials()?.into_iter().fold(builder, ClientBuilder::credentials);
+        Ok(Self::Remote(Box::new(builder)))
     }
 }
 

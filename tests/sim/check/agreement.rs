@@ -7,8 +7,10 @@ use quorate::{Changes, Node, Reason};
 use std::collections::BTreeMap;
 
 /// The history, collected from all members. The other checks compare with it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Truth {
+    /// The revision of the empty state with which the group has begun.
+    pub first: u64,
     pub history: BTreeMap<u64, Changes>,
     /// For each log index: the revision and the hash after it, and the first member that reported them.
     at_index: BTreeMap<u64, (u64, u128, usize)>,
@@ -18,7 +20,12 @@ pub struct Truth {
 
 impl Truth {
     pub fn new(members: usize) -> Self {
-        Self { next: vec![(0, 2); members], ..Self::default() }
+        Self {
+            first: 1,
+            history: BTreeMap::new(),
+            at_index: BTreeMap::new(),
+            next: vec![(0, 2); members],
+        }
     }
 
     /// The history as it was known at the time of `pages`. No member has been compared yet.
@@ -26,12 +33,12 @@ impl Truth {
         let shown = |revision: &u64| pages.seen_at.contains_key(revision);
         let history = self.history.iter().filter(|(revision, _)| shown(revision));
         let history = history.map(|(revision, changes)| (*revision, changes.clone())).collect();
-        Self { history, ..Self::new(self.next.len()) }
+        Self { first: self.first, history, ..Self::new(self.next.len()) }
     }
 
     /// The newest revision of any member.
     pub fn head(&self) -> u64 {
-        self.history.last_key_value().map_or(1, |(revision, _)| *revision)
+        self.history.last_key_value().map_or(self.first, |(revision, _)| *revision)
     }
 
     /// Compares what is new at each member.
@@ -92,7 +99,7 @@ impl Truth {
 
     /// Checks that the history has no gap.
     pub fn check_whole(&self, violations: &mut Vec<String>) {
-        let mut expected = 2;
+        let mut expected = self.first + 1;
         for revision in self.history.keys() {
             if *revision != expected {
                 violations.push(format!("agreement: no member has shown revision {expected}"));

@@ -21,7 +21,8 @@ pub fn certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     if found.len() < blocks {
         return Err(invalid(format!(
             "only {} of its {blocks} certificates can be read: each needs a line \
-             `-----BEGIN CERTIFICATE-----`, base64, and a line `-----END CERTIFICATE-----`",
+             `-----BEGIN CERTIFICATE-----`, base64, and a line `-----END CERTIFICATE-----`. \
+             `openssl x509` and `openssl pkcs7 -print_certs` convert other blocks",
             found.len()
         )));
     }
@@ -48,6 +49,11 @@ fn lines(file: &[u8]) -> io::Result<String> {
     let text = super::decode(file).map_err(|cause| {
         invalid(format!("{cause}, or convert it to PEM with `openssl` if it is DER or PKCS #12"))
     })?;
+    // UTF-16 has no such bytes. A block that was appended in UTF-8 decodes as other letters.
+    let is_utf16 = file.starts_with(b"\xff\xfe") || file.starts_with(b"\xfe\xff");
+    if is_utf16 && String::from_utf8_lossy(file).contains("BEGIN ") {
+        return Err(invalid("it begins in UTF-16 and goes on in UTF-8: save each part as UTF-8"));
+    }
     // Files that were joined have a byte order mark in front of each part.
     let lines = text.split(['\r', '\n']).map(|line| line.trim_start_matches('\u{feff}').trim());
     Ok(lines.filter(|line| !line.starts_with('#')).flat_map(|line| [line, "\n"]).collect())
@@ -61,4 +67,18 @@ fn count_boundaries(text: &str, marker: &str) -> usize {
 
 fn invalid(cause: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause.into())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_block_in_utf8_that_follows_one_in_utf16_is_not_skipped() {
+        let block = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n\n";
+        let marked = format!("\u{feff}{block}");
+        let mut file: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        assert_eq!(super::certificates(&file).unwrap().len(), 1);
+        file.extend(block.as_bytes());
+        let error = super::certificates(&file).unwrap_err().to_string();
+        assert!(error.contains("goes on in UTF-8"), "{error}");
+    }
 }

@@ -27,6 +27,14 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode(&std::fs::read(path)?)?.into_owned())
 }
 
+/// Whether a character has no shape, or reorders the text around it. The joiners are not among
+/// these, because some scripts need them.
+#[must_use]
+pub fn is_invisible(char: char) -> bool {
+    matches!(char, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+}
+
 #[cfg(test)]
 mod tests {
     use super::decode;

@@ -7,9 +7,7 @@ use std::fmt::Write;
 
 /// Whether a terminal would obey the character, or would hide it or reorder the text around it.
 pub(crate) fn is_unsafe(char: char) -> bool {
-    char.is_control()
-        || matches!(char, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
-        || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+    char.is_control() || quorate::text::is_invisible(char)
 }
 
 /// Escapes the unsafe characters of a text, including line breaks.

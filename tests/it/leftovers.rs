@@ -25,6 +25,7 @@ fn a_path_option_with_a_comment_or_unexpanded_variable_is_refused_in_env_and_fil
         ("~jobs/data", "the whole path"),
         ("data QUORATE_SOLO=true", "its own line"),
         ("data/\"jobs\"/1", "a quote"),
+        ("data\u{200b}", "an invisible character"),
         ("data;", "a separator"),
         ("data \\", "a separator"),
         ("None", "leave the value empty"),
@@ -51,6 +52,7 @@ fn a_name_or_address_option_with_a_comment_or_unexpanded_variable_is_refused() {
     for (name, value) in [
         ("GROUP_NAME", "jobs # production"),
         ("GROUP_NAME", "${GROUP}"),
+        ("GROUP_NAME", "shop\u{200b}"),
         ("MEMBER_NAMES", "a.example.com # and localhost"),
         ("CLIENT_ADDRESSES", "http://$(POD):2379"),
         ("LISTEN", "127.0.0.1:7401 # local"),

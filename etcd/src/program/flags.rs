@@ -189,6 +189,7 @@ impl Flags {
             flags = of_file;
         }
         flags.check_quotes()?;
+        flags.check_invisible()?;
         flags.check_unused()?;
         Ok(flags)
     }
@@ -257,6 +258,16 @@ impl Flags {
             if self.text(name).is_some_and(|value| value.starts_with(['"', '\''])) {
                 return usage(format!("a quote has become a part of --{name}: remove the quotes"));
             }
+        }
+        Ok(())
+    }
+
+    /// A pasted path can have such a character. It names another folder, in which a member would
+    /// begin empty.
+    fn check_invisible(&self) -> Result<(), Failure> {
+        let Some(path) = self.text("data-dir") else { return Ok(()) };
+        if path.contains(quorate::text::is_invisible) && !std::path::Path::new(path).exists() {
+            return usage(format!("--data-dir {path:?} has an invisible character: type it anew"));
         }
         Ok(())
     }
@@ -422,6 +433,7 @@ mod tests {
             (&["--discovery-token=x"], NO_DISCOVERY),
             (&["--data-dir=\"data\""], "a part of --data-dir: remove the quotes"),
             (&["--name='a'"], "a part of --name: remove the quotes"),
+            (&["--data-dir=data\u{200b}"], "has an invisible character"),
             (&["--nmae=x"], "there is no flag --nmae"),
             (&["--name", "--data-dir=x"], "--name needs a value"),
             (&["--client-cert-auth", "false"], "takes its value after `=`"),

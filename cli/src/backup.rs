@@ -320,7 +320,7 @@ fn warning_of_later_group(last: Option<Revision>, bump: &Bump) -> String {
         None => ("another group has run since this state".to_owned(), "a larger bump".to_owned()),
     };
     let replicas = match last < clock {
-        true => "Replicas begin at the clock, and need no bump",
+        true => "Replicas and a solo node begin at the clock, and need no bump",
         false => "That also holds for replicas, because this state is ahead of the clock",
     };
     format!(

@@ -154,7 +154,7 @@ enum Direction {
 
 pub(crate) fn revision(text: &str) -> Result<Revision, String> {
     match typed::number(text)? {
-        0 => Err("revisions begin at 1; leave the flag out for the current one".to_owned()),
+        0 => Err("0 is no revision; leave the flag out for the current one".to_owned()),
         number => Ok(number.into()),
     }
 }
@@ -535,7 +535,7 @@ pub(crate) async fn compact(
     out: Output,
 ) -> Result<(), Failure> {
     if revision == 0 {
-        return Err(Failure::usage("revisions begin at 1: `quorate status` shows the current one"));
+        return Err(Failure::usage("0 is no revision: `quorate status` shows the current one"));
     }
     connection.connect().await?.compact(revision.into()).await?;
     out.either(

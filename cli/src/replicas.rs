@@ -108,7 +108,7 @@ pub(crate) fn has_lost_majority(status: &Status) -> bool {
     problems.any(|problem| matches!(problem, Problem::MajorityLost { .. }))
 }
 
-/// `None` if the leader is not a replica, is too old for the request, or does not answer.
+/// `None` if the leader is not a replica, or does not answer.
 pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
     timeout(ANSWER_TIMEOUT, client.autopilot_status()).await.ok()?.ok()?
 }

@@ -88,7 +88,7 @@ fn ranges_have_bounds_an_order_and_a_limit_and_compact_ends_their_history() {
     assert_eq!(ask(&group, "delete a c --range").ok().stdout, "deleted 2 keys\n");
     assert_eq!(ask(&group, "delete d --from-key --range").ok().stdout, "deleted 1 key\n");
 
-    ask(&group, "compact 0").exits(2, "revisions begin at 1");
+    ask(&group, "compact 0").exits(2, "0 is no revision");
     ask(&group, &format!("compact {}", 1_u64 << 60)).exits(8, "");
     ask(&group, &format!("compact {last}")).ok();
     ask(&group, &format!("get c --revision {first}")).exits(8, "");

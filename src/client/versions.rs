@@ -47,7 +47,7 @@ impl Client {
     ///     panic!("the key has changed three times");
     /// };
     /// assert!(new.value == "blue" && old.value == "red");
-    /// assert_eq!((versions.more, versions.compacted), (false, None)); // there were no others
+    /// assert!(!versions.more); // the history has no others
     /// # Ok(()) }
     /// ```
     ///
@@ -80,6 +80,7 @@ pub struct KeyVersions {
     pub more: bool,
     /// If the list ends because older history was compacted: the oldest revision that can still be read. The key may have
     /// had other versions before it. It certainly had if the last event is a deletion, or has a `version` above 1.
+    /// A group that has begun at the clock counts as compacted at its first revision.
     pub compacted: Option<Revision>,
     /// The revision of the group at the time of the read. To get all later changes, watch from the next revision.
     pub revision: Revision,

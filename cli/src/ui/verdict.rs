@@ -169,8 +169,8 @@ mod tests {
         let nearly_full =
             all(|it| it.alarms = [80, 90].map(|percent| Alarm::QuotaNearlyUsed { percent }).into());
         check(&nearly_full, Level::Warning, "90 % of the quota");
-        check(&all(|it| it.is_short_of_room = true), Level::Bad, "need space are refused");
-        check(&all(|it| it.states_differ_at = Some(3)), Level::Bad, "different states");
+        check(&all(|it| it.alarms = vec![Alarm::NoSpace]), Level::Bad, "need space are refused");
+        check(&all(|it| it.alarms = vec![Alarm::StatesDiffer]), Level::Bad, "different states");
         let unready = all(|it| it.health.as_mut().unwrap().is_ready = it.id.get() != 2);
         check(&unready, Level::Warning, "member 2 is not ready");
     }

@@ -248,7 +248,8 @@ fn the_page_of_a_user_needs_its_secret_and_says_when_monitor_is_revoked() {
     protect(&group);
     ask_as(&group, "root", "role grant app monitor").ok();
     let ui = Ui::of(&mut command_as(&group, "app", "ui --listen 0"));
-    assert_eq!(ui.verdict("authentication is on without TLS")["has_auth"], true);
+    ui.verdict("authentication is on without TLS");
+    ui.state_with("the switch", |state| state["has_auth"] == true);
     for path in ["/", "/state.json", &format!("/{:032}/state.json", 0)] {
         assert!(ui.get(path).starts_with("HTTP/1.1 403"), "{path}");
     }

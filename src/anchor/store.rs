@@ -45,6 +45,44 @@ pub trait Anchor: Send + Sync + 'static {
         crate::types::limits::ANCHOR_BYTES_MAX
     }
 
+    /// How many bytes of changes the store keeps beside the backup. Each change counts as at least
+    /// 512 bytes. With 0, which is the default, the leader writes the whole backup for each save.
+    /// Otherwise it calls [`append`](Self::append), and the adapter has to implement that,
+    /// [`read_changes`](Self::read_changes) and [`interrupt`](Self::interrupt).
+    fn changes_bytes_max(&self) -> usize {
+        0
+    }
+
+    /// Swaps the record of the version `old` for `record`, and stores `change` under its `number`,
+    /// in one atomic and durable step. If the call is refused, it has changed nothing.
+    ///
+    /// The numbers count up from 0. The number 0 also drops all other changes, in the same step.
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        _ = (old, record, number, change);
+        let text = "the adapter has a limit for changes, but does not implement Anchor::append";
+        Box::pin(async move { Err(io::Error::new(io::ErrorKind::InvalidInput, text)) })
+    }
+
+    /// Reads all changes as of one moment, in any order, and never from a cache. Empty ones may be
+    /// left out.
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Gives the record a new version, whichever it has, and returns it with its unchanged bytes.
+    ///
+    /// Beside a leader that appends all the time, no other swap would find the version that it has
+    /// read. This call makes the leader's next append fail, and the leader then waits a moment.
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        self.read(AnchorSlot::Record)
+    }
+
     /// Tells an operator where an object is, such as "the Lease billing-anchor".
     fn object_name(&self, slot: AnchorSlot) -> String {
         format!("the store's object {slot:?}")
@@ -109,6 +147,28 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
 
     fn backup_bytes_max(&self) -> usize {
         (**self).backup_bytes_max()
+    }
+
+    fn changes_bytes_max(&self) -> usize {
+        (**self).changes_bytes_max()
+    }
+
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        (**self).append(old, record, number, change)
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        (**self).read_changes()
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        (**self).interrupt()
     }
 
     fn object_name(&self, slot: AnchorSlot) -> String {

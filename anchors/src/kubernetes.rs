@@ -78,6 +78,15 @@ impl Kubernetes {
         self.api().await?.get(slot, &self.name, form).await
     }
 
+    /// Keeps `object` as the base of the next swap, and returns its bytes.
+    fn remember(&self, object: Object) -> io::Result<Option<StoredObject>> {
+        let Some(bytes) = object.bytes()? else { return Ok(None) };
+        let version = object.version();
+        self.is_admitted.store(true, Ordering::Relaxed);
+        lock(&self.latest).insert(object.slot, object);
+        Ok(Some(StoredObject { bytes, version }))
+    }
+
     /// The object of the latest read or write, if that has `version`.
     fn known(&self, slot: AnchorSlot, version: &str) -> Option<Object> {
         let latest = lock(&self.latest);
@@ -135,11 +144,7 @@ impl Anchor for Kubernetes {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
         Box::pin(async move {
             let Some(object) = self.get(slot, WHOLE).await? else { return Ok(None) };
-            let Some(bytes) = object.bytes()? else { return Ok(None) };
-            let version = object.version();
-            self.is_admitted.store(true, Ordering::Relaxed);
-            lock(&self.latest).insert(slot, object);
-            Ok(Some(StoredObject { bytes, version }))
+            self.remember(object)
         })
     }
 
@@ -174,6 +179,25 @@ impl Anchor for Kubernetes {
                     Ok(self.read(slot).await?.map(|it| it.version))
                 }
                 version => Ok(version),
+            }
+        })
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(async move {
+            let Some(seen) = self.read(AnchorSlot::Record).await? else { return Ok(None) };
+            // An update would have to name the version, and so would lose against a busy leader.
+            let api = self.api().await?;
+            let path = format!("{}/{}", api.collection(AnchorSlot::Record), self.name);
+            let patch = object::interruption(&seen.version);
+            match api.call(AnchorSlot::Record, Method::PATCH, &path, WHOLE, patch).await {
+                // The manifests of 0.1.5 do not grant `patch`. The caller's swap can still win.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Some(seen)),
+                Err(error) => Err(error),
+                Ok(answer) if answer.is_missing() => Ok(None),
+                Ok(answer) => {
+                    self.remember(Object::from_json(AnchorSlot::Record, answer.into_json()?)?)
+                }
             }
         })
     }

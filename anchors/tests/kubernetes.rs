@@ -105,6 +105,7 @@ impl ApiServer {
         let body = match &head[..3] {
             "200" => json!({ "metadata": metadata }).to_string(),
             "429" => "Too many requests, please try again later.".to_owned(),
+            "403" => json!({ "message": r#"User "billing" cannot patch"# }).to_string(),
             _ => json!({ "reason": &head[4..], "message": head }).to_string(),
         };
         let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
@@ -215,4 +216,30 @@ async fn a_write_tells_the_version_so_that_the_next_one_needs_no_read() {
     server.take_requests();
     assert!(anchor.swap(Backup, Some("a/1".to_owned()), vec![2]).await.unwrap().is_written());
     assert_eq!(server.take_requests(), 1);
+}
+
+#[tokio::test]
+async fn an_interruption_returns_the_record_also_if_the_role_lacks_patch() {
+    let Some(server) = enter_pod() else { return };
+    let anchor = anchor();
+    let stored = anchor.interrupt().await.unwrap().unwrap();
+    assert_eq!(server.take_requests(), 2);
+    server.0.lock().unwrap().refusals = ["200 OK", "403 Forbidden"].into();
+    assert_eq!(anchor.interrupt().await.unwrap().as_ref(), Some(&stored));
+    let outcome = anchor.swap(Record, Some(stored.version), record(2).into()).await.unwrap();
+    assert!(outcome.is_written());
+}
+
+#[tokio::test]
+async fn saves_in_a_row_take_two_requests_each_and_no_pause() {
+    let Some(server) = enter_pod() else { return };
+    let anchor = anchor();
+    anchor.swap(Backup, None, vec![0]).await.unwrap();
+    let version = anchor.read_version(Record).await.unwrap();
+    server.take_requests();
+    for save in 0..20 {
+        assert!(anchor.swap(Backup, version.clone(), vec![save]).await.unwrap().is_written());
+        assert!(anchor.swap(Record, version.clone(), record(1).into()).await.unwrap().is_written());
+    }
+    assert_eq!(server.take_requests(), 40);
 }

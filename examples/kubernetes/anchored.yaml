@@ -18,7 +18,7 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [counter-anchor]
-    verbs: [get, update]
+    verbs: [get, update, patch]
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [counter-anchor]

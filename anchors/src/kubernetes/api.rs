@@ -126,11 +126,12 @@ impl Api {
         body: Vec<u8>,
     ) -> io::Result<Answer> {
         lock(&self.throttle).check(slot)?;
+        let content = if method == Method::PATCH { "application/merge-patch+json" } else { WHOLE };
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(ACCEPT, form)
-            .header(CONTENT_TYPE, WHOLE)
+            .header(CONTENT_TYPE, content)
             .header(USER_AGENT, "quorate")
             .body(body)
             .map_err(io::Error::other)?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 const RECORD_KEY: &str = "quorate-record";
 const BACKUP_KEY: &str = "quorate-backup";
+const INTERRUPTION_KEY: &str = "quorate-interrupted";
 
 #[derive(Clone)]
 pub(super) struct Object {
@@ -18,6 +19,12 @@ pub(super) struct Object {
 
 pub(super) fn kind(slot: AnchorSlot) -> &'static str {
     if slot == AnchorSlot::Record { "Lease" } else { "Secret" }
+}
+
+/// A patch that changes only the version of the Lease. The API server skips a patch without an
+/// effect, so this one stores a `version` that the caller has just read.
+pub(super) fn interruption(version: &str) -> Vec<u8> {
+    json!({ "metadata": { "annotations": { INTERRUPTION_KEY: version } } }).to_string().into()
 }
 
 impl Object {

@@ -13,6 +13,15 @@ struct Mortal {
     lives: Weak<()>,
 }
 
+impl Mortal {
+    fn if_alive<'a, T>(&self, write: AnchorFuture<'a, T>) -> AnchorFuture<'a, T> {
+        match self.lives.upgrade() {
+            Some(_) => write,
+            None => Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),
+        }
+    }
+}
+
 impl Anchor for Mortal {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
         self.anchor.read(slot)
@@ -24,14 +33,33 @@ impl Anchor for Mortal {
         old: Option<String>,
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
-        match self.lives.upgrade() {
-            Some(_) => self.anchor.swap(slot, old, new),
-            None => Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),
-        }
+        self.if_alive(self.anchor.swap(slot, old, new))
     }
 
     fn backup_bytes_max(&self) -> usize {
         self.anchor.backup_bytes_max()
+    }
+
+    fn changes_bytes_max(&self) -> usize {
+        self.anchor.changes_bytes_max()
+    }
+
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        self.if_alive(self.anchor.append(old, record, number, change))
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        self.anchor.read_changes()
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        self.if_alive(self.anchor.interrupt())
     }
 }
 

@@ -1,5 +1,7 @@
 //! The test that every implementation of `Anchor` has to pass against its real store.
 
+mod changes;
+
 use futures::future::try_join_all;
 use quorate::anchor::{Anchor, AnchorSlot, SwapOutcome};
 use std::io;
@@ -8,7 +10,8 @@ use std::io;
 const RIVALS: usize = 8;
 
 /// Tests the behaviour on which quorate's guarantees rest. **Use an anchor that no group uses.**
-/// `delete` has to delete an object from the store, as an operator would.
+/// `delete` has to delete an object from the store, as an operator would. If the adapter keeps
+/// changes, the test fills them to their limit, and drops them.
 ///
 /// The test cannot show whether a write survives a crash or a failover of the store.
 ///
@@ -45,10 +48,18 @@ pub async fn check(anchor: &dyn Anchor, mut delete: impl AsyncFnMut(AnchorSlot))
             object.refuses(Some(old), "no version returns after a deletion").await?;
         }
     }
+    let record = Object { anchor, slot: AnchorSlot::Record };
+    if anchor.changes_bytes_max() > 0 {
+        changes::check(&record).await?;
+    }
+    let last = record.interrupt().await?;
     for slot in slots {
         delete(slot).await;
     }
-    Ok(())
+    if anchor.changes_bytes_max() > 0 {
+        changes::refuses(&record, &last, "an append to a deleted record fails").await?;
+    }
+    record.ensure(anchor.interrupt().await?.is_none(), "an interruption creates no record")
 }
 
 struct Object<'a> {
@@ -111,6 +122,15 @@ impl Object<'_> {
         let is_written =
             self.anchor.swap(self.slot, old.cloned(), self.content(0)).await?.is_written();
         self.ensure(!is_written && self.anchor.read(self.slot).await? == before, rule)
+    }
+
+    /// Returns the version after the interruption.
+    async fn interrupt(&self) -> io::Result<String> {
+        let before = self.anchor.read(self.slot).await?.map(|object| object.bytes);
+        let told = self.anchor.interrupt().await?;
+        let found = self.anchor.read(self.slot).await?;
+        self.ensure(told == found, "an interruption returns what a read finds")?;
+        self.version_of(&before.unwrap_or_default()).await
     }
 
     async fn race(&self, old: Option<&String>, first: usize) -> io::Result<String> {

@@ -1,11 +1,15 @@
 //! The record and the backup are two rows of the table `quorate_anchor`, with random versions.
+//! Each change is a further row, `change/<number>`.
 //!
 //! Each statement is unnamed, is its own transaction, and leaves no state in its session. So the
 //! adapter works behind a pooler that changes the connection after each statement.
 //!
 //! ```text
-//! address ─▶ parameters ─▶ servers, with password and tls ─▶ connection, pool ─▶ table ─▶ two rows
+//! address ─▶ parameters ─▶ servers, with password and tls ─▶ connection, pool ─▶ table ─▶ rows
 //! ```
+//!
+//! Invariant: a statement that writes a change has first locked the record, and gives the record a
+//! new version.
 
 mod address;
 mod connection;
@@ -28,31 +32,60 @@ use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcom
 use servers::Servers;
 use std::io;
 use std::sync::Mutex;
-use table::{TableSearch, Tables, qualified};
-use tokio_postgres::Row;
+use table::{TableSearch, Tables, hex, qualified};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Row, SimpleQueryMessage};
 
-/// Each save writes the whole backup, and has to end within a sixth of the permit.
+/// A whole save has to end within a sixth of the permit.
 const BACKUP_BYTES_MAX: usize = 8 << 20;
+/// With less, the whole saves of a large state would cause most of the WAL.
+const CHANGES_BYTES_MAX: usize = BACKUP_BYTES_MAX;
+/// The slot of a change is this, followed by its number.
+const CHANGE_PREFIX: &str = "change/";
 /// Returns one row, also if the object is missing. Its content is empty unless `$3` is true. An
 /// empty name stands for the only group in the table.
 const READ: &str =
     "SELECT pg_is_in_recovery(), version::text, CASE WHEN $3 THEN content ELSE '' END
     FROM (SELECT) one LEFT JOIN :table ON slot = $2 AND name = coalesce(nullif($1, ''),
         (SELECT min(name) FROM :table HAVING min(name) = max(name)), '')";
+/// Like `READ`, for all slots that begin with `$2`. One statement sees one moment at each level of
+/// isolation.
+const READ_CHANGES: &str = "SELECT pg_is_in_recovery(), content
+    FROM (SELECT) one LEFT JOIN :table ON starts_with(slot, $2) AND octet_length(content) > 0
+        AND name = coalesce(nullif($1, ''),
+            (SELECT min(name) FROM :table HAVING min(name) = max(name)), '')";
 const INSERT: &str =
     "INSERT INTO :table VALUES ($1, $2, gen_random_uuid(), $3) ON CONFLICT DO NOTHING";
 const UPDATE: &str = "UPDATE :table SET version = gen_random_uuid(), content = $3
     WHERE name = $1 AND slot = $2 AND version::text = $4";
+/// Follows `UPDATE` under the name `record`, and so does nothing if that is refused.
+const STORE_CHANGE: &str = "INSERT INTO :table SELECT $1, $5, version, $6 FROM record
+    ON CONFLICT (name, slot) DO UPDATE SET version = excluded.version, content = excluded.content";
+/// Empties the rows, because the documented grants lack `DELETE`.
+///
+/// It sees only the rows of the statement's snapshot, also after a wait for the record's lock. No
+/// row can be newer: its append would have changed the record's version, and refused this one.
+const DROP_CHANGES: &str = "UPDATE :table SET content = '' FROM record
+    WHERE name = $1 AND starts_with(slot, $7) AND slot <> $5 AND octet_length(content) > 0";
+/// At a higher level of isolation, this would fail after each wait for an append. Only a query
+/// without parameters can set the level in the same round trip.
+const INTERRUPT: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    UPDATE :table SET version = gen_random_uuid()
+    WHERE name = convert_from(decode(':name', 'hex'), 'UTF8') AND slot = 'record'
+    RETURNING version::text, encode(content, 'hex')";
 /// Changes nothing, but its commit waits until the standby has all earlier commits.
 const TOUCH: &str = "UPDATE :table SET version = version WHERE name = $1 AND slot = $2";
 /// More than the swaps that a replica can begin between a failed one and its next read.
 const UNCONFIRMED_MAX: usize = 8;
 /// A commit that a crash undoes would give a permit that no other replica sees.
 /// [`Connection::check_replicated`] needs the warnings.
-const DURABLY: &str = "RETURNING set_config('synchronous_commit', 'on', true),
+const DURABLY: &str = "set_config('synchronous_commit', 'on', true),
     set_config('client_min_messages', 'warning', true)";
+/// How often a statement is sent again that the level of isolation has rolled back.
+const CONFLICTS_MAX: usize = 20;
+
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 pub(crate) struct Postgres {
     servers: Servers,
@@ -133,12 +166,13 @@ impl Postgres {
         &self,
         connection: &Connection,
         statement: &str,
-        slot: AnchorSlot,
-        more: &[(&(dyn ToSql + Sync), Type)],
+        slot: &str,
+        more: &[Parameter<'_>],
     ) -> io::Result<Option<Vec<Row>>> {
-        let slot = slot_name(slot);
-        let key: [(&(dyn ToSql + Sync), Type); 2] = [(&self.name, Type::TEXT), (&slot, Type::TEXT)];
+        let key: [Parameter<'_>; 2] = [(&self.name, Type::TEXT), (&slot, Type::TEXT)];
+        let is_write = !statement.starts_with("SELECT");
         let mut has_searched_again = false;
+        let mut conflicts = 0;
         loop {
             let tables = self.tables(connection).await?;
             let Some(schema) = tables.own else { return Ok(None) };
@@ -154,23 +188,22 @@ impl Postgres {
                     lock(&self.found).has_group = false;
                     continue;
                 }
-                // This is how the loser of a race fails at a higher level of isolation.
+                // At a higher level of isolation, the loser of a race fails like this. So does an
+                // append beside that of another group. A new snapshot tells the two apart.
                 Err(error)
                     if error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE)
-                        && statement != READ =>
+                        && conflicts < CONFLICTS_MAX =>
                 {
-                    Vec::new()
+                    conflicts += 1;
+                    continue;
                 }
                 Err(error) => return Err(convert(error)),
             };
-            if statement != READ && !rows.is_empty() {
+            let has_written = is_write && !rows.is_empty();
+            if has_written {
                 self.pool.note_write();
             }
-            if statement != READ
-                && !rows.is_empty()
-                && !tables.has_group
-                && !tables.doubtful.is_empty()
-            {
+            if has_written && !tables.has_group && !tables.doubtful.is_empty() {
                 tracing::warn!(
                     schema,
                     others = tables.doubtful.join(", "),
@@ -190,6 +223,7 @@ impl Postgres {
     ) -> io::Result<Option<StoredObject>> {
         let connection = self.connection(slot).await?;
         let loan = self.pool.begin_loan();
+        let slot = slot_name(slot);
         let found =
             match self.query(&connection, READ, slot, &[(&with_content, Type::BOOL)]).await? {
                 Some(rows) => {
@@ -201,7 +235,8 @@ impl Postgres {
                 None => connection.check_primary().await.map(|()| None)?,
             };
         if let Some(own) = found.as_ref().filter(|it| lock(&self.unconfirmed).contains(&it.bytes)) {
-            let rows = self.query(&connection, &format!("{TOUCH} {DURABLY}"), slot, &[]).await?;
+            let touch = format!("{TOUCH} RETURNING {DURABLY}");
+            let rows = self.query(&connection, &touch, slot, &[]).await?;
             connection.check_replicated()?;
             if rows.is_none_or(|it| it.is_empty()) {
                 return Err(io::Error::other("the record has changed during the read"));
@@ -210,6 +245,52 @@ impl Postgres {
         }
         loan.give_back(connection);
         Ok(found)
+    }
+
+    /// Sends a statement that returns the new version of `slot`, or no row if it is refused. Its
+    /// parameters are the name, the slot, `new`, `old`, and then `more`.
+    async fn write(
+        &self,
+        statement: &str,
+        slot: AnchorSlot,
+        old: Option<&str>,
+        new: &[u8],
+        more: &[Parameter<'_>],
+    ) -> io::Result<SwapOutcome> {
+        let own: [Parameter<'_>; 2] = [(&new, Type::BYTEA), (&old, Type::TEXT)];
+        let values = [&own, more].concat();
+        let connection = self.connection(slot).await?;
+        let loan = self.pool.begin_loan();
+        if slot == AnchorSlot::Record {
+            let mut unconfirmed = lock(&self.unconfirmed);
+            unconfirmed.insert(0, new.to_vec());
+            unconfirmed.truncate(UNCONFIRMED_MAX);
+        }
+        let slot = slot_name(slot);
+        let mut rows = self.query(&connection, statement, slot, &values).await?;
+        if rows.is_none() && old.is_none() {
+            let seen = self.tables(&connection).await?;
+            if seen.own.is_none() {
+                self.search.create(&connection.client, &self.mark, &seen).await?;
+            }
+            rows = self.query(&connection, statement, slot, &values).await?;
+        }
+        connection.check_replicated()?;
+        self.forget_attempt(new);
+        loan.give_back(connection);
+        Ok(match rows.unwrap_or_default().first() {
+            Some(row) => SwapOutcome::Written(row.try_get("version").ok()),
+            None => SwapOutcome::Refused,
+        })
+    }
+
+    /// An append keeps the nonce, so a second attempt has the bytes of the first. If the first has
+    /// taken effect, the second is refused, and must not make the first count as confirmed.
+    fn forget_attempt(&self, record: &[u8]) {
+        let mut unconfirmed = lock(&self.unconfirmed);
+        if let Some(latest) = unconfirmed.iter().position(|attempt| attempt == record) {
+            unconfirmed.remove(latest);
+        }
     }
 }
 
@@ -243,33 +324,89 @@ impl Anchor for Postgres {
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
             let write = if old.is_some() { UPDATE } else { INSERT };
-            let statement = format!("{write} {DURABLY}, version::text");
-            let values: [(&(dyn ToSql + Sync), Type); 2] =
-                [(&new, Type::BYTEA), (&old, Type::TEXT)];
-            let connection = self.connection(slot).await?;
-            let loan = self.pool.begin_loan();
-            if slot == AnchorSlot::Record {
-                let mut unconfirmed = lock(&self.unconfirmed);
-                unconfirmed.insert(0, new.clone());
-                unconfirmed.truncate(UNCONFIRMED_MAX);
-            }
-            let mut rows = self.query(&connection, &statement, slot, &values).await?;
-            if rows.is_none() && old.is_none() {
-                let seen = self.tables(&connection).await?;
-                if seen.own.is_none() {
-                    self.search.create(&connection.client, &self.mark, &seen).await?;
-                }
-                rows = self.query(&connection, &statement, slot, &values).await?;
-            }
-            connection.check_replicated()?;
-            lock(&self.unconfirmed).retain(|it| *it != new);
-            loan.give_back(connection);
-            Ok(match rows.unwrap_or_default().first() {
-                Some(row) => SwapOutcome::Written(row.try_get("version").ok()),
-                None => SwapOutcome::Refused,
-            })
+            let statement = format!("{write} RETURNING {DURABLY}, version::text");
+            self.write(&statement, slot, old.as_deref(), &new, &[]).await
         })
     }
+
+    fn changes_bytes_max(&self) -> usize {
+        CHANGES_BYTES_MAX
+    }
+
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(async move {
+            let slot = format!("{CHANGE_PREFIX}{number}");
+            let mut steps =
+                format!("record AS ({UPDATE} RETURNING version), change AS ({STORE_CHANGE})");
+            let mut values: Vec<Parameter<'_>> = vec![(&slot, Type::TEXT), (&change, Type::BYTEA)];
+            if number == 0 {
+                steps += &format!(", dropped AS ({DROP_CHANGES})");
+                values.push((&CHANGE_PREFIX, Type::TEXT));
+            }
+            let statement = format!("WITH {steps} SELECT {DURABLY}, version::text FROM record");
+            self.write(&statement, AnchorSlot::Record, Some(&old), &record, &values).await
+        })
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(async move {
+            let connection = self.connection(AnchorSlot::Backup).await?;
+            let loan = self.pool.begin_loan();
+            let mut changes = Vec::new();
+            match self.query(&connection, READ_CHANGES, CHANGE_PREFIX, &[]).await? {
+                Some(rows) => {
+                    for row in &rows {
+                        changes.extend(row.try_get::<_, Option<Vec<u8>>>(1).map_err(convert)?);
+                    }
+                    row_of_primary(rows)?;
+                }
+                None => connection.check_primary().await?,
+            }
+            loan.give_back(connection);
+            Ok(changes)
+        })
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(async move {
+            // The read finds a table that has moved, and refuses a standby.
+            if self.select(AnchorSlot::Record, false).await?.is_none() {
+                return Ok(None);
+            }
+            let connection = self.connection(AnchorSlot::Record).await?;
+            let loan = self.pool.begin_loan();
+            let Some(schema) = self.tables(&connection).await?.own else { return Ok(None) };
+            let update = INTERRUPT.replace(":name", &hex(&self.name));
+            let update = update.replace(":table", &qualified(&schema));
+            let statement = format!("{} {update}, {DURABLY}", self.mark);
+            let answer = connection.client.simple_query(&statement).await.map_err(convert)?;
+            connection.check_replicated()?;
+            loan.give_back(connection);
+            interrupted_record(&answer)
+        })
+    }
+}
+
+/// Reads the answer to `INTERRUPT`.
+fn interrupted_record(answer: &[SimpleQueryMessage]) -> io::Result<Option<StoredObject>> {
+    for message in answer {
+        let SimpleQueryMessage::Row(row) = message else { continue };
+        let version = row.try_get(0).map_err(convert)?.unwrap_or_default().to_owned();
+        let digits = row.try_get(1).map_err(convert)?.unwrap_or_default();
+        let mut bytes = Vec::new();
+        for pair in digits.as_bytes().chunks(2) {
+            let byte = u8::from_str_radix(&String::from_utf8_lossy(pair), 16);
+            bytes.push(byte.map_err(io::Error::other)?);
+        }
+        return Ok(Some(StoredObject { bytes, version }));
+    }
+    Ok(None)
 }
 
 fn slot_name(slot: AnchorSlot) -> &'static str {

@@ -14,6 +14,13 @@ pub(super) fn convert(error: Error) -> io::Error {
     if error.as_db_error().is_some_and(lacks_random_uuid) {
         return invalid("the server lacks gen_random_uuid(): use PostgreSQL 13 or newer");
     }
+    // `CREATE TABLE AS` copies a table without its key.
+    if error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE) {
+        return invalid(
+            "the anchor's table lacks its key: run `ALTER TABLE quorate_anchor ADD PRIMARY KEY \
+             (name, slot)`",
+        );
+    }
     if let Some(full) = error.as_db_error().filter(|refusal| is_full(refusal)) {
         let text = format!("the database has no free connection: {}", full.message());
         return io::Error::new(ErrorKind::QuotaExceeded, text);

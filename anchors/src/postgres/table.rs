@@ -97,6 +97,11 @@ pub(super) fn qualified(schema: &str) -> String {
     format!("\"{}\".quorate_anchor", schema.replace('"', "\"\""))
 }
 
+/// A text for a statement that takes no parameters. Hexadecimal digits need no quoting.
+pub(super) fn hex(text: &str) -> String {
+    text.bytes().map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl TableSearch {
     pub(super) fn new(parameters: &Parameters, group: &str) -> io::Result<Self> {
         // The parameters of some drivers are a search path.
@@ -222,10 +227,8 @@ impl TableSearch {
         mark: &str,
         seen: &Tables,
     ) -> io::Result<()> {
-        // The block takes no parameters, and hexadecimal digits need no quoting.
-        let schema = self.schema.iter().flat_map(|it| it.bytes()).map(|it| format!("{it:02x}"));
         let block = CREATE
-            .replace(":schema", &String::from_iter(schema))
+            .replace(":schema", &hex(self.schema.as_deref().unwrap_or_default()))
             .replace(":tables", &seen.others.len().to_string());
         client.batch_execute(&format!("{mark} {block}")).await.map_err(convert)
     }

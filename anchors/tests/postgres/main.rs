@@ -1,6 +1,7 @@
 //! The adapter against a real PostgreSQL: directly, with TLS, and behind PgBouncer.
 
 mod addresses;
+mod changes;
 #[path = "../../conformance/many_changes.rs"]
 mod many_changes;
 mod refusals;

@@ -92,3 +92,28 @@ async fn neither_a_swap_nor_a_read_confirms_a_commit_whose_wait_was_cancelled() 
     assert_eq!(anchor.read(Record).await.unwrap().unwrap().bytes, b"new");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_refused_second_attempt_does_not_confirm_an_append_whose_wait_was_cancelled() {
+    let mut server = Postgres::new().await;
+    create(&server.url(), "old").await.unwrap();
+    server.execute("ALTER SYSTEM SET synchronous_commit = off");
+    set_standby(&server, "away");
+    server.stop().await;
+    server.start().await;
+    let anchor = open(&server.url(), "billing").unwrap();
+    let old = anchor.read_version(Record).await.unwrap().unwrap();
+    let statement =
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let cancel = || until("a commit waits", || server.value(statement) == "t");
+    let append = || anchor.append(old.clone(), b"new".into(), 1, b"change".into());
+
+    let appended = tokio::join!(append(), cancel()).0;
+    assert!(appended.unwrap_err().to_string().contains("standby"));
+    assert!(!append().await.unwrap().is_written());
+    tokio::join!(anchor.read(Record), cancel()).0.unwrap_err();
+    tokio::join!(anchor.interrupt(), cancel()).0.unwrap_err();
+    set_standby(&server, "");
+    assert_eq!(anchor.read(Record).await.unwrap().unwrap().bytes, b"new");
+    server.stop().await;
+}

@@ -42,7 +42,7 @@ pub(crate) use command::{
     CLIENT_TICKS, Command, HISTORY_TICKS, LeaseTick, Proposal, RequestOrigin,
 };
 pub(crate) use command_rules::{check_command, check_range, check_txn};
-pub(crate) use encoded::{CommandKind, EncodedProposal};
+pub(crate) use encoded::{CommandKind, EncodedProposal, WriteFlags};
 pub(crate) use key::check_key;
 pub(crate) use load::MemberLoad;
 pub(crate) use push::PushSink;

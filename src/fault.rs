@@ -78,7 +78,7 @@ named! {
         FoundingReserved, FoundingChecked, FoundingStored, AutopilotSteps, RefoundingRetired,
         RestoreRenumbered,
         // A group with an anchor renews its permit, saves, and is closed or replaced.
-        PermitConfirmed, BackupStored, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
+        PermitConfirmed, BackupStored, SaveRecorded, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
         // A tool replaces the data of an anchor.
         RecordBlocked,
     }
@@ -129,6 +129,9 @@ named! {
         JointStepIsSkipped,
         // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
+        // Writes that wait for the anchor, and its changes.
+        WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,
+        ChangesAreDroppedFirst, BackupIsReadFirst,
         // Faults that last.
         LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.

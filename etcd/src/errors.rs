@@ -98,7 +98,9 @@ pub(crate) fn to_status(error: Error) -> Status {
         Reason::FutureRevision { .. } => {
             (OutOfRange, "mvcc: required revision is a future revision")
         }
-        Reason::NoSpace => (ResourceExhausted, "mvcc: database space exceeded"),
+        Reason::NoSpace | Reason::TooLargeToSave => {
+            (ResourceExhausted, "mvcc: database space exceeded")
+        }
         Reason::TooManyRequests | Reason::TooManyOutstanding { .. } => return too_many_requests(),
         Reason::LeaseNotFound { .. } => (NotFound, "requested lease not found"),
         Reason::LeaseExists { .. } => (FailedPrecondition, "lease already exists"),

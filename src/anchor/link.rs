@@ -4,6 +4,10 @@
 //! Invariant: only tasks on the replica's runtime call the store. An adapter can tie its
 //! connections to a runtime, and the runtime of a member ends with that member.
 
+mod changes;
+
+pub(crate) use changes::{CHANGE_BYTES_MIN, RecordedSave};
+
 use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
 use super::rules::{AnchorRules, RecordSwap};
 use super::step_limit::limit_steps;
@@ -38,13 +42,22 @@ pub(crate) struct AnchorLink {
     answer_time: Mutex<Option<Duration>>,
     opened: Instant,
     pub(crate) bytes_max: usize,
+    pub(crate) changes_bytes_max: usize,
     /// Whether the replica also has a list of peers, among which some may lack the anchor.
     pub(crate) is_adopting: bool,
     rules: Mutex<AnchorRules>,
     /// Counts the records that the rules have got, so that a slower read does not replace one.
     updates: AtomicU64,
     troubles: Mutex<AnchorTroubles>,
+    /// Held from a read of the record to the swap that depends on it. Otherwise the saves of a busy
+    /// leader would make each of its renewals fail.
+    pub(crate) record_turn: tokio::sync::Mutex<()>,
+    /// This replica's latest write of the record, and its version. A save then needs no read.
+    written: Mutex<Option<(AnchorRecord, String)>>,
     pub(crate) saving: watch::Sender<SaveProgress>,
+    /// The highest position for which a client has waited. It is not part of `saving`, because
+    /// each waiting request would wake all others.
+    pub(crate) wanted: watch::Sender<Option<CopyPosition>>,
     /// Notified when the record should be read, or renewed, at once.
     pub(crate) prompted: Notify,
     /// Notified when no group serves this replica, and the backup may have newer data than it.
@@ -106,17 +119,19 @@ impl AnchorTroubles {
     }
 }
 
-/// How far the backups of this replica have got.
+/// How far the saves of the present leadership have got.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SaveProgress {
-    /// The highest position for which a client has waited.
-    pub(crate) wanted: Option<CopyPosition>,
-    /// The position that the backup has reached.
-    pub(crate) stored: Option<CopyPosition>,
-    /// The position that the record has reached too.
+    /// The position up to which the anchor has all changes outside sessions.
     pub(crate) saved: Option<CopyPosition>,
-    /// The latest position at which the state was too large.
+    /// Set if the latest save has found the state too large: the position of that state.
     pub(crate) too_large: Option<CopyPosition>,
+    /// Whether the store has failed in the latest save.
+    pub(crate) is_failing: bool,
+    /// Counts the signs that the store has lost data. A save that such a sign overtakes is void.
+    pub(crate) doubts: u64,
+    /// Counts the renewals of the permit.
+    pub(crate) renewals: u64,
 }
 
 impl AnchorLink {
@@ -133,6 +148,7 @@ impl AnchorLink {
             opened: Instant::now(),
             newer_backups: watch::Sender::new(()),
             bytes_max: store.backup_bytes_max().max(1),
+            changes_bytes_max: store.changes_bytes_max(),
             step_limit: None,
             location: None,
             store,
@@ -142,7 +158,10 @@ impl AnchorLink {
             rules: Mutex::new(AnchorRules::new(name.to_owned(), permit, period, is_adopting)),
             updates: AtomicU64::new(0),
             troubles: Mutex::default(),
+            record_turn: tokio::sync::Mutex::default(),
+            written: Mutex::default(),
             saving: watch::Sender::default(),
+            wanted: watch::Sender::default(),
             prompted: Notify::new(),
         }
     }
@@ -235,9 +254,12 @@ impl AnchorLink {
         report.error().is_some() || report.age() > Some(self.short_permit() - self.period())
     }
 
-    /// Confirms no save until the saver has found the backup in the store again.
+    /// Confirms no save until the saver has written the whole state again.
     pub(crate) fn doubt_backup(&self) {
-        self.saving.send_modify(|now| *now = SaveProgress { stored: None, saved: None, ..*now });
+        self.saving.send_modify(|now| {
+            now.saved = None;
+            now.doubts += 1;
+        });
     }
 
     /// Adds the names of the objects to an error that needs an operator.
@@ -295,18 +317,35 @@ impl AnchorLink {
     }
 
     pub(crate) async fn fetch_record(&self) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
-        let Some(found) = self.fetch(AnchorSlot::Record).await? else {
-            return Ok(None);
-        };
+        self.decode_record(self.fetch(AnchorSlot::Record).await)
+    }
+
+    fn decode_record(
+        &self,
+        found: Result<Option<StoredObject>, AnchorError>,
+    ) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
+        let Some(found) = found? else { return Ok(None) };
         Ok(Some((AnchorRecord::decode(&found.bytes, &self.name)?, found.version)))
     }
 
     /// Gives the rules the present record. Creates a blank one if it is missing.
     pub(crate) fn read_record(&self) -> BoxFuture<'_, Result<(), AnchorError>> {
+        self.take_record(false)
+    }
+
+    /// Like [`Self::read_record`], and makes a leader that appends leave time for one swap.
+    pub(crate) fn interrupt(&self) -> BoxFuture<'_, Result<(), AnchorError>> {
+        self.take_record(true)
+    }
+
+    fn take_record(&self, interrupts: bool) -> BoxFuture<'_, Result<(), AnchorError>> {
         Box::pin(async move {
             let updates = self.updates.load(Ordering::SeqCst);
             let saved = self.saving.borrow().saved;
-            let found = self.fetch_record().await;
+            let found = match interrupts {
+                true => self.decode_record(self.call(self.store.interrupt()).await),
+                false => self.fetch_record().await,
+            };
             if !matches!(found, Ok(Some(_))) {
                 self.rules().note_failed_read();
             }
@@ -327,7 +366,7 @@ impl AnchorLink {
             }
             if self.rules().needs_backup(Instant::now()) {
                 // A claim reads the backup again, and reports a failure.
-                _ = self.read_backup().await;
+                _ = self.read_backup_alone().await;
             }
             Ok(())
         })
@@ -355,16 +394,40 @@ impl AnchorLink {
         })
     }
 
-    /// Writes the notes of `swap`, unless the record has changed, and reads the record again.
+    /// Writes the notes of `swap`, unless the record has a new nonce or other notes, and reads the
+    /// record again.
     pub(crate) async fn write_notes(&self, swap: &RecordSwap) -> Result<(), AnchorError> {
-        self.call_swap(swap).await?;
+        let old_notes = self.rules().record().map(|record| record.notes.clone());
+        // Saves change only the version and the saved position, and a busy leader makes them
+        // faster than this replica can read and swap.
+        if !self.call_swap(swap).await? {
+            self.interrupt().await?;
+            let current = self.rules().current().cloned();
+            if let Some(old) = current
+                && old.record.nonce == swap.record.nonce
+                && Some(&old.record.notes) == old_notes.as_ref()
+            {
+                self.call_swap(&old.with_notes(swap.record.notes.clone())).await?;
+            }
+        }
         self.read_record().await
     }
 
     async fn call_swap(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
-        let bytes = swap.record.encode();
-        let swap = self.store.swap(AnchorSlot::Record, swap.version.clone(), bytes);
-        Ok(self.call(swap).await?.is_written())
+        let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
+        self.call_write(call, &swap.record).await
+    }
+
+    /// Runs a `call` that writes `record`.
+    async fn call_write(
+        &self,
+        call: AnchorFuture<'_, SwapOutcome>,
+        record: &AnchorRecord,
+    ) -> Result<bool, AnchorError> {
+        *self.written.lock().ignore_poison() = None;
+        let SwapOutcome::Written(version) = self.call(call).await? else { return Ok(false) };
+        *self.written.lock().ignore_poison() = version.map(|version| (record.clone(), version));
+        Ok(true)
     }
 
     /// Rule 6. Returns `true` if the record no longer lets the group of `position` serve.
@@ -377,7 +440,8 @@ impl AnchorLink {
         Ok(!self.rules().record().is_some_and(|record| record.is_open_for(position.group.id)))
     }
 
-    pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
+    /// The backup without the changes that follow it.
+    fn read_backup_alone(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
         Box::pin(async move {
             let found = self.fetch(AnchorSlot::Backup).await?;
             let backup = found.map(|found| AnchorBackup::decode(&found.bytes, &self.name));

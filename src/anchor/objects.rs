@@ -1,9 +1,10 @@
-//! The formats of the record and of the backup.
+//! The formats of the record, of the backup, and of the changes that follow the backup.
 //!
 //! ```text
 //! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
 //!          and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
 //! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
+//! change   "QCHG" ++ format: u8 ++ position before ++ position after ++ changed rows ++ crc32c
 //! ```
 //!
 //! Invariant: an object that cannot be decoded is an error, and never counts as missing.
@@ -21,7 +22,8 @@ pub(crate) const PERIODS: u32 = 6;
 /// A longer permit is renewed as often as this one.
 pub(crate) const PERMIT_DEFAULT: Duration = Duration::from_secs(30);
 const FORMAT: u8 = 1;
-const MAGIC: &[u8; 4] = b"QANC";
+const BACKUP_MAGIC: &[u8; 4] = b"QANC";
+const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
 
 /// Why the anchor could not be used. The text names the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +109,15 @@ pub(crate) struct AnchorBackup {
     pub(crate) data: Bytes,
 }
 
+/// The rows outside sessions that have changed between two positions in the log of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AnchorChange {
+    pub(crate) from: CopyPosition,
+    pub(crate) to: CopyPosition,
+    pub(crate) rows: Bytes,
+}
+
+layout!(struct AnchorChange { from, to, rows });
 layout!(struct RecordedGroup { first_revision, id });
 layout!(struct CopyPosition { group, term, leader, index });
 layout!(struct AnchorBackup { name, position, data });
@@ -207,26 +218,43 @@ impl AnchorRecord {
 
 impl AnchorBackup {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = MAGIC.to_vec();
-        FORMAT.write(&mut bytes);
-        self.write(&mut bytes);
-        crc32c::crc32c(&bytes).write(&mut bytes);
-        bytes
+        seal(BACKUP_MAGIC, self)
     }
 
     /// Fails unless the backup is intact, and belongs to the group `name`.
     pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
-        let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedBackup)?;
-        let is_intact = crc32c::crc32c(checked).to_be_bytes() == *checksum;
-        let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(MAGIC)) else {
-            return Err(AnchorError::DamagedBackup);
-        };
-        check_format("backup", (*format).into())?;
-        let backup = Self::from_bytes(Bytes::copy_from_slice(body));
-        let backup = backup.map_err(|_| AnchorError::DamagedBackup)?;
+        let backup: Self = unseal(BACKUP_MAGIC, bytes)?;
         check_name("backup", &backup.name, name)?;
         Ok(backup)
     }
+}
+
+impl AnchorChange {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        seal(CHANGE_MAGIC, self)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, AnchorError> {
+        unseal(CHANGE_MAGIC, bytes)
+    }
+}
+
+fn seal(magic: &[u8; 4], object: &impl Layout) -> Vec<u8> {
+    let mut bytes = magic.to_vec();
+    FORMAT.write(&mut bytes);
+    object.write(&mut bytes);
+    crc32c::crc32c(&bytes).write(&mut bytes);
+    bytes
+}
+
+fn unseal<T: Layout>(magic: &[u8; 4], bytes: &[u8]) -> Result<T, AnchorError> {
+    let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedBackup)?;
+    let is_intact = crc32c::crc32c(checked).to_be_bytes() == *checksum;
+    let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(magic)) else {
+        return Err(AnchorError::DamagedBackup);
+    };
+    check_format("backup", (*format).into())?;
+    T::from_bytes(Bytes::copy_from_slice(body)).map_err(|_| AnchorError::DamagedBackup)
 }
 
 fn check_format(object: &str, format: u64) -> Result<(), AnchorError> {

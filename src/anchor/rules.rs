@@ -14,7 +14,7 @@
 //! | 6 | At its shutdown such a voter saves everything and *closes* the record. Any replica may then claim |
 //! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
 //! | 8 | A missing record proves nothing. It becomes a blank, which only a group with a permit overwrites |
-//! | 9 | A write is saved when the backup has it, and its group has swapped the record after that |
+//! | 9 | A write is saved when its group has swapped the record together with a change that has it, or after a backup that has it |
 //! | 10 | A copy counts only if it descends from the anchor's data, or if the anchor has none |
 //! | 11 | A replica joins only after it has read a write of the record that followed its request |
 //! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |

@@ -55,6 +55,36 @@ pub(crate) struct EncodedProposal {
     /// The sender of the write, which the first member sets while authentication is on. It is not part of `bytes`, so
     /// setting it copies nothing.
     pub(crate) caller: Option<Caller>,
+    /// For the leader's gateway. They travel at the end of a request, and never enter the log.
+    pub(crate) flags: WriteFlags,
+}
+
+/// How a leader with an anchor treats a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WriteFlags {
+    /// Whether the answer does not wait for the anchor.
+    pub(crate) is_unsaved: bool,
+    /// Whether the write may use the part of the anchor that other writes have to leave free.
+    pub(crate) may_use_reserve: bool,
+}
+
+impl WriteFlags {
+    pub(crate) const NONE: Self = Self { is_unsaved: false, may_use_reserve: false };
+    /// For the writes that keep sessions, locks, elections and discovery going.
+    pub(crate) const OF_SESSION: Self = Self { is_unsaved: true, may_use_reserve: true };
+}
+
+impl Layout for WriteFlags {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.is_unsaved) | u8::from(self.may_use_reserve) << 1);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        match u8::read(input)? {
+            bits @ 0..4 => Ok(Self { is_unsaved: bits & 1 != 0, may_use_reserve: bits & 2 != 0 }),
+            _ => Err(Malformed),
+        }
+    }
 }
 
 /// The properties of a command that are needed before it is applied.
@@ -163,7 +193,12 @@ impl EncodedProposal {
         key.write(&mut bytes);
         value.write(&mut bytes);
         bytes.extend_from_slice(&AFTER_PUT);
-        Some(Self { bytes: bytes.into(), summary: Summary::PLAIN_PUT, caller: None })
+        Some(Self {
+            bytes: bytes.into(),
+            summary: Summary::PLAIN_PUT,
+            caller: None,
+            flags: WriteFlags::NONE,
+        })
     }
 
     /// Replaces the origin. The bytes are changed in place, unless a clone still refers to them.
@@ -178,6 +213,10 @@ impl EncodedProposal {
             }
         });
         Self { bytes: bytes.into(), ..self }
+    }
+
+    pub(crate) fn with_flags(self, flags: WriteFlags) -> Self {
+        Self { flags, ..self }
     }
 
     pub(crate) fn bytes(&self) -> &Bytes {
@@ -246,7 +285,7 @@ impl From<Proposal> for EncodedProposal {
             Some(_) => Summary::PLAIN_PUT,
             None => Summary::of(&proposal.command),
         };
-        Self { bytes, summary, caller: None }
+        Self { bytes, summary, caller: None, flags: WriteFlags::NONE }
     }
 }
 
@@ -280,7 +319,7 @@ impl Layout for EncodedProposal {
                 (input.remaining() - rest.remaining(), Summary::of(&command))
             }
         };
-        Ok(Self { bytes: input.take(length)?, summary, caller })
+        Ok(Self { bytes: input.take(length)?, summary, caller, flags: WriteFlags::NONE })
     }
 }
 

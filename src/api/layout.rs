@@ -7,6 +7,7 @@
 //! state would differ from that of the other members.
 
 use super::command::PROPOSAL_VERSION;
+use super::encoded::{EncodedProposal, WriteFlags};
 use super::{
     Command, Cursor, CursorId, CursorUpdate, Join, LeaseTick, MembershipChange, Position, Proposal,
     QUERIES_MAX, Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
@@ -217,12 +218,26 @@ impl Request {
         }
     }
 
+    /// How many bytes at the end of the body are the flags of proposals. A connection below
+    /// [`Level::SAVED_WRITES`](super::level::Level::SAVED_WRITES) leaves them out.
+    pub(crate) fn flag_bytes(&self) -> usize {
+        match self {
+            Self::Propose { proposals, .. }
+                if proposals.iter().any(|it| it.flags != WriteFlags::NONE) =>
+            {
+                proposals.len()
+            }
+            _ => 0,
+        }
+    }
+
     /// Encodes the request, without its method number.
     pub(crate) fn write_body(&self, out: &mut Vec<u8>) {
         match self {
             Self::Propose { proposals, forwarded } => {
                 proposals.write(out);
                 forwarded.write(out);
+                proposals[..self.flag_bytes()].iter().for_each(|it| it.flags.write(out));
             }
             Self::Query(query) => query.write(out),
             Self::Queries(queries) => queries.write(out),
@@ -267,10 +282,16 @@ impl Request {
     pub(crate) fn read_body(method: u16, body: Bytes) -> Result<Self, Malformed> {
         let input = &mut Input::new(body);
         let request = match method {
-            1 => Self::Propose {
-                proposals: read_list(input, limits::BATCH_MAX)?,
-                forwarded: bool::read(input)?,
-            },
+            1 => {
+                let mut proposals: Vec<EncodedProposal> = read_list(input, limits::BATCH_MAX)?;
+                let forwarded = bool::read(input)?;
+                if input.remaining() > 0 {
+                    for proposal in &mut proposals {
+                        proposal.flags = Layout::read(input)?;
+                    }
+                }
+                Self::Propose { proposals, forwarded }
+            }
             2 => Self::Query(Query::read(input)?),
             3 => Self::Watch(WatchRequest::read(input)?),
             4 => Self::KeepAlive {
@@ -472,6 +493,7 @@ reasons! {
     76 => TooLargeToSave,
     77 => GroupReplaced,
     78 => NotSaved { revision, is_too_large, cause },
+    79 => AnchorAway { cause },
 }
 
 #[cfg(test)]

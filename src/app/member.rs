@@ -2,7 +2,7 @@
 
 use super::participant::{AnyParticipant, Participant};
 use crate::client::group_events::GroupEvents;
-use crate::client::{Client, Task};
+use crate::client::{Client};
 use crate::error::{Error, Reason, Result};
 use crate::logging::Awaited;
 use crate::node::{Node, NodeOptions};
@@ -10,7 +10,6 @@ use crate::recipes::config::SavedKeysReader;
 use crate::replica::Replica;
 use crate::types::{Health, Status};
 use futures::future::BoxFuture;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -100,14 +99,8 @@ impl Participant for OwnReplica {
         Some(format!("not ready; the replica waits for its peers: for {awaited}"))
     }
 
-    /// Also starts a save to the anchor. A busy group delays its saves, and Kubernetes or systemd
-    /// may kill the process before its work has stopped.
-    fn begin_drain(&self) -> Option<Task> {
-        let client = self.0.client();
-        let save = async move { _ = client.saving(ready(Result::<()>::Ok(()))).await };
-        let saving = self.0.client().spawn(save);
+    fn begin_drain(&self) {
         self.0.begin_drain();
-        Some(saving)
     }
 }
 

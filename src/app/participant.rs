@@ -2,7 +2,7 @@
 
 use crate::backoff::Backoff;
 use crate::client::group_events::GroupEvents;
-use crate::client::{Client, ClientBuilder, Task};
+use crate::client::{Client, ClientBuilder};
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::recipes::config::SavedKeysReader;
@@ -77,10 +77,8 @@ pub(super) trait Participant: Any + Send + Sync {
         None
     }
 
-    /// Called when the service begins to stop. Keep the returned task until the shutdown.
-    fn begin_drain(&self) -> Option<Task> {
-        None
-    }
+    /// Called when the service begins to stop.
+    fn begin_drain(&self) {}
 }
 
 struct RemoteClient {

@@ -195,9 +195,10 @@ impl App {
         report: Option<R>,
         sign: fn(R, String, Option<String>) -> R,
     ) -> Result<()> {
-        let Some(report) = report else { return session.client().delete(key).await.map(drop) };
+        let client = session.client().for_sessions();
+        let Some(report) = report else { return client.delete(key).await.map(drop) };
         let member = self.look(Participant::member_address).flatten();
         let value = Codec::Json.encode(&sign(report, self.address().to_owned(), member))?;
-        session.client().put(key, value).lease(session.lease_id()).await.map(drop)
+        client.put(key, value).lease(session.lease_id()).await.map(drop)
     }
 }

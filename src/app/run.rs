@@ -186,14 +186,13 @@ fn note_result(app: &App, result: Result<()>) {
 }
 
 /// Ends the supervised work when the service stops, and then waits for the call of `shutdown`.
-/// Returns the task of the last save.
-async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
+async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) {
     select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
     app.stop();
     if let Some(error) = app.outlasted_failure() {
         tracing::error!(error = with_causes(error), "all work stops: restart the process");
     }
-    let saving = app.look(Participant::begin_drain).flatten();
+    app.look(Participant::begin_drain);
     let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
     let limit = app.0.settings.stop_within;
     if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
@@ -208,7 +207,6 @@ async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) -> Option<Task> {
         _ = timeout(ABORT_TIME, tasks.shutdown()).await;
     }
     app.0.lifecycle.reached(Stage::Closing).await;
-    saving
 }
 
 fn warn_if_unspecified(address: &str) {
@@ -315,10 +313,10 @@ impl RunningApp {
         Box::pin(async move {
             let app = self.app.clone();
             let stops = std::mem::take(&mut self.stops);
-            let _saving = select_biased! {
-                saving = serve(&app, stops).fuse() => saving,
+            select_biased! {
+                () = serve(&app, stops).fuse() => {}
                 never = self.supervise().fuse() => match never {},
-            };
+            }
             if let Some(relay) = &self.relay {
                 relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
             }

@@ -233,10 +233,8 @@ impl Auth {
     async fn change(&self, change: PolicyChange) -> Result<()> {
         check_keys(&change)?;
         let what = change.to_string();
-        let began = tokio::time::Instant::now();
         let applied = self.client.sender().propose(Command::Policy(Box::new(change)), None).await;
-        let Err(error) = applied else { return Ok(()) };
-        self.client.go_on_saving(naming(error, &what), began, None).await
+        applied.map(drop).map_err(|error| naming(error, &what))
     }
 }
 

@@ -133,7 +133,9 @@ use watch::handle::WatchMultiplexer;
 ///   [`transact`](Self::transact).
 /// - **Write under a condition:** [`put_if_absent`](Self::put_if_absent),
 ///   [`update_if`](Self::update_if), [`delete_if`](Self::delete_if), [`txn`](Self::txn).
-/// - **Wait until an anchor has saved a write:** [`saved`](Self::saved), [`saving`](Self::saving).
+/// - **Write without waiting for an anchor, and wait later:** [`unsaved`](Self::unsaved),
+///   [`saved`](Self::saved), [`saving`](Self::saving). Write to a full anchor:
+///   [`with_reserve`](Self::with_reserve).
 /// - **Connect, or derive a client:** [`connect`](Self::connect), [`builder`](Self::builder),
 ///   [`namespace`](Self::namespace).
 /// - **Configuration:** [`config`](Self::config), [`config_with`](Self::config_with),

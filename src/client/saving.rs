@@ -1,9 +1,10 @@
-//! Requests about the anchor of a group: wait until it has a write, and read its status.
+//! What a client does about the anchor of a group: write without waiting for it, wait until it has
+//! a write, and read its status.
 
 use super::Client;
 use super::answers::unexpected;
 use super::sender::request;
-use crate::api::{Request, Response};
+use crate::api::{Request, Response, WriteFlags};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{AnchorStatus, Revision};
 use futures::future::BoxFuture;
@@ -15,8 +16,49 @@ use tokio::time::Instant;
 const ATTEMPT_MIN: Duration = Duration::from_millis(300);
 
 impl Client {
+    /// Returns a client whose writes are answered before the [anchor](crate::_docs::anchor) has
+    /// them. They are as fast as in a group without one, and go on while its store is away.
+    ///
+    /// **The loss of all replicas undoes such writes of the last five seconds,** or of an outage
+    /// of the store. Use it for data that is cheap to lose, such as a cache. The next write of any
+    /// other client saves them too. They count towards the anchor's size.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// client.unsaved().put("last-seen/ann", "12:00").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn unsaved(&self) -> Self {
+        self.flagged(|flags| flags.is_unsaved = true)
+    }
+
+    /// Returns a client whose writes go on when other writes have filled the anchor. They can use
+    /// its last sixteenth, as those of configurations and jobs do. Keep them few and small.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// client.with_reserve().put("maintenance", "on").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_reserve(&self) -> Self {
+        self.flagged(|flags| flags.may_use_reserve = true)
+    }
+
+    /// Returns a client for data that means nothing after the end of all sessions. Neither an
+    /// outage of the anchor's store nor a full anchor stops its writes.
+    pub(crate) fn for_sessions(&self) -> Self {
+        self.flagged(|flags| *flags = WriteFlags::OF_SESSION)
+    }
+
+    fn flagged(&self, change: impl FnOnce(&mut WriteFlags)) -> Self {
+        Self::of(self.sender().flagged(change), Arc::clone(&self.shared.tasks))
+    }
+
     /// Waits until the write with this revision, and all earlier ones, outlive the loss of all
-    /// replicas. That takes up to four calls of the store. In a group without an
+    /// replicas. A write returns only then anyway, unless it is [`unsaved`](Self::unsaved). But a
+    /// read or a watch can show a value a moment earlier. In a group without an
     /// [anchor](crate::_docs::anchor), the request succeeds at once.
     ///
     /// # Errors
@@ -31,17 +73,17 @@ impl Client {
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// let revision = client.put("migrations/17", "done").await?;
+    /// let revision = client.unsaved().put("migrations/17", "done").await?;
     /// client.saved(revision).await?;
     /// # Ok(()) }
     /// ```
     pub fn saved(&self, revision: Revision) -> Saved<'_> {
-        Saved { client: self, revision, may_be_too_large: false, timeout: None }
+        Saved { client: self, revision, timeout: None }
     }
 
     /// Runs `writes`, and waits until they and all earlier writes in the group are
-    /// [saved](Self::saved). Use it for calls that return no revision, as those of counters and
-    /// queues. The call begins before the writes, so that it notices a recovery that loses one.
+    /// [saved](Self::saved). With it, many [`unsaved`](Self::unsaved) writes in a row share one
+    /// save. The call begins before the writes, so that it notices a recovery that loses one.
     ///
     /// # Errors
     ///
@@ -53,7 +95,14 @@ impl Client {
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// let number = client.saving(client.counter("invoices").add(1)).await?;
+    /// let fast = client.unsaved();
+    /// let import = async {
+    ///     for row in 0..1000 {
+    ///         fast.put(format!("rows/{row}"), "").await?;
+    ///     }
+    ///     quorate::Result::Ok(())
+    /// };
+    /// client.saving(import).await?;
     /// # Ok(()) }
     /// ```
     pub async fn saving<T, E: From<Error>>(
@@ -77,7 +126,7 @@ impl Client {
 
     /// If `error` says that the store was too slow for one attempt of a request, waits for the
     /// save during the rest of the request's timeout. Returns any other error as it is.
-    pub(super) fn go_on_saving(
+    fn go_on_saving(
         &self,
         error: Error,
         began: Instant,
@@ -143,24 +192,12 @@ impl Client {
 pub struct Saved<'a> {
     client: &'a Client,
     revision: Revision,
-    may_be_too_large: bool,
     timeout: Option<Duration>,
 }
 request!(Saved -> ());
 
 impl Saved<'_> {
-    /// Succeeds without saving if the data is too large for the anchor. The leader then has the
-    /// alarm [`NotSaved`](crate::admin::Alarm::NotSaved).
-    pub(crate) fn unless_too_large(mut self) -> Self {
-        self.may_be_too_large = true;
-        self
-    }
-
     async fn send(self) -> Result<()> {
-        let Err(error) = self.client.save(self.revision, self.timeout).await else { return Ok(()) };
-        match error.reason() {
-            Reason::NotSaved { is_too_large: true, .. } if self.may_be_too_large => Ok(()),
-            _ => Err(error),
-        }
+        self.client.save(self.revision, self.timeout).await
     }
 }

@@ -41,9 +41,11 @@ use super::outage::{Diagnosis, explained};
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
-use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
+use crate::api::{
+    self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response, WriteFlags,
+};
 use crate::backoff::{Backoff, jitter};
-use crate::error::{Error, LoginRefusal, Reason, Result};
+use crate::error::{Error, ErrorKind, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
 use crate::wire::{BatchLimits, Batcher};
 use futures::future::{BoxFuture, Shared};
@@ -111,13 +113,16 @@ struct SenderParts {
     first_group: Option<FirstGroup>,
     /// Set if a node makes the requests for a user. Each write names it, because all clients of the node share batches.
     caller: Option<Caller>,
+    flags: WriteFlags,
 }
 
 /// What the writes of a client share. Each remote client has its own instance; all clients of a node share one.
 #[derive(Default)]
 pub(crate) struct SharedWrites {
     request_ids: RequestIds,
-    batcher: Option<Batcher<RequestSender>>,
+    /// A call is answered as a whole. So writes that wait for an anchor share the first batcher,
+    /// and the others the second.
+    batchers: Option<[Batcher<RequestSender>; 2]>,
     leases: SharedLeases,
 }
 
@@ -130,14 +135,14 @@ impl SharedWrites {
     ) -> Arc<Self> {
         let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
         let sender = sender.with(|it| it.is_remote = is_remote);
-        let batcher = Some(Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone()));
-        Arc::new(Self { batcher, ..Self::default() })
+        let batcher = |sender| Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone());
+        Arc::new(Self { batchers: Some([sender.clone(), sender].map(batcher)), ..Self::default() })
     }
 
     /// Stops batching, and waits until all queued writes have reached the service.
     pub(crate) fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(batcher) = &self.batcher {
+            for batcher in self.batchers.iter().flatten() {
                 batcher.drain().await;
             }
         })
@@ -186,6 +191,7 @@ impl RequestSender {
             diagnosis: None,
             first_group: None,
             caller: None,
+            flags: WriteFlags::NONE,
         }))
     }
 
@@ -201,6 +207,11 @@ impl RequestSender {
 
     pub(super) fn writing_as(&self, caller: Caller) -> Self {
         self.clone().with(|it| it.caller = Some(caller))
+    }
+
+    /// Returns a sender whose writes have the flags that `change` leaves.
+    pub(super) fn flagged(&self, change: impl FnOnce(&mut WriteFlags)) -> Self {
+        self.clone().with(|it| change(&mut it.flags))
     }
 
     pub(super) fn explaining(self, diagnosis: Option<Diagnosis>) -> Self {
@@ -351,8 +362,10 @@ impl RequestSender {
         let origin = write.id.as_ref().map(|id| id.origin(false));
         write.proposal = write.proposal.with_origin(origin);
         write.proposal.caller = self.0.caller;
+        write.proposal.flags = self.0.flags;
         // One write can make its whole batch fail. So batch only writes with a request id, which are safe to retry.
-        let batcher = self.0.writes.batcher.as_ref();
+        let batchers = self.0.writes.batchers.as_ref();
+        let batcher = batchers.map(|both| &both[usize::from(self.0.flags.is_unsaved)]);
         let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
         let in_flight = batcher.map(Batcher::begin);
         let now = Instant::now();
@@ -392,6 +405,8 @@ impl RequestSender {
             let mut backoff = Backoff::retry();
             // Becomes true once a failed attempt may have been applied.
             let mut is_unknown = false;
+            // Set once the leader has said that the write is applied, and not saved.
+            let mut not_saved = None;
             loop {
                 let origin = id.as_ref().map(|id| id.origin(is_unknown));
                 if origin != proposal.origin() {
@@ -400,7 +415,12 @@ impl RequestSender {
                 // Without a request id the group cannot detect duplicates, so the client must not
                 // resend the write after a timeout. Such an attempt therefore gets all the
                 // remaining time.
-                let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
+                // So does one that waits for a slow anchor: each attempt also waits for the writes
+                // since the previous one, so short attempts would never be enough.
+                let wait = match origin.is_none() || not_saved.is_some() {
+                    true => time_left(deadline),
+                    false => attempt_timeout(deadline, total),
+                };
                 let (error, was_batched) = match failed.take() {
                     Some(error) => (error, true),
                     None => match self.propose_one(proposal.clone(), wait).await {
@@ -414,8 +434,14 @@ impl RequestSender {
                     },
                 };
                 is_unknown |= error.may_have_applied();
-                let failure =
-                    |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
+                if error.kind() == ErrorKind::NotSaved {
+                    not_saved = Some(error.clone());
+                }
+                // The error of a later attempt would hide that the write is in force.
+                let failure = |error: Error| {
+                    let error = not_saved.clone().filter(|_| error.is_retryable()).unwrap_or(error);
+                    Err(self.final_error(error, total).unknown_outcome_if(is_unknown))
+                };
                 if *error.reason() == Reason::AlreadyAnswered {
                     // The group has refused this write, because a later request marked it as no
                     // longer awaited. The client marks a write in that way only after the write's
@@ -437,15 +463,19 @@ impl RequestSender {
                     && !is_unknown
                     && *error.reason() == LoginRefusal::Ended.into();
                 id.take_if(|_| logs_in);
+                // Writes that wait for the anchor's store must not use up the ids, or the budget
+                // for retries, that locks need.
+                let awaits_store = error.reason().is_of_anchor() && error.is_retryable();
+                id.take_if(|_| awaits_store && !is_unknown);
                 let may_be_sent_again = origin.is_some() || !is_unknown;
-                if !may_be_sent_again || !is_transient(&error) && !logs_in {
+                if !may_be_sent_again || !is_transient(&error) && !logs_in && !awaits_store {
                     return failure(error);
                 }
                 // A member in this process rejects a batch at once if it has no leader, but lets a
                 // single write wait for a leader. So a write from a rejected batch is resent
                 // without a pause.
-                let is_returned = was_batched && !self.0.is_remote && !is_unknown;
-                let pause = match is_returned {
+                let is_returned = was_batched && !self.0.is_remote && !is_unknown && !awaits_store;
+                let pause = match is_returned || awaits_store {
                     true => backoff.next(),
                     false => self.retry_pause(&mut backoff, deadline),
                 };
@@ -480,6 +510,7 @@ impl RequestSender {
         longest: Duration,
     ) -> BoxFuture<'_, Result<(Applied, Instant)>> {
         Box::pin(async move {
+            let proposal = proposal.with_flags(WriteFlags::OF_SESSION);
             let total = self.timeout_or_default(Some(timeout));
             let deadline = Instant::now() + total;
             let mut backoff = Backoff::retry();

@@ -410,7 +410,7 @@ impl Session {
 
     /// Asks the group to revoke the lease, and waits for the answer.
     async fn revoke(&self) -> Result<()> {
-        let outcome = self.client().lease_revoke(self.lease_id()).await;
+        let outcome = self.client().for_sessions().lease_revoke(self.lease_id()).await;
         self.inner.state.note_revocation(&outcome);
         match outcome {
             Err(error) if !matches!(error.reason(), Reason::LeaseNotFound { .. }) => Err(error),

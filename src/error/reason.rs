@@ -440,7 +440,7 @@ pub enum Reason {
         /// The revision that was asked for.
         revision: Revision,
     },
-    /// The group's data exceeds the [limit](crate::admin::AnchorUsage) of its anchor.
+    /// With this write, the group's data would exceed the [limit](crate::admin::AnchorUsage) of its anchor.
     TooLargeToSave,
     /// A successor has replaced the group between a write and the request to
     /// [save](crate::Client::saved) it. Read whether the write is still there.
@@ -455,9 +455,20 @@ pub enum Reason {
         /// The cause, with the next step.
         cause: String,
     },
+    /// The group's [anchor](crate::_docs::anchor) could not save until the timeout, so the leader
+    /// has not taken the write. [`Client::unsaved`](crate::Client::unsaved) writes nevertheless.
+    AnchorAway {
+        /// The cause, with the next step.
+        cause: String,
+    },
 }
 
 impl Reason {
+    /// Whether the leader has answered, and its anchor is the cause.
+    pub(crate) fn is_of_anchor(&self) -> bool {
+        matches!(self, Self::NotSaved { .. } | Self::AnchorAway { .. })
+    }
+
     /// Whether this error concerns the client id or the caller of a write. The state machine returns these errors when
     /// it applies a command, so they prove that the command is in the log.
     pub(crate) fn is_of_clients(&self) -> bool {
@@ -527,9 +538,10 @@ impl Reason {
             | Self::CallerMissing
             | Self::TransferTooSlow { .. }
             | Self::Unrecognized { .. } => ErrorKind::Unavailable,
-            Self::DeadlinePassed { .. } | Self::ConnectionLost | Self::ClientForgotten => {
-                ErrorKind::Timeout
-            }
+            Self::DeadlinePassed { .. }
+            | Self::ConnectionLost
+            | Self::ClientForgotten
+            | Self::AnchorAway { .. } => ErrorKind::Timeout,
             Self::GroupMismatch
             | Self::NodeMismatch { .. }
             | Self::IncarnationRefused { .. }

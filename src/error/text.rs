@@ -182,14 +182,17 @@ impl fmt::Display for Reason {
                  choose a revision that the history lists"
             ),
             Self::TooLargeToSave => f.write_str(
-                "the data takes more than the anchor keeps, so it would not outlive the replicas: \
-                 delete keys, or use volumes in place of the anchor",
+                "the anchor has no room for this data: delete keys, or use volumes in place of \
+                 the anchor. `quorate status` names the largest prefixes",
             ),
             Self::NotSaved { cause, .. } => write!(
                 f,
                 "the change is in force, but not saved, so the loss of all replicas would undo it: \
                  {cause}. The leader saves it as soon as it can"
             ),
+            Self::AnchorAway { cause } => {
+                write!(f, "the group takes no such write while its anchor cannot save: {cause}")
+            }
             Self::GroupReplaced => f.write_str(
                 "the group was replaced before the write was saved: read it, and write it again",
             ),

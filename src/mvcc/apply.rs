@@ -34,7 +34,7 @@ use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
 use super::policy::PolicyState;
 use super::read::{OpError, Reader, ScanLimit, split_rejection};
 use super::records::{
-    FIRST_SEQUENCE, Image, LogPosition, MembershipRow, StoredValue, next_sequence,
+    FIRST_SEQUENCE, Image, LeaseRow, LogPosition, MembershipRow, StoredValue, next_sequence,
 };
 use super::rights::{NO_OWNER, client_owner};
 use super::store::{Flush, StateVersion, Store};
@@ -98,14 +98,31 @@ pub(crate) struct Batch {
     pub(crate) checkpoints: Vec<HashCheckpoint>,
     /// The changes of the policy, in log order.
     pub(crate) policy_changes: Vec<PolicyRecord>,
+    /// The policy before and after the entries, if they have changed it.
+    pub(super) policy: Option<[Arc<PolicyState>; 2]>,
+    /// The rows of leases that were written or deleted, in log order.
+    pub(super) lease_rows: Vec<(LeaseId, Option<LeaseRow>)>,
+    /// Whether a tick has replaced the logged deadline of a lease.
+    pub(crate) postpones_deadline: bool,
+    pub(super) head: Head,
+    /// Whether the level or the clock of the leases has changed.
+    pub(super) is_head_needed: bool,
 }
 
 impl Batch {
-    /// Every changed key, in order. The watches of these keys are woken.
-    pub(crate) fn touched(&self) -> impl Iterator<Item = (Revision, &Bytes)> {
+    pub(crate) fn applied(&self) -> Option<LogPosition> {
+        self.head.applied
+    }
+
+    pub(super) fn key_changes(&self) -> impl Iterator<Item = (&Bytes, &MemtableChange)> {
         let (memtable, numbers) = &self.changes;
         let entries = numbers.clone().filter_map(|number| memtable.changes.entry(number));
-        entries.map(|entry| (entry.value.at.revision, &entry.key))
+        entries.map(|entry| (&entry.key, &entry.value))
+    }
+
+    /// Every changed key, in order. The watches of these keys are woken.
+    pub(crate) fn touched(&self) -> impl Iterator<Item = (Revision, &Bytes)> {
+        self.key_changes().map(|(key, change)| (change.at.revision, key))
     }
 }
 
@@ -187,6 +204,8 @@ impl Core {
     ) -> Result<Batch, Fault> {
         let (txn, entries) = (self.store.writers_txn()?, entries.into_iter());
         let first_change = self.active.changes.len();
+        let before = self.head;
+        let old_policy = Arc::clone(&self.auth.policy);
         let mut writer = Writer {
             txn: &txn,
             tables: self.store.tables,
@@ -201,6 +220,8 @@ impl Core {
             policy_changes: Vec::new(),
             changes: 0,
             leases: Vec::new(),
+            lease_rows: Vec::new(),
+            postpones_deadline: false,
             compacted: None,
         };
         let mut outcomes = Vec::with_capacity(entries.clone().count());
@@ -212,10 +233,12 @@ impl Core {
             checkpoints.extend(writer.checkpoint(entry.position.index));
         }
         assert_eq!(writer.changes, 0, "each command must end its revision");
-        let Writer { leases, compacted, policy_changes, .. } = writer;
+        let Writer { leases, lease_rows, postpones_deadline, compacted, policy_changes, .. } =
+            writer;
         self.clients.settle(&mut self.head);
         let changes = (Arc::clone(&self.active), first_change..self.active.changes.len());
-        let Head { revision, lease_time, .. } = self.head;
+        let Head { revision, lease_time, level, .. } = self.head;
+        let is_policy_new = !Arc::ptr_eq(&old_policy, &self.auth.policy);
         Ok(Batch {
             outcomes,
             revision,
@@ -225,6 +248,11 @@ impl Core {
             compacted,
             checkpoints,
             policy_changes,
+            policy: is_policy_new.then(|| [old_policy, Arc::clone(&self.auth.policy)]),
+            lease_rows,
+            postpones_deadline,
+            head: self.head,
+            is_head_needed: level != before.level || lease_time.ticks != before.lease_time.ticks,
         })
     }
 
@@ -316,6 +344,8 @@ pub(super) struct Writer<'core> {
     /// The number of changes in the revision that is being created.
     changes: u32,
     pub(super) leases: Vec<LeaseChange>,
+    pub(super) lease_rows: Vec<(LeaseId, Option<LeaseRow>)>,
+    pub(super) postpones_deadline: bool,
     pub(super) compacted: Option<Revision>,
 }
 

@@ -2,10 +2,14 @@
 //!
 //! Its size and the time to make it depend on the current keys and leases, and not on the history.
 
+mod changes;
+mod growth;
 mod selection;
 
+pub(crate) use changes::{ChangedRows, merge_changes};
+pub(crate) use growth::{LEASE_BYTES, TxnReach};
+
 use super::backup::{BackupOrigin, BackupVerifier};
-use super::hash;
 use super::head::Head;
 use super::policy::PolicyRow;
 use super::read::key_value;
@@ -16,6 +20,7 @@ use super::snapshot::{MAGIC, ROW_HEADER_BYTES, SnapshotRow, TRAILER, VERSION, wr
 use super::tables;
 use super::view::View;
 use crate::api::Position;
+use crate::api::level::Level;
 use crate::error::Fault;
 use crate::types::{AnchorUsage, KeyValue, LeaseId};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -30,36 +35,30 @@ const COUNTED_LIMITS: usize = 4;
 pub(crate) struct ExcerptOptions<'a> {
     pub(crate) is_session: &'a dyn Fn(LeaseId) -> bool,
     pub(crate) bytes_max: usize,
-    /// The caller needs no bytes if the data still has these digests.
-    pub(crate) known_digest: Option<KnownData>,
-}
-
-/// The digests of an earlier [`Excerpt`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KnownData {
-    pub(crate) digest: u128,
-    /// `None` if the records of runs may differ.
-    pub(crate) runs_digest: Option<u128>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Excerpt {
-    /// `None` if the data does not fit, or has the known digest.
+    /// `None` if the data does not fit.
     pub(crate) bytes: Option<Bytes>,
     pub(crate) usage: AnchorUsage,
-    /// Changes with the policy, and with any key that belongs to no session and records no run.
-    pub(crate) digest: u128,
-    /// Changes with the records of the runs of jobs.
-    pub(crate) runs_digest: u128,
+    pub(crate) level: Level,
 }
 
-/// Encoded rows by table and key, which is their order in a snapshot.
-#[derive(Default)]
+/// Encoded rows by table and key, which is their order in a snapshot, and the head that counts them.
 struct SortedRows {
     rows: BTreeMap<(u8, Vec<u8>), BytesMut>,
+    head: Head,
 }
 
 impl SortedRows {
+    /// No rows yet, for the state that has the head `of_state`.
+    fn new(of_state: &Head) -> Self {
+        let compact_revision = of_state.revision;
+        let head = Head { compact_revision, keys: 0, clients: 0, rows_hash: 0, ..*of_state };
+        Self { rows: BTreeMap::new(), head }
+    }
+
     fn add(&mut self, table: Table, key: &[u8], row: &[u8]) {
         let mut encoded = BytesMut::new();
         write_row(table, key, row, &mut encoded);
@@ -70,7 +69,38 @@ impl SortedRows {
         row.with_encoded(key, |bytes| self.add(R::TABLE, key, bytes));
     }
 
-    fn into_backup(self, origin: &BackupOrigin) -> Result<Bytes, Fault> {
+    /// `row` is the encoded `image`.
+    fn add_key(&mut self, key: &[u8], image: &Image, row: &[u8]) {
+        self.head.keys += 1;
+        self.head.add(image.hash(key));
+        self.add(Table::Latest, key, row);
+        if let Some(lease) = image.lease {
+            self.add(Table::Attachments, &tables::attachment_key(lease, key), &[]);
+        }
+    }
+
+    fn add_lease(&mut self, key: &[u8], row: &[u8]) -> Result<(), Fault> {
+        self.head.add(LeaseRow::decode(key, row)?.hash(lease_in(Table::Leases, key)?));
+        self.add(Table::Leases, key, row);
+        Ok(())
+    }
+
+    fn into_backup(
+        mut self,
+        policy: Option<PolicyRow>,
+        origin: &BackupOrigin,
+    ) -> Result<Bytes, Fault> {
+        if let Some(policy) = policy {
+            self.head.add(policy.hash());
+            self.encode(PolicyRow::KEY, &policy);
+        }
+        let head = self.head;
+        self.encode(
+            &tables::position_key(Position::start_of(head.revision)),
+            &KeyChange::restore(),
+        );
+        self.encode(Format::KEY, &Format::of(head.level));
+        self.encode(Head::KEY, &head);
         let mut bytes = BytesMut::from(origin.header()?);
         let snapshot = bytes.len();
         bytes.put_slice(MAGIC);
@@ -90,14 +120,6 @@ fn row_bytes(key: &[u8], row: &[u8]) -> usize {
     ROW_HEADER_BYTES + key.len() + size_of::<u32>() + row.len()
 }
 
-/// Whether `key` ends with `quorate/job/<name>/run/<number>`. A namespace can precede that.
-fn is_record_of_run(key: &[u8]) -> bool {
-    let mut parts = key.rsplit(|byte| *byte == b'/');
-    parts.nth(1) == Some(b"run")
-        && parts.nth(1) == Some(b"job")
-        && parts.next().is_some_and(|part| part.ends_with(b"quorate"))
-}
-
 /// The lease in the key of a row of `Table::Leases` or `Table::Attachments`.
 fn lease_in(table: Table, key: &[u8]) -> Result<LeaseId, Fault> {
     tables::parse_attachment_key(key).map(|(lease, _)| lease).ok_or_else(|| table.corrupt(key))
@@ -110,10 +132,23 @@ impl View {
         origin: &BackupOrigin,
         options: &ExcerptOptions<'_>,
     ) -> Result<Excerpt, Fault> {
+        let (selection, policy) = self.select_rows(options)?;
+        let encode = || self.selected_rows(&selection, options)?.into_backup(policy, origin);
+        let bytes = selection.usage.fits().then(encode).transpose()?;
+        Ok(Excerpt { bytes, usage: selection.usage, level: self.head().level })
+    }
+
+    /// The size of an excerpt. The view has to be flushed.
+    pub(crate) fn usage(&self, options: &ExcerptOptions<'_>) -> Result<AnchorUsage, Fault> {
+        Ok(self.select_rows(options)?.0.usage)
+    }
+
+    fn select_rows(
+        &self,
+        options: &ExcerptOptions<'_>,
+    ) -> Result<(RowSelection<'_>, Option<PolicyRow>), Fault> {
         let state = self.reader();
         let mut sizes = RowSizes::default();
-        let mut digest = 0;
-        let mut runs_digest = 0;
         'tables: for table in [Table::Latest, Table::Leases, Table::Attachments] {
             for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
                 let (key, row) = row?;
@@ -132,35 +167,20 @@ impl View {
                     bytes += row_bytes(at, value)
                 })?;
                 match image.lease {
-                    Some(lease) if (options.is_session)(lease) => {
-                        sizes.of_sessions += bytes;
-                        continue;
-                    }
+                    Some(lease) if (options.is_session)(lease) => sizes.of_sessions += bytes,
                     Some(_) => sizes.add_needed(key, bytes),
                     None => sizes.add_unleased(key, image.modified.revision, bytes),
-                }
-                match is_record_of_run(key) {
-                    true => runs_digest ^= hash::digest(row),
-                    false => digest ^= hash::digest(row),
                 }
             }
         }
         let policy = state.tables.find_meta::<PolicyRow>(state.txn)?;
         if let Some(policy) = &policy {
-            digest ^= policy.hash();
             let key = PolicyRow::KEY;
             policy.with_encoded(key, |row| {
                 sizes.add_needed(b"(users and roles)", row_bytes(key, row))
             });
         }
-        let selection = sizes.select(options.bytes_max);
-        let is_known = options.known_digest.is_some_and(|known| {
-            known.digest == digest && known.runs_digest.is_none_or(|known| known == runs_digest)
-        });
-        let is_wanted = selection.usage.fits() && !is_known;
-        let encode = || self.selected_rows(&selection, options, policy)?.into_backup(origin);
-        let bytes = is_wanted.then(encode).transpose()?;
-        Ok(Excerpt { bytes, usage: selection.usage, digest, runs_digest })
+        Ok((sizes.select(options.bytes_max), policy))
     }
 
     /// If the value of `key` has a row of its own, gives `visit` the key and the bytes of that row.
@@ -183,41 +203,27 @@ impl View {
         &self,
         selection: &RowSelection<'_>,
         options: &ExcerptOptions<'_>,
-        policy: Option<PolicyRow>,
     ) -> Result<SortedRows, Fault> {
         let state = self.reader();
-        let compact_revision = self.revision();
-        let mut head = Head { compact_revision, clients: 0, rows_hash: 0, ..*self.head() };
-        let mut rows = SortedRows::default();
+        let mut rows = SortedRows::new(self.head());
         let is_left_out = |lease| !selection.has_sessions && (options.is_session)(lease);
-        for table in [Table::Latest, Table::Leases, Table::Attachments] {
-            for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
-                let (key, row) = row?;
-                if table == Table::Latest {
-                    let image = Image::decode(key, row)?;
-                    if image.lease.is_some_and(is_left_out) || selection.left_out.contains(key) {
-                        head.keys = head.keys.saturating_sub(1);
-                        continue;
-                    }
-                    head.add(image.hash(key));
-                    let mut add = |at: &[u8], value: &[u8]| rows.add(Table::Values, at, value);
-                    self.visit_large_value(key, &image, &mut add)?;
-                } else if is_left_out(lease_in(table, key)?) {
-                    continue;
-                } else if table == Table::Leases {
-                    head.add(LeaseRow::decode(key, row)?.hash(lease_in(table, key)?));
-                }
-                rows.add(table, key, row);
+        for row in state.tables.range(state.txn, Table::Latest, Unbounded, Unbounded)? {
+            let (key, row) = row?;
+            let image = Image::decode(key, row)?;
+            if image.lease.is_some_and(is_left_out) || selection.left_out.contains(key) {
+                continue;
+            }
+            rows.add_key(key, &image, row);
+            self.visit_large_value(key, &image, &mut |at, value| {
+                rows.add(Table::Values, at, value)
+            })?;
+        }
+        for row in state.tables.range(state.txn, Table::Leases, Unbounded, Unbounded)? {
+            let (key, row) = row?;
+            if !is_left_out(lease_in(Table::Leases, key)?) {
+                rows.add_lease(key, row)?;
             }
         }
-        if let Some(policy) = policy {
-            head.add(policy.hash());
-            rows.encode(PolicyRow::KEY, &policy);
-        }
-        let start = tables::position_key(Position::start_of(head.revision));
-        rows.encode(&start, &KeyChange::restore());
-        rows.encode(Format::KEY, &Format::of(head.level));
-        rows.encode(Head::KEY, &head);
         Ok(rows)
     }
 }

@@ -60,10 +60,15 @@ impl Writer<'_> {
             self.head.lease_time.grants += 1;
         }
         let lease = LeaseRow { ttl, owner, grant: self.head.lease_time.grants, deadline: None };
-        self.active.lease(&tables::lease_key(id), Some(lease));
+        self.write_lease(id, Some(lease));
         self.head.rows_hash = self.head.rows_hash.wrapping_add(lease.hash(id));
         self.leases.push(LeaseChange::Granted { id, ttl });
         Ok(Applied::Granted { id, ttl, revision: self.revision() })
+    }
+
+    fn write_lease(&mut self, id: LeaseId, row: Option<LeaseRow>) {
+        self.active.lease(&tables::lease_key(id), row);
+        self.lease_rows.push((id, row));
     }
 
     /// Chooses the next free lease id. The counter only increases, so the state machine never chooses an id twice.
@@ -130,7 +135,8 @@ impl Writer<'_> {
             let old = self.reader().lease(*id)?.filter(|lease| lease.grant <= tick.grants);
             let Some(old) = old else { continue };
             let new = LeaseRow { deadline: *deadline, ..old };
-            self.active.lease(&tables::lease_key(*id), Some(new));
+            self.postpones_deadline |= old.deadline.is_some() && new != old;
+            self.write_lease(*id, Some(new));
             self.head.subtract(old.hash(*id));
             self.head.add(new.hash(*id));
         }
@@ -149,7 +155,7 @@ impl Writer<'_> {
             self.remove(key, image);
         }
         self.end_revision();
-        self.active.lease(&tables::lease_key(id), None);
+        self.write_lease(id, None);
         self.head.rows_hash = self.head.rows_hash.wrapping_sub(lease.hash(id));
         self.leases.push(LeaseChange::Ended { id });
         self.lease_keys.remove(id);

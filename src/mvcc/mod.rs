@@ -90,12 +90,14 @@ mod versioned_map;
 mod view;
 
 pub(crate) use apply::{
-    CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
+    Batch, CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
 };
 pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
-pub(crate) use excerpt::{Excerpt, ExcerptOptions, KnownData, keys_of_backup};
+pub(crate) use excerpt::{
+    ChangedRows, Excerpt, ExcerptOptions, LEASE_BYTES, TxnReach, keys_of_backup, merge_changes,
+};
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreFolder};
 pub(crate) use hash::HASH_FORMAT;

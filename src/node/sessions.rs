@@ -104,6 +104,7 @@ async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<u
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
     let mut count = 0;
     for leases in earlier.chunks(REVOKED_AT_ONCE) {
+        let client = client.for_sessions();
         let revoked = leases.iter().map(|lease| client.lease_revoke(*lease).into_future());
         for revoked in join_all(revoked).await {
             match revoked {

@@ -98,7 +98,8 @@ impl Barrier {
         // background, and a `released` that stays is below the revisions of all later parties.
         if !is_released || own.release().await.is_ok() {
             let is_unused = Compare::absent(KeyRange::prefix(&self.parties.prefix));
-            let txn = self.parties.session.client().txn().when(is_unused);
+            let client = self.parties.session.client().for_sessions();
+            let txn = client.txn().when(is_unused);
             drop(txn.then(Op::delete(&self.released)).await);
         }
         Ok(is_released)
@@ -107,13 +108,8 @@ impl Barrier {
     /// Deletes the party's key, unless `released` has changed since `copy`. Writes `released` again,
     /// so that a release fails if it has counted this party.
     async fn withdraw(&self, own: &SessionKey, copy: &RangeCopy, released: u64) -> Result<bool> {
-        let txn = self
-            .parties
-            .session
-            .client()
-            .txn()
-            .when(own.held())
-            .when(copy.unchanged(&self.released));
+        let client = self.parties.session.client().for_sessions();
+        let txn = client.txn().when(own.held()).when(copy.unchanged(&self.released));
         let txn =
             txn.then(Op::delete(own.key())).then(Op::put(&self.released, released.to_string()));
         let is_withdrawn = txn.await?.succeeded;
@@ -148,9 +144,9 @@ impl Barrier {
                 continue;
             };
             // Each waiter tries this write, because any other waiter may have died.
+            let client = session.client().for_sessions();
             let release = || {
-                let txn =
-                    session.client().txn().when(own.held()).when(copy.unchanged(&self.released));
+                let txn = client.txn().when(own.held()).when(copy.unchanged(&self.released));
                 txn.then(Op::put(&self.released, last.to_string())).into_future()
             };
             until_answered(session, release).await?;

@@ -67,7 +67,8 @@ impl Ids {
         if let Some(id) = self.reserved.lock().ignore_poison().next() {
             return Ok(id);
         }
-        let revision = self.client.put(&self.key, "").await?;
+        // Revisions rise also after a loss of this write, so it need not be saved.
+        let revision = self.client.for_sessions().put(&self.key, "").await?;
         let end = i64::try_from(revision.next().get()).ok().and_then(|it| it.checked_mul(BLOCK));
         let end = end.ok_or_else(|| Reason::ValueRefused {
             detail: format!("the revision {revision} is too high for ids of 63 bits: restore with a smaller bump"),

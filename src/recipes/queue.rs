@@ -139,7 +139,9 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
             return Err(Reason::ValueTooLarge { actual, limit }.into());
         }
         loop {
-            let id = self.client.put(format!("{}sequence", self.keys.prefix), "").await?.get();
+            // The write of the task saves this one too.
+            let sequence = format!("{}sequence", self.keys.prefix);
+            let id = self.client.unsaved().put(sequence, "").await?.get();
             // A task that was copied from another group can have this id.
             let key = self.keys.of("task", id);
             let txn = self

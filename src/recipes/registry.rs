@@ -204,7 +204,8 @@ impl Session {
         let entry = &registration.entry;
         // This write names both keys. So if one is too long or not permitted, it fails now and not at the first move.
         let placing = entry.placing(is_serving, &value, self.lease_id());
-        match placing.into_iter().fold(self.client().txn(), |txn, op| txn.then(op)).await {
+        let client = self.client().for_sessions();
+        match placing.into_iter().fold(client.txn(), |txn, op| txn.then(op)).await {
             Ok(outcome) => entry.state().created = Some(outcome.revision),
             Err(error) => {
                 entry.state().is_gone = !error.may_have_applied();
@@ -300,8 +301,8 @@ impl Registration {
             let lease = entry.state().holder.lease_id();
             let there = |key| Compare::lease(key).equals(lease);
             let put = |key| Op::put(key, value.clone()).lease(lease);
-            let mut txn =
-                entry.session.client().txn().when(there(&entry.key)).then(put(&entry.key));
+            let client = entry.session.client().for_sessions();
+            let mut txn = client.txn().when(there(&entry.key)).then(put(&entry.key));
             if let Some(down) = &entry.down_key {
                 txn = txn.otherwise(Op::txn([there(down)], [put(down)], []));
             }
@@ -349,7 +350,7 @@ impl Registration {
         }
         entry
             .keys()
-            .fold(entry.session.client().txn(), |txn, key| txn.then(Op::delete(key)))
+            .fold(entry.session.client().for_sessions().txn(), |txn, key| txn.then(Op::delete(key)))
             .await?;
         entry.state().is_gone = true;
         Ok(())

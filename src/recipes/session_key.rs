@@ -8,9 +8,11 @@
 //!   client looks for the key for a while: that write may be applied late, and its key would block other processes.
 
 use crate::backoff::Backoff;
+use crate::client::Client;
 use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::recipes::retry::report_retry;
+use crate::types::OpKind;
 use crate::types::{Compare, FencingToken, KeyValue, Op, OpResult, Revision, TxnOutcome};
 use bytes::Bytes;
 use futures::future::select;
@@ -181,11 +183,23 @@ impl SessionKey {
         Compare::create_revision(&self.key).equals(self.created())
     }
 
+    /// The client for a transaction that has `ops` beside the key's own. It waits for an anchor
+    /// only if they write something that outlives the session.
+    fn client_for(&self, ops: &[Op]) -> Client {
+        let is_of_session = |op: &Op| match &op.0 {
+            OpKind::Put(put) => put.lease == Some(self.session.lease_id()),
+            OpKind::Get(_) | OpKind::Range(_) => true,
+            OpKind::Delete(_) | OpKind::Txn(_) => false,
+        };
+        let client = self.session.client();
+        if ops.iter().all(is_of_session) { client.for_sessions() } else { client.with_reserve() }
+    }
+
     /// Replaces the value of the key.
     pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
         // Keep the key's current lease: `Client::force_out` may have attached the key to another lease to evict us.
         let put = Op::put(&self.key, value).ignore_lease();
-        let done = self.session.client().txn().when(self.held()).then(put).await?;
+        let done = self.client_for(&[]).txn().when(self.held()).then(put).await?;
         if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
 
@@ -201,7 +215,8 @@ impl SessionKey {
 
     /// Deletes the key, and runs `also` in the same transaction. If the key is gone, fails with `SessionLost` instead.
     pub(super) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
-        let mut txn = self.session.client().txn().when(self.held()).then(Op::delete(&self.key));
+        let client = self.client_for(&also);
+        let mut txn = client.txn().when(self.held()).then(Op::delete(&self.key));
         if let Some(note) = &self.note {
             // Delete the note also if another client has deleted the key.
             txn = txn.then(Op::delete(note)).otherwise(Op::delete(note));
@@ -251,7 +266,7 @@ impl SessionKey {
         conditions: &[Compare],
         then: Vec<Op>,
     ) -> Result<TxnOutcome> {
-        let client = self.session.client().clone();
+        let client = self.client_for(&then);
         let mut pauses = Backoff::outage();
         let mut in_doubt = false;
         // Read the key without its value. The answer then has a known small size, so the client can batch the write.

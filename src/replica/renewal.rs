@@ -15,7 +15,7 @@ use futures::{FutureExt, select_biased};
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{MutexGuard, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The most bytes of addresses in the record, which keeps the record below 2 KiB.
@@ -30,7 +30,8 @@ struct RecordTask<'a> {
 /// A running read of the record. It goes on when the replica's member changes. Dropping it would
 /// close the connection, and connecting to a slow store again can take longer than a permit.
 struct RecordRead<'a> {
-    call: BoxFuture<'a, Result<(), AnchorError>>,
+    /// Gives the [turn](AnchorLink::record_turn) for the swap that follows.
+    call: BoxFuture<'a, Result<MutexGuard<'a, ()>, AnchorError>>,
     began: Instant,
     /// The nonce that the replica has known before.
     nonce: Option<u64>,
@@ -70,7 +71,7 @@ impl<'a> RecordTask<'a> {
             let attempt = async {
                 let answer = OptionFuture::from(read.as_mut().map(|read| &mut read.call)).await;
                 *read = None;
-                answer.transpose()?;
+                let _turn = answer.transpose()?;
                 match leader() {
                     Some(leader) => self.renew(leader, began).await,
                     None => Ok(true),
@@ -107,7 +108,12 @@ impl<'a> RecordTask<'a> {
 
     fn begin_read(&self) -> RecordRead<'a> {
         let nonce = self.anchor.rules().record().map(|record| record.nonce);
-        RecordRead { call: self.anchor.read_record(), began: Instant::now(), nonce }
+        let anchor = self.anchor;
+        let call = async move {
+            let turn = anchor.record_turn.lock().await;
+            anchor.read_record().await.map(|()| turn)
+        };
+        RecordRead { call: call.boxed(), began: Instant::now(), nonce }
     }
 
     /// An attempt with many slow steps goes on, but counts as failing until it ends. The leader can
@@ -162,8 +168,6 @@ impl<'a> RecordTask<'a> {
             return Ok(false);
         }
         point(Point::PermitConfirmed);
-        let stored = anchor.saving.borrow().stored.filter(|stored| stored.group.id == group.id);
-        swap.record.saved = swap.record.saved.max(stored);
         swap.record.revision = swap.record.revision.max(leader.progress().revision.get());
         swap.record.members = addresses(leader);
         if !anchor.swap_record(&swap).await? {
@@ -176,8 +180,7 @@ impl<'a> RecordTask<'a> {
             anchor.rules().note_permit(group.id, Instant::now() + anchor.permit);
         }
         anchor.rules().note_permit(group.id, began + anchor.permit);
-        // The saver may have found the backup missing since the start of this write.
-        anchor.saving.send_modify(|progress| progress.saved = stored.min(progress.stored));
+        anchor.saving.send_modify(|progress| progress.renewals += 1);
         Ok(true)
     }
 

@@ -41,8 +41,8 @@ pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>
     // A store that has never answered must not delay a read of the member's copy.
     anchor.rules().record()?;
     let (record, _) = anchor.fetch_record().await.ok()??;
-    let (version, backup) = anchor.fetch_backup().await.ok()?;
+    let backup = anchor.read_backup().await.ok()?;
     choose_source(&record, None, Ok(backup.as_ref().map(|backup| backup.position))).ok()?;
-    let is_new = version.is_none() && record.group.is_none() && !anchor.is_adopting;
+    let is_new = record.group.is_none() && !anchor.is_adopting;
     (backup.is_some() || is_new).then(|| backup.map(|backup| backup.data))
 }

@@ -1,21 +1,24 @@
-//! The leader's task that writes the anchor's backup, and checks that the store still has it.
+//! The leader's task that saves the changes outside sessions in the anchor, one save at a time.
 //!
-//! | it writes | when |
+//! | it saves | when |
 //! |---|---|
-//! | at the start of a leadership, and if a client waits | at once |
-//! | after any other change, unless only sessions have changed | as soon as the budget allows |
-//! | after the end of a job's run | with the next backup, or after five minutes |
-//! | if the store has lost the backup | after the next check, of which a permit has at least three |
+//! | at once | at the start of a leadership, if a client waits, and if the store has lost data |
+//! | after the next renewal of the permit | if no client waits for a change |
 //!
-//! A check asks only for the version of the backup. The task reads the backup if that has changed.
-//! A write names the version of the previous one, so it needs no read either.
+//! A save appends the rows that the [journal](crate::raft::state::journal) has collected. It writes
+//! the whole state instead if it is the first one, if the previous one has failed, if the store or
+//! the group's level has no changes, and if the changes are too many or too old.
+//!
+//! The task also checks that the store still has the backup, at least three times in a permit. A
+//! check asks only for the version of the backup, and reads the backup if that has changed.
 
 use crate::anchor::SwapOutcome;
-use crate::anchor::link::{AnchorLink, SaveProgress};
-use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
+use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, RecordedSave, SaveProgress};
+use crate::anchor::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition};
+use crate::api::level::Level;
+use crate::backoff::Backoff;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
-use crate::member::backup::for_anchor::KnownData;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
 use futures::{FutureExt, select_biased};
@@ -24,50 +27,36 @@ use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The leader reads a backup this often although its version is the same, to find damage.
-const READ_EVERY: Duration = Duration::from_secs(600);
-/// The start of a job's next run causes a backup anyway. So the end of a run waits this long for it.
-const RUN_END_DELAY: Duration = Duration::from_secs(300);
-/// The pauses after the smallest and the largest backup for which a client has waited.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The delay after a change. The next writes of its client, and a request to save them, then share
-/// one backup with it.
-const GATHER_TIME: Duration = Duration::from_millis(100);
-/// The budget of the backups for which no client waits, and the least that one of them counts.
-const BUDGET_BYTES_PER_SECOND: f64 = 32.0 * 1024.0;
-const BUDGET_BYTES_MIN: usize = 64 * 1024;
-/// How many backups a group that was quiet may write ahead of the budget.
-const BUDGET_AHEAD: u32 = 2;
+/// Damage in the store shows only in a read. So the leader reads a backup this often although its
+/// version is the same, and replaces changes of this age by a whole save.
+const TRUSTED_FOR: Duration = Duration::from_secs(600);
+/// The least time from one whole save to the next, for a state that fills the anchor.
+const WHOLE_SAVES_APART: Duration = Duration::from_secs(1);
 
 struct Saver<'a> {
     anchor: &'a AnchorLink,
     leader: &'a MemberContext,
     logged: &'a mut SaverConditions,
-    /// The newest backup that the store has had. If the store loses it while the data is too large,
-    /// the leader cannot make another one.
-    kept: Option<AnchorBackup>,
-    written: Option<WrittenBackup>,
+    /// The position of the latest backup of this leadership.
+    written: Option<CopyPosition>,
     verified: Option<VerifiedVersion>,
-    /// The applied index at which the task has last examined the data. `None` after a failure.
-    examined: Option<u64>,
-    next_examination: Instant,
-    /// Set while the backup lacks only the ends of runs: when it has to get them.
-    run_ends_due: Option<Instant>,
+    /// `None` if the next save has to be a whole one.
+    appended: Option<AppendedChanges>,
+    /// The count of renewals at the start of the latest save.
+    renewals: u64,
+    next_whole_save: Instant,
     next_check: Instant,
-    /// The time up to which earlier backups have used the budget.
-    budget_used_until: Instant,
+    retries: Backoff,
 }
 
-/// The latest backup of this leadership.
+/// The changes that follow the backup in the store.
 #[derive(Clone, Copy)]
-struct WrittenBackup {
+struct AppendedChanges {
+    /// The position and the number of the last one.
     position: CopyPosition,
-    digest: u128,
-    runs_digest: u128,
-    /// The latest applied index, and the latest time, at which the data had that digest.
-    same_until_index: u64,
-    same_until: Instant,
+    number: u32,
+    bytes: usize,
+    since: Instant,
 }
 
 /// A version of the stored object that the task has written, or has read and found good.
@@ -76,6 +65,13 @@ struct VerifiedVersion {
     position: CopyPosition,
     /// When the task has last read a backup.
     read_at: Instant,
+}
+
+enum SaveFailure {
+    /// The member has lost its majority, so the leadership is about to end.
+    NoQuorum,
+    TooLarge(CopyPosition, AnchorUsage),
+    Other(String),
 }
 
 #[derive(Default)]
@@ -88,164 +84,203 @@ struct SaverConditions {
 pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> Infallible {
     let mut leadership = member.leader.changes();
     let mut logged = SaverConditions::default();
-    anchor.troubles().backup = Default::default();
     while let Ok(term) = leadership.wait_for(|now| now.is_me).await.map(|now| now.term) {
-        let now = Instant::now();
-        anchor.troubles().backup.current_at = Some(now);
-        let saver = Saver {
-            anchor,
-            leader: member,
-            logged: &mut logged,
-            kept: None,
-            written: None,
-            verified: None,
-            examined: None,
-            next_examination: now,
-            run_ends_due: None,
-            next_check: now,
-            budget_used_until: now,
-        };
+        let saver = Saver::begin(anchor, member, &mut logged);
         select_biased! {
             () = leadership.wait_for(|now| !now.is_me || now.term != term).map(drop) => {}
             never = saver.run().fuse() => return never,
         }
-        anchor.troubles().backup = Default::default();
     }
     pending().await
 }
 
-impl Saver<'_> {
+impl Drop for Saver<'_> {
+    fn drop(&mut self) {
+        // Without the journal, a request takes any save for enough. So this comes first.
+        self.anchor.saving.send_replace(SaveProgress::default());
+        self.leader.state.journal.end();
+        self.anchor.troubles().backup = Default::default();
+    }
+}
+
+impl<'a> Saver<'a> {
+    fn begin(
+        anchor: &'a AnchorLink,
+        leader: &'a MemberContext,
+        logged: &'a mut SaverConditions,
+    ) -> Self {
+        let now = Instant::now();
+        anchor.troubles().backup.current_at = Some(now);
+        anchor.wanted.send_replace(None);
+        leader.state.journal.begin(Box::new(leader.sessions()), anchor.changes_bytes_max);
+        Self {
+            anchor,
+            leader,
+            logged,
+            written: None,
+            verified: None,
+            appended: None,
+            renewals: 0,
+            next_whole_save: now,
+            next_check: now,
+            retries: Backoff::new(anchor.short_pause() / 50, anchor.short_pause()),
+        }
+    }
+
     async fn run(mut self) -> Infallible {
         let mut progress = self.anchor.saving.subscribe();
+        let mut wanted = self.anchor.wanted.subscribe();
         loop {
-            // Each renewal of the permit also notifies `progress`.
             while !self.leader.has_permit() {
                 _ = timeout(self.anchor.period(), progress.changed()).await;
             }
-            let now = *progress.borrow();
-            let is_changed =
-                self.leader.progress().applied > self.examined || self.are_run_ends_due();
-            let mut pause = Duration::ZERO;
-            if self.is_awaited(&now) || (is_changed && Instant::now() >= self.next_examination) {
-                pause = self.save().await;
-            }
-            let is_due = Instant::now() >= self.next_check || self.is_doubted(&progress.borrow());
+            let is_due = self.is_due(*progress.borrow_and_update(), *wanted.borrow_and_update());
             if is_due {
-                pause = pause.max(self.check().await);
+                self.save().await;
             }
-            sleep(pause).await;
-            let is_urgent = |now: &SaveProgress| self.is_awaited(now) || self.is_doubted(now);
-            select_biased! {
-                () = progress.wait_for(is_urgent).map(drop) => {}
-                () = self.next_change().fuse() => {}
-                () = sleep_until(self.next_check).fuse() => {}
+            if Instant::now() >= self.next_check {
+                self.check().await;
+            }
+            if !is_due {
+                select_biased! {
+                    _ = wanted.changed().fuse() => {}
+                    _ = progress.changed().fuse() => {}
+                    () = sleep_until(self.next_check).fuse() => {}
+                }
             }
         }
     }
 
-    /// Waits until the data may have changed, and the budget allows another backup.
-    async fn next_change(&self) {
-        sleep_until(self.next_examination).await;
-        let mut progress = self.leader.state.progress_changes();
-        progress.wait_for(|now| now.applied > self.examined).map(drop).await;
-        sleep(GATHER_TIME).await;
+    fn is_due(&self, progress: SaveProgress, wanted: Option<CopyPosition>) -> bool {
+        let Some(examined) = progress.too_large.or(progress.saved) else { return true };
+        // A request of the replica's previous member may still wait.
+        if progress.is_failing
+            || wanted.is_some_and(|at| at.group == examined.group && at > examined)
+        {
+            return true;
+        }
+        let has_old_changes =
+            |changes: AppendedChanges| changes.number > 0 && changes.since.elapsed() >= TRUSTED_FOR;
+        let has_work = self.leader.needed_position() > Some(examined)
+            || self.appended.is_some_and(has_old_changes);
+        progress.renewals != self.renewals && has_work
     }
 
-    fn are_run_ends_due(&self) -> bool {
-        self.run_ends_due.is_some_and(|due| due <= Instant::now())
-    }
-
-    /// Whether a client waits for a position that the task has not tried to save.
-    fn is_awaited(&self, progress: &SaveProgress) -> bool {
-        let group = self.leader.identity.group;
-        let own = |position: Option<CopyPosition>| position.filter(|at| at.group.id == group);
-        own(progress.wanted) > own(progress.stored).max(own(progress.too_large))
-    }
-
-    /// Whether the store may have lost the backup, because it has lost a write of the record.
-    fn is_doubted(&self, progress: &SaveProgress) -> bool {
-        self.written.is_some() && progress.stored.is_none()
-    }
-
-    /// Writes a backup if one is needed. Returns the pause before the next call of the store.
-    async fn save(&mut self) -> Duration {
-        let saved = self.try_save().await;
-        let pause = *saved.as_ref().unwrap_or(&PAUSE_MAX);
-        self.log(saved.as_ref().err());
-        self.anchor.troubles().backup.write_error = saved.err();
-        pause
-    }
-
-    async fn try_save(&mut self) -> Result<Duration, String> {
+    async fn save(&mut self) {
         let began = Instant::now();
-        let is_awaited = self.is_awaited(&self.anchor.saving.borrow());
-        let known = match self.written {
-            Some(WrittenBackup { digest, runs_digest, .. }) if !is_awaited => {
-                let runs_digest = self.are_run_ends_due().then_some(runs_digest);
-                Some(KnownData { digest, runs_digest })
-            }
-            _ => None,
+        let before = *self.anchor.saving.borrow();
+        self.renewals = before.renewals;
+        let outcome = match self.next_change().filter(|_| before.saved.is_some()) {
+            Some((save, appended)) => self.record(&save, Some(appended)).await,
+            None => self.save_whole_state(before.is_failing).await,
         };
-        self.examined = None;
-        let (last, excerpt) = match self.leader.excerpt(self.anchor.bytes_max, known).await {
-            Err(error) if error.is_retryable() => return Ok(PAUSE_MIN),
-            read => read.map_err(|error| error.to_string())?,
+        let error = match &outcome {
+            Ok(_) => None,
+            Err(SaveFailure::NoQuorum) => return sleep(self.retries.next()).await,
+            Err(SaveFailure::TooLarge(_, usage)) => Some(usage.excess()),
+            Err(SaveFailure::Other(error)) => Some(error.clone()),
         };
-        let position = CopyPosition::new(self.leader.origin(), last);
-        self.note_usage(&excerpt.usage);
-        let Some(data) = excerpt.bytes else {
-            self.examined = Some(last.index);
-            self.next_examination = began + PAUSE_MAX;
-            if !excerpt.usage.fits() {
-                self.anchor.saving.send_modify(|progress| progress.too_large = Some(position));
-                return Err(excerpt.usage.excess());
+        self.log(error.as_ref());
+        self.anchor.troubles().backup.write_error = error;
+        self.anchor.saving.send_modify(|progress| {
+            progress.is_failing = matches!(outcome, Err(SaveFailure::Other(_)));
+            progress.too_large = None;
+            match &outcome {
+                Ok(position) if progress.doubts == before.doubts => {
+                    progress.saved = Some(*position)
+                }
+                Err(SaveFailure::TooLarge(position, _)) => progress.too_large = Some(*position),
+                _ => {}
             }
-            if let Some(written) = &mut self.written {
-                written.same_until_index = last.index;
-                written.same_until = began;
-                let due = self.run_ends_due.unwrap_or(began + RUN_END_DELAY);
-                self.run_ends_due = (written.runs_digest != excerpt.runs_digest).then_some(due);
-            }
-            return Ok(Duration::ZERO);
-        };
-        let bytes = data.len();
-        let backup = self.anchor.backup_at(position, data);
-        // A write that fails may have replaced the earlier backup.
-        self.written = None;
-        self.run_ends_due = None;
-        if let Err(error) = self.store(&backup).await {
-            // A store that refuses a large backup must not get it again each second.
-            let cost = Duration::from_secs_f64(bytes as f64 / BUDGET_BYTES_PER_SECOND);
-            self.next_examination = began + cost.min(self.anchor.short_permit() / 2);
-            return Err(self.anchor.explain(error).to_string());
-        }
-        point(Point::BackupStored);
-        self.kept = Some(backup);
-        self.written = Some(WrittenBackup {
-            position,
-            digest: excerpt.digest,
-            runs_digest: excerpt.runs_digest,
-            same_until_index: last.index,
-            same_until: began,
         });
-        self.examined = Some(last.index);
-        self.note_stored(began);
-        if is_awaited {
-            let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
-            return Ok(PAUSE_MAX.mul_f64(part_of_limit).max(PAUSE_MIN));
+        match outcome {
+            Ok(_) => {
+                self.retries.reset();
+                self.note_current(began);
+                // The alarm for a nearly full anchor must not lag behind a quick growth.
+                if self.unmeasured_bytes() > self.anchor.bytes_max as u64 / 32 {
+                    self.next_check = self.next_check.min(began + self.anchor.short_pause());
+                }
+            }
+            Err(SaveFailure::Other(_)) => sleep(self.retries.next()).await,
+            Err(_) => {}
         }
-        self.use_budget(began, bytes);
-        Ok(Duration::ZERO)
     }
 
-    /// However large the backup is, the next one follows within half a permit.
-    fn use_budget(&mut self, now: Instant, bytes: usize) {
-        let seconds = bytes.max(BUDGET_BYTES_MIN) as f64 / BUDGET_BYTES_PER_SECOND;
-        let longest = self.anchor.short_permit() / 2;
-        let cost = Duration::from_secs_f64(seconds).min(longest);
-        self.budget_used_until = self.budget_used_until.max(now) + cost;
-        let pause = (self.budget_used_until - now).saturating_sub(cost * BUDGET_AHEAD);
-        self.next_examination = now + pause.clamp(PAUSE_MAX.min(longest) / 2, longest);
+    /// The next append, and the changes after it. `None` if the whole state has to be saved.
+    fn next_change(&mut self) -> Option<(RecordedSave, AppendedChanges)> {
+        let old = self.appended.take().filter(|old| old.since.elapsed() < TRUSTED_FOR)?;
+        let rows = self.leader.state.journal.take_rows()?;
+        let position = self.leader.position_of(rows.applied()?);
+        if position <= old.position {
+            return None;
+        }
+        let change =
+            AnchorChange { from: old.position, to: position, rows: rows.encode() }.encode();
+        let bytes = old.bytes + change.len().max(CHANGE_BYTES_MIN);
+        let number = old.number + 1;
+        let save = RecordedSave { position, after: Some(old.position), number, change };
+        let appended = AppendedChanges { position, number, bytes, since: old.since };
+        (bytes <= self.anchor.changes_bytes_max).then_some((save, appended))
+    }
+
+    /// `appended` is what the next append would follow.
+    async fn record(
+        &mut self,
+        save: &RecordedSave,
+        appended: Option<AppendedChanges>,
+    ) -> Result<CopyPosition, SaveFailure> {
+        let may_append =
+            self.anchor.record_save(save).await.map_err(|error| self.failure(error))?;
+        point(Point::SaveRecorded);
+        self.appended = appended.filter(|_| may_append);
+        Ok(save.position)
+    }
+
+    fn failure(&self, error: AnchorError) -> SaveFailure {
+        SaveFailure::Other(self.anchor.explain(error).to_string())
+    }
+
+    async fn save_whole_state(&mut self, is_failing: bool) -> Result<CopyPosition, SaveFailure> {
+        // During an outage, each attempt would otherwise read the whole state in vain.
+        if is_failing {
+            self.anchor.backup_version().await.map_err(|error| self.failure(error))?;
+        }
+        sleep_until(self.next_whole_save).await;
+        let began = Instant::now();
+        let journal = &self.leader.state.journal;
+        journal.restart_rows();
+        journal.begin_measuring();
+        let (last, excerpt) =
+            self.leader.excerpt(self.anchor.bytes_max).await.map_err(|error| {
+                match error.is_retryable() {
+                    true => SaveFailure::NoQuorum,
+                    false => SaveFailure::Other(error.to_string()),
+                }
+            })?;
+        journal.note_measured(last.index, excerpt.usage.bytes);
+        self.note_usage(excerpt.usage.clone());
+        let position = CopyPosition::new(self.leader.origin(), last);
+        let bytes = excerpt.bytes.as_ref().map_or(self.anchor.bytes_max, |bytes| bytes.len());
+        let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
+        self.next_whole_save = began + WHOLE_SAVES_APART.mul_f64(part_of_limit);
+        let data = excerpt.bytes.ok_or(SaveFailure::TooLarge(position, excerpt.usage))?;
+        let save = RecordedSave { position, after: None, number: 0, change: Vec::new() };
+        if bug(Bug::ChangesAreDroppedFirst) {
+            self.record(&save, None).await?;
+        }
+        let backup = self.anchor.backup_at(position, data);
+        self.store(&backup).await.map_err(|error| self.failure(error))?;
+        point(Point::BackupStored);
+        self.written = Some(position);
+        self.note_in_store(began);
+        if bug(Bug::WholeSaveNeedsNoRecord) {
+            return Ok(position);
+        }
+        // A replica of a lower level would take the backup for all that is saved.
+        let may_append = excerpt.level >= Level::SAVED_WRITES;
+        let appended = AppendedChanges { position, number: 0, bytes: 0, since: began };
+        self.record(&save, may_append.then_some(appended)).await
     }
 
     async fn store(&mut self, backup: &AnchorBackup) -> Result<(), AnchorError> {
@@ -264,86 +299,107 @@ impl Saver<'_> {
         Ok(())
     }
 
-    /// Records that the store has had the kept backup in a call that has begun at `began`.
-    fn note_stored(&mut self, began: Instant) {
+    /// Records that the store has had the backup in a call that has begun at `began`.
+    fn note_in_store(&mut self, began: Instant) {
         self.next_check = began + self.anchor.period() * 2;
-        self.anchor.troubles().backup.check_error = None;
-        let Some(written @ WrittenBackup { position, .. }) = self.written else { return };
-        let is_same = self.leader.progress().applied == Some(written.same_until_index);
-        let current_at = if is_same { began } else { written.same_until };
-        let mut troubles = self.anchor.troubles();
-        let report = &mut troubles.backup;
-        report.current_at = report.current_at.max(Some(current_at));
-        report.is_in_store = true;
-        drop(troubles);
-        if self.anchor.saving.send_if_modified(|now| now.stored.replace(position) != Some(position))
-        {
-            self.anchor.prompted.notify_one();
+        let report = &mut self.anchor.troubles().backup;
+        report.check_error = None;
+        report.is_in_store = self.written.is_some();
+    }
+
+    /// Records that the anchor has all that was applied at `time`.
+    fn note_current(&mut self, time: Instant) {
+        let report = &mut self.anchor.troubles().backup;
+        report.current_at = report.current_at.max(Some(time));
+    }
+
+    /// By how much appends have changed the size of the state since it was last measured.
+    fn unmeasured_bytes(&self) -> u64 {
+        let measured = self.anchor.troubles().backup.usage.as_ref().map(|usage| usage.bytes);
+        let both = measured.zip(self.leader.state.journal.used());
+        both.map_or(0, |(measured, used)| measured.abs_diff(used))
+    }
+
+    /// Only a reading of the state shows its largest prefixes, and corrects the journal's count.
+    async fn measure(&mut self) {
+        let journal = &self.leader.state.journal;
+        journal.begin_measuring();
+        if let Ok((last, usage)) = self.leader.usage(self.anchor.bytes_max).await {
+            journal.note_measured(last.index, usage.bytes);
+            self.note_usage(usage);
         }
     }
 
-    /// Writes the kept backup again if the store has lost it. Returns the pause before the next
-    /// call of the store.
-    async fn check(&mut self) -> Duration {
+    /// Makes the next save a whole one if the store has lost the backup.
+    async fn check(&mut self) {
         let began = Instant::now();
-        let Err(error) = self.try_check().await else {
-            self.note_stored(began);
-            return self.anchor.short_pause() / 10;
-        };
-        let error = self.anchor.explain(error).to_string();
-        let is_missing = !self.anchor.troubles().backup.is_in_store;
-        if is_missing || self.anchor.lacks_backup() {
-            self.log(Some(&error));
-            self.anchor.troubles().backup.check_error = Some(error);
+        match self.has_backup().await {
+            Ok(true) => {
+                self.note_in_store(began);
+                let saved = self.anchor.saving.borrow().saved;
+                if saved.is_some() && saved >= self.leader.needed_position() {
+                    self.note_current(began);
+                }
+                self.logged.missing.ends();
+                if self.unmeasured_bytes() > 0 {
+                    self.measure().await;
+                }
+            }
+            Ok(false) => {
+                self.written = None;
+                self.note_in_store(began);
+                self.anchor.doubt_backup();
+                if self.logged.missing.holds().is_some() {
+                    tracing::warn!(
+                        "the anchor's store has lost the latest backup: the leader writes it again"
+                    );
+                }
+            }
+            Err(error) => {
+                self.next_check = Instant::now() + self.anchor.short_pause();
+                if self.anchor.lacks_backup() {
+                    let error = self.anchor.explain(error).to_string();
+                    self.log(Some(&error));
+                    self.anchor.troubles().backup.check_error = Some(error);
+                }
+            }
         }
-        self.anchor.short_pause()
     }
 
-    async fn try_check(&mut self) -> Result<(), AnchorError> {
+    /// Whether the store has the backup that this task has written, or a later one.
+    async fn has_backup(&mut self) -> Result<bool, AnchorError> {
         if bug(Bug::BackupIsNotChecked) {
-            return Ok(());
+            return Ok(true);
         }
+        let Some(written) = self.written else { return Ok(true) };
         if let Some(known) = &self.verified
-            && known.read_at.elapsed() < READ_EVERY
+            && known.read_at.elapsed() < TRUSTED_FOR
             && self.anchor.backup_version().await?.as_ref() == Some(&known.version)
         {
-            return Ok(());
+            return Ok(true);
         }
         self.verified = None;
-        let (version, found) = self.anchor.fetch_backup().await?;
-        let oldest = self.kept.as_ref().map(|kept| kept.position);
-        let own_group = self.leader.origin().into();
-        let is_good = |found: &AnchorBackup| {
-            Some(found.position) >= oldest && found.position.group <= own_group
+        let (Some(version), Some(found)) = self.anchor.fetch_backup().await? else {
+            return Ok(false);
         };
-        if let Some((version, found)) = version.zip(found.filter(is_good)) {
-            let position = found.position;
-            self.verified = Some(VerifiedVersion { version, position, read_at: Instant::now() });
-            self.kept = Some(found);
-            self.logged.missing.ends();
-            return Ok(());
+        let position = found.position;
+        if position < written || position.group != written.group {
+            return Ok(false);
         }
-        self.anchor.troubles().backup.is_in_store = false;
-        self.anchor.doubt_backup();
-        let Some(kept) = &self.kept else { return Ok(()) };
-        if self.logged.missing.holds().is_some() {
-            tracing::warn!(
-                "the anchor's store has lost the latest backup: the leader writes it again"
-            );
-        }
-        self.anchor.store_backup(kept, false).await.map(drop)
+        self.verified = Some(VerifiedVersion { version, position, read_at: Instant::now() });
+        Ok(true)
     }
 
-    fn note_usage(&mut self, usage: &AnchorUsage) {
+    fn note_usage(&mut self, usage: AnchorUsage) {
         let is_nearly_full = self.anchor.troubles().backup.note_usage(usage.clone());
         if self.logged.nearly_full.is_due(is_nearly_full) {
-            tracing::warn!("{usage}: delete keys, because no change is saved above that limit");
+            tracing::warn!("{usage}: delete keys, because a full anchor refuses writes that grow");
         }
     }
 
     fn log(&mut self, error: Option<&String>) {
         if self.logged.failing.is_due(error.is_some()) {
-            tracing::error!(error, "the anchor's backup cannot be written");
+            tracing::error!(error, "the anchor cannot save, so writes outside sessions fail");
         }
     }
 }

@@ -3,11 +3,13 @@
 use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use crate::poison::IgnorePoison;
 use crate::vec_map::VecMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// An [`Anchor`] for tests. Clones share the objects and the fault.
+/// An [`Anchor`] for tests. Clones share the objects and the fault. By default each save writes
+/// all data, as in Kubernetes.
 ///
 /// ```
 /// use quorate::testing::{AnchorFault, Group, MemoryAnchor};
@@ -36,6 +38,8 @@ pub enum AnchorFault {
 #[derive(Debug, Default)]
 struct MemoryStore {
     objects: VecMap<AnchorSlot, StoredObject>,
+    changes: BTreeMap<u32, Vec<u8>>,
+    changes_bytes_max: usize,
     fault: Option<AnchorFault>,
     writes: u64,
     bytes_written: usize,
@@ -48,9 +52,32 @@ impl MemoryStore {
         self.bytes_written += bytes.len();
         self.objects.insert(slot, StoredObject { bytes, version: self.writes.to_string() });
     }
+
+    fn swap(&mut self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> SwapOutcome {
+        if self.objects.get(&slot).map(|object| &object.version) != old.as_ref() {
+            return SwapOutcome::Refused;
+        }
+        self.put(slot, new);
+        SwapOutcome::Written(Some(self.writes.to_string()))
+    }
+
+    fn answer(&self, outcome: SwapOutcome) -> io::Result<SwapOutcome> {
+        match self.fault {
+            Some(AnchorFault::LosesAnswers) => Err(io::ErrorKind::ConnectionReset.into()),
+            _ => Ok(outcome),
+        }
+    }
 }
 
 impl MemoryAnchor {
+    /// An anchor that keeps up to `bytes_max` of changes beside its backup, as PostgreSQL does.
+    #[must_use]
+    pub fn with_changes(bytes_max: usize) -> Self {
+        let anchor = Self::default();
+        anchor.store().changes_bytes_max = bytes_max;
+        anchor
+    }
+
     fn store(&self) -> MutexGuard<'_, MemoryStore> {
         self.0.lock().ignore_poison()
     }
@@ -71,7 +98,7 @@ impl MemoryAnchor {
         self.store().put(slot, bytes.into());
     }
 
-    /// Deletes an object, as an operator could.
+    /// Deletes an object, as an operator could. The changes stay.
     pub fn delete(&self, slot: AnchorSlot) {
         self.store().objects.remove(&slot);
     }
@@ -122,16 +149,46 @@ impl Anchor for MemoryAnchor {
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(self.call(move |store| {
-            let version = |store: &MemoryStore| Some(store.objects.get(&slot)?.version.clone());
-            let mut outcome = SwapOutcome::Refused;
-            if version(store) == old {
-                store.put(slot, new);
-                outcome = SwapOutcome::Written(version(store));
+            let outcome = store.swap(slot, old, new);
+            store.answer(outcome)
+        }))
+    }
+
+    fn changes_bytes_max(&self) -> usize {
+        self.store().changes_bytes_max
+    }
+
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(self.call(move |store| {
+            let outcome = store.swap(AnchorSlot::Record, Some(old), record);
+            if outcome.is_written() {
+                store.changes.retain(|_, _| number > 0);
+                store.bytes_written += change.len();
+                store.changes.insert(number, change);
             }
-            match store.fault {
-                Some(AnchorFault::LosesAnswers) => Err(io::ErrorKind::ConnectionReset.into()),
-                _ => Ok(outcome),
+            store.answer(outcome)
+        }))
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(self.call(|store| {
+            store.bytes_read += store.changes.values().map(Vec::len).sum::<usize>();
+            Ok(store.changes.values().cloned().collect())
+        }))
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(self.call(|store| {
+            if let Some(record) = store.objects.get(&AnchorSlot::Record).cloned() {
+                store.put(AnchorSlot::Record, record.bytes);
             }
+            Ok(store.objects.get(&AnchorSlot::Record).cloned())
         }))
     }
 }

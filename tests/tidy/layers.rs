@@ -25,7 +25,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
     // Of `lmdb`, the client uses only `process_id`.
     ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb", "backoff"]),
-    ("anchor", &["types", "error", "codec", "api", "fault", "backoff"]),
+    ("anchor", &["types", "error", "codec", "api", "mvcc", "fault", "backoff"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",

@@ -66,7 +66,7 @@ mod tests {
             }));
             let writes =
                 SharedWrites::batching(service, &RuntimeHandle::new(Handle::current()), true);
-            let batcher = writes.batcher.as_ref().unwrap();
+            let batcher = &writes.batchers.as_ref().unwrap()[0];
             let write = |part| {
                 batcher.submit(
                     Command::Revoke(7.into()).into(),

@@ -134,7 +134,7 @@ impl Cleanup {
     }
 
     pub(super) fn proposal(&self) -> EncodedProposal {
-        EncodedProposal::from(match &self.action {
+        let proposal = EncodedProposal::from(match &self.action {
             Action::Revoke { .. } => Command::Revoke(self.session.lease()),
             Action::Delete { key, created } => Command::Txn(TxnOp {
                 when: created
@@ -144,7 +144,8 @@ impl Cleanup {
                 then: vec![Op::delete(KeyRange::key(key))],
                 otherwise: Vec::new(),
             }),
-        })
+        });
+        proposal.with_flags(crate::api::WriteFlags::OF_SESSION)
     }
 
     fn may_find_key(&self, now: Instant) -> bool {

@@ -72,7 +72,7 @@ impl Client {
     pub async fn force_out(&self, lease: LeaseId) -> Result<()> {
         // The session may have locks in any namespace.
         self.sender().await_first_group(None).await?;
-        let client = self.root();
+        let client = self.root().for_sessions();
         let (ttl, mut keys) =
             client.held_keys(lease).await?.ok_or(Reason::LeaseNotFound { lease })?;
         if keys.is_empty() {

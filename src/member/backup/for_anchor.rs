@@ -1,25 +1,21 @@
 //! Makes and checks the backups that an anchor keeps.
 
-use crate::anchor::objects::AnchorError;
+use crate::anchor::objects::{AnchorError, CopyPosition};
 use crate::api::locate::LastEntry;
-use crate::error::Error;
+use crate::error::{Error, Fault};
 use crate::member::local_member::LocalMember;
-pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, KnownData, keys_of_backup};
-use crate::mvcc::{BackupVerifier, LogPosition};
+pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
+use crate::mvcc::{BackupVerifier, LogPosition, View};
 use crate::raft::format::position;
 use crate::raft::{LogId, calls, run_blocking};
-use crate::types::BackupInfo;
+use crate::types::{AnchorUsage, BackupInfo};
 use futures::future::BoxFuture;
 
 impl LocalMember {
     /// The data after all entries that are committed now, and the last of those entries.
-    pub(crate) async fn excerpt(
-        &self,
-        bytes_max: usize,
-        known_digest: Option<KnownData>,
-    ) -> Result<(LastEntry, Excerpt), Error> {
+    pub(crate) async fn excerpt(&self, bytes_max: usize) -> Result<(LastEntry, Excerpt), Error> {
         let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
-        self.excerpt_for(origin, bytes_max, known_digest).await
+        self.excerpt_for(origin, bytes_max).await
     }
 
     /// The same as a backup of the group `origin`.
@@ -27,21 +23,38 @@ impl LocalMember {
         &self,
         origin: BackupOrigin,
         bytes_max: usize,
-        known_digest: Option<KnownData>,
     ) -> BoxFuture<'_, Result<(LastEntry, Excerpt), Error>> {
+        self.read_whole_state(bytes_max, move |view, options| view.excerpt(&origin, options))
+    }
+
+    /// The size of [`Self::excerpt`].
+    pub(crate) async fn usage(&self, bytes_max: usize) -> Result<(LastEntry, AnchorUsage), Error> {
+        self.read_whole_state(bytes_max, View::usage).await
+    }
+
+    fn read_whole_state<T: Send + 'static>(
+        &self,
+        bytes_max: usize,
+        read: impl FnOnce(&View, &ExcerptOptions<'_>) -> Result<T, Fault> + Send + 'static,
+    ) -> BoxFuture<'_, Result<(LastEntry, T), Error>> {
         Box::pin(async move {
             self.catch_up().await?;
             let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
             let last = last_entry(view.applied());
             let sessions = self.sessions();
-            let read = move || {
-                view.excerpt(
-                    &origin,
-                    &ExcerptOptions { is_session: &sessions, bytes_max, known_digest },
-                )
-            };
+            let read = move || read(&view, &ExcerptOptions { is_session: &sessions, bytes_max });
             Ok((last, run_blocking(read).await??))
         })
+    }
+
+    pub(crate) fn position_of(&self, entry: LogPosition) -> CopyPosition {
+        CopyPosition::new(self.origin(), last_entry(Some(entry)))
+    }
+
+    /// On the leader: the position that a save has to reach to have all changes outside sessions.
+    /// `None` if each save of this leadership has them.
+    pub(crate) fn needed_position(&self) -> Option<CopyPosition> {
+        self.state.journal.needed().map(|entry| self.position_of(entry))
     }
 
     /// Whether this member has `entry`. `None` if the member has failed.

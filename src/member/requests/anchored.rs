@@ -7,14 +7,14 @@ use super::forwarding::Attempt;
 use super::gateway::Gateway;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::CopyPosition;
-use crate::api::{Applied, Command, CommandKind, Request, Response};
+use crate::api::{Applied, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::member::backup::for_anchor::last_entry;
-use crate::raft::Payload;
+use crate::raft::lessor::long_leases::long_ttl;
 use crate::types::{LeaseId, Revision};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -24,6 +24,15 @@ use tokio::time::{Instant, sleep_until};
 const ANSWER_TIME: Duration = Duration::from_millis(250);
 /// A client can make the leader renew its permit if the last renewal is this old.
 const RENEWAL_AGE_MIN: Duration = Duration::from_millis(200);
+
+/// Why a wait for a save has ended without it.
+#[derive(Clone, Copy)]
+pub(super) enum NoSave {
+    TooLarge,
+    /// The store fails, or is too slow.
+    Store,
+    LeadershipEnded,
+}
 
 impl Gateway {
     pub(super) fn answer_anchor(
@@ -71,12 +80,11 @@ impl Gateway {
                 }
                 return Err(Reason::GroupReplaced.into());
             }
-            let deadline = deadline - ANSWER_TIME.min((deadline - Instant::now()) / 4);
-            let unsaved = |is_too_large| not_saved(anchor, revision, is_too_large);
+            let deadline = before_timeout(deadline);
             let lacks_store = || !self.context.has_permit() && anchor.keeps_failing();
             let confirmed = match self.confirm_leader(deadline).await {
                 Err(_) if revision.get() >= group.revision && lacks_store() => {
-                    return Err(unsaved(false));
+                    return Err(NoSave::Store.error(anchor, revision));
                 }
                 confirmed => confirmed?,
             };
@@ -89,57 +97,91 @@ impl Gateway {
             if !is_own {
                 return Err(Reason::GroupReplaced.into());
             }
-            let wanted = CopyPosition::new(group, last_entry(self.context.version()?.applied()));
-            anchor.saving.send_modify(|it| it.wanted = it.wanted.max(Some(wanted)));
             if bug(Bug::SavedDoesNotWait) {
                 return Ok(());
             }
-            let covers = |at: Option<CopyPosition>| {
-                at.is_some_and(|at| at >= wanted && at.group == wanted.group)
-            };
-            let mut progress = anchor.saving.subscribe();
-            let mut leadership = self.context.leader.changes();
-            let mut waits_ended = self.context.waits_ended.subscribe();
-            loop {
-                let now = *progress.borrow_and_update();
-                if covers(now.saved) {
-                    return Ok(());
-                }
-                if covers(now.too_large) {
-                    if bug(Bug::TooLargeIsOk) {
-                        return Ok(());
-                    }
-                    return Err(unsaved(true));
-                }
-                select_biased! {
-                    _ = progress.changed().fuse() => {}
-                    () = leadership.wait_for(|it| !it.is_me).map(drop) => return Err(Reason::NoLeader.into()),
-                    () = waits_ended.wait_for(|it| *it).map(drop) => return Err(Reason::NoLeader.into()),
-                    () = sleep_until(deadline).fuse() => return Err(unsaved(false)),
-                }
-            }
+            let saved = self.await_save(anchor, self.context.needed_position(), deadline, false);
+            saved.await.map_err(|cause| cause.error(anchor, revision))
         })
     }
 
-    /// Adapts the answers to the writes of `batch`, which this leader has applied.
-    pub(super) async fn settle_writes(
+    /// On the leader: waits until a save of this leadership has reached `wanted`.
+    pub(super) async fn await_save(
         &self,
         anchor: &AnchorLink,
-        batch: &[&Payload],
-        answers: &mut [Attempt],
+        wanted: Option<CopyPosition>,
         deadline: Instant,
-    ) {
+        ends_at_failure: bool,
+    ) -> Result<(), NoSave> {
+        anchor.wanted.send_if_modified(|highest| {
+            let is_higher = wanted > *highest;
+            *highest = wanted.max(*highest);
+            is_higher
+        });
+        // The replica may have founded a successor meanwhile, whose saves prove nothing.
+        let group = self.context.identity.group;
+        let covers =
+            |at: Option<CopyPosition>| at >= wanted && at.is_some_and(|at| at.group.id == group);
+        let mut progress = anchor.saving.subscribe();
+        let mut leadership = self.context.leader.changes();
+        let mut waits_ended = self.context.waits_ended.subscribe();
+        let mut late = pin!(sleep_until(deadline).fuse());
+        let term = leadership.borrow().term;
+        loop {
+            let now = *progress.borrow_and_update();
+            if covers(now.saved) {
+                return Ok(());
+            }
+            if covers(now.too_large) {
+                if bug(Bug::TooLargeIsOk) {
+                    return Ok(());
+                }
+                return Err(NoSave::TooLarge);
+            }
+            if now.is_failing && ends_at_failure {
+                return Err(NoSave::Store);
+            }
+            select_biased! {
+                _ = progress.changed().fuse() => {}
+                () = leadership.wait_for(|it| !it.is_me || it.term != term).map(drop) => {
+                    return Err(NoSave::LeadershipEnded);
+                }
+                () = waits_ended.wait_for(|it| *it).map(drop) => return Err(NoSave::LeadershipEnded),
+                () = late => return Err(NoSave::Store),
+            }
+        }
+    }
+
+    /// Waits until the anchor has no earlier deadline than this leader for the `renewed` leases. A
+    /// successor would otherwise end them before the time that their clients rely on.
+    pub(super) async fn save_deadlines(
+        &self,
+        mut renewed: impl Iterator<Item = (LeaseId, Duration)>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let Some(anchor) = self.context.anchor() else { return Ok(()) };
+        let is_session = self.context.sessions();
+        // Only long plain leases have a logged deadline.
+        if !renewed.any(|(lease, ttl)| ttl >= long_ttl() && !is_session(lease)) {
+            return Ok(());
+        }
+        let wanted = self.context.state.journal.postponed().map(|it| self.context.position_of(it));
+        match self.await_save(anchor, wanted, before_timeout(deadline), true).await {
+            Ok(()) => Ok(()),
+            Err(NoSave::LeadershipEnded) => Err(Reason::NoLeader.into()),
+            Err(_) => Err(Reason::AnchorAway { cause: cause_of_failure(anchor) }.into()),
+        }
+    }
+
+    /// Adapts the answers to writes that this leader has applied.
+    pub(super) fn keep_within_permit(&self, answers: &mut [Attempt]) {
         let has_permit = self.context.has_permit();
-        for (Payload { proposal, .. }, answer) in batch.iter().copied().zip(answers) {
+        for answer in answers {
             let Attempt::Answered(outcome) = answer else { continue };
-            let changes_policy = proposal.summary.kind == CommandKind::Auth
-                && matches!(proposal.command(), Ok(Command::Policy(_)));
             let settled = match outcome {
+                Err(error) if error.may_have_applied() => Ok(()),
                 _ if !has_permit => Err(Reason::NoLeader.into()),
                 Ok(Applied::Granted { id, ttl, .. }) => self.fit_into_permit([(*id, ttl)]),
-                Ok(applied) if changes_policy => {
-                    self.save(anchor, applied.revision(), deadline).await
-                }
                 _ => Ok(()),
             };
             if let Err(error) = settled {
@@ -172,13 +214,30 @@ impl Gateway {
     }
 }
 
-fn not_saved(anchor: &AnchorLink, revision: Revision, is_too_large: bool) -> Error {
+impl NoSave {
+    /// The error for a write that is applied at `revision`.
+    pub(super) fn error(self, anchor: &AnchorLink, revision: Revision) -> Error {
+        let is_too_large = match self {
+            Self::LeadershipEnded => return Reason::NoLeader.into(),
+            Self::TooLarge => true,
+            Self::Store => false,
+        };
+        Reason::NotSaved { revision, is_too_large, cause: cause_of_failure(anchor) }.into()
+    }
+}
+
+pub(super) fn cause_of_failure(anchor: &AnchorLink) -> String {
     let troubles = anchor.troubles();
     let slow = "the anchor's store has not answered in time: check it, or use a longer timeout";
-    let cause = match troubles.backup.usage.as_ref().filter(|it| !it.fits()) {
-        Some(usage) if is_too_large => usage.excess(),
-        None if is_too_large => Reason::TooLargeToSave.to_string(),
-        _ => troubles.error().unwrap_or_else(|| slow.to_owned()),
-    };
-    Reason::NotSaved { revision, is_too_large, cause }.into()
+    troubles
+        .backup
+        .write_error
+        .clone()
+        .or_else(|| troubles.error())
+        .unwrap_or_else(|| slow.to_owned())
+}
+
+/// When a wait for a save ends, in a request with this `deadline`.
+pub(super) fn before_timeout(deadline: Instant) -> Instant {
+    deadline - ANSWER_TIME.min((deadline - Instant::now()) / 4)
 }

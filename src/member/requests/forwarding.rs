@@ -72,6 +72,8 @@ pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
         Err(error) if error.may_have_applied() || error.reason().is_of_clients() => {
             Attempt::Answered(Err(error))
         }
+        // The client repeats this write. Here it would take capacity from locks while it waits.
+        Err(error) if error.reason().is_of_anchor() => Attempt::Answered(Err(error)),
         // The leader has stopped, or there was no connection: the proposal did not reach its log.
         Err(error) if error.is_retryable() => Attempt::NotAppended(error),
         outcome => Attempt::Answered(outcome),

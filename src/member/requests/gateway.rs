@@ -440,10 +440,12 @@ impl Gateway {
             if !self.context.has_permit() || !self.has_served_level(deadline).await {
                 return refuse(Reason::NoLeader);
             }
-            let mut tried = self.append(batch, forwarded, deadline, progress).await;
-            if let Some(anchor) = self.context.anchor() {
-                self.settle_writes(anchor, batch, &mut tried, deadline).await;
-            }
+            let mut tried = match self.context.anchor() {
+                Some(anchor) => {
+                    self.append_saved(anchor, batch, forwarded, deadline, progress).await
+                }
+                None => self.append(batch, forwarded, deadline, progress).await,
+            };
             self.spread_protection(batch, &mut tried, deadline).await;
             return tried;
         }
@@ -481,7 +483,7 @@ impl Gateway {
     }
 
     /// Appends proposals to this leader's log and waits until they are applied.
-    async fn append(
+    pub(super) async fn append(
         &self,
         batch: &[&Payload],
         forwarded: bool,
@@ -616,7 +618,7 @@ impl Gateway {
                     }
                 };
                 match answer {
-                    Err(error) if matches!(error.reason(), Reason::NotSaved { .. }) => {
+                    Err(error) if error.reason().is_of_anchor() => {
                         return Err(error);
                     }
                     // All requests that use `on_leader` are idempotent, so retry even if the

@@ -22,4 +22,5 @@ mod guarded;
 mod reads;
 mod record;
 mod renewals;
+mod saved_writes;
 mod watch_calls;

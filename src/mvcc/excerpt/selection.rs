@@ -37,25 +37,45 @@ pub(super) struct RowSelection<'a> {
     pub(super) left_out: BTreeSet<&'a [u8]>,
 }
 
+/// The kinds of keys that a recipe can do without.
+pub(super) enum SpareKind {
+    Run,
+    /// An old value of a configuration, or the plan of shards.
+    Other,
+}
+
+impl SpareKind {
+    /// A client's namespace can precede the keys of a recipe.
+    pub(super) fn of(key: &[u8]) -> Option<Self> {
+        let mut parts = key.rsplit(|it| *it == b'/');
+        let [last, parents @ ..] = [(); 5].map(|()| parts.next().unwrap_or_default());
+        let has_digits = |count| last.len() == count && last.iter().all(u8::is_ascii_digit);
+        let is_root = |part: &[u8]| part.ends_with(b"quorate");
+        match parents {
+            [_, b"config", root, _] if is_root(root) && has_digits(20) => Some(Self::Other),
+            [b"plan", _, b"shards", root] if is_root(root) && last == b"shards" => {
+                Some(Self::Other)
+            }
+            [b"run", _, b"job", root] if is_root(root) && has_digits(2) => Some(Self::Run),
+            _ => None,
+        }
+    }
+}
+
 impl<'a> RowSizes<'a> {
     pub(super) fn add_needed(&mut self, key: &'a [u8], bytes: usize) {
         self.needed += bytes;
         *self.by_prefix.entry(prefix_of(key)).or_default() += bytes;
     }
 
-    /// Adds a key that has no lease. A client's namespace can precede the keys of a recipe.
+    /// Adds a key that has no lease.
     pub(super) fn add_unleased(&mut self, key: &'a [u8], written: Revision, bytes: usize) {
-        let mut parts = key.rsplit(|it| *it == b'/');
-        let [last, parents @ ..] = [(); 5].map(|()| parts.next().unwrap_or_default());
-        let has_digits = |count| last.len() == count && last.iter().all(u8::is_ascii_digit);
-        let is_root = |part: &[u8]| part.ends_with(b"quorate");
-        let written = match parents {
-            [_, b"config", root, _] if is_root(root) && has_digits(20) => None,
-            [b"plan", _, b"shards", root] if is_root(root) && last == b"shards" => None,
-            [b"run", _, b"job", root] if is_root(root) && has_digits(2) => Some(written),
-            _ => return self.add_needed(key, bytes),
+        let written = match SpareKind::of(key) {
+            Some(SpareKind::Run) => Some(written),
+            Some(SpareKind::Other) => None,
+            None => return self.add_needed(key, bytes),
         };
-        let prefix = &key[..key.len() - last.len()];
+        let prefix = &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)];
         self.series.entry(prefix).or_default().push(SpareKey { key, written, bytes });
     }
 

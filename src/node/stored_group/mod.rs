@@ -7,9 +7,7 @@ pub use takeover::{AnchorDraft, Takeover};
 
 use super::Node;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{
-    AnchorBackup, AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase,
-};
+use crate::anchor::objects::{AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase};
 use crate::anchor::rules::{CLOCK_PART, choose_source};
 use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
@@ -189,15 +187,17 @@ impl StoredGroup {
         };
         // Read the record first. A backup that was read before a save would seem to lack writes.
         let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
-        let object = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
-        let decoded = object.as_ref().map(|it| AnchorBackup::decode(it, &self.name)).transpose();
-        let backup = decoded.or_else(|it| note_damage(it).map(|()| None))?;
+        let backup = link.read_backup().await.or_else(|it| note_damage(it).map(|()| None))?;
+        let mut damaged = None;
+        if fault == Some(AnchorError::DamagedBackup) {
+            damaged = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
+        }
         let position = backup.as_ref().map(|it| it.position);
         let fault = fault.or_else(|| choose_source(record.as_ref()?, None, Ok(position)).err());
         Ok(AnchorContents {
             record: record.map(info_of),
             backup: backup.as_ref().map(|it| verified(&it.data)).transpose()?,
-            bytes: backup.map(|it| it.data).or(object),
+            bytes: backup.map(|it| it.data).or(damaged),
             fault: fault.map(|it| link.explain(it).to_string()),
         })
     }
@@ -250,7 +250,7 @@ impl StoredGroup {
         let context = Arc::clone(node.shared());
         let origin = BackupOrigin::new(group, self.name.clone());
         let bytes_max = self.store.backup_bytes_max();
-        let read = async move { context.excerpt_for(origin, bytes_max, None).await };
+        let read = async move { context.excerpt_for(origin, bytes_max).await };
         node.runtime.run(Box::pin(read)).await
     }
 }

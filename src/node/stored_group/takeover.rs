@@ -76,8 +76,9 @@ impl StoredGroup {
             let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
             let began = Instant::now();
             let mut first_nonce = None;
+            let mut has_lost_race = false;
             let mut block = loop {
-                let old = read_or_mend(&link).await.map_err(|it| self.error(it))?;
+                let old = read_or_mend(&link, has_lost_race).await.map_err(|it| self.error(it))?;
                 let Some(old) = old else {
                     sleep(POLL).await;
                     continue;
@@ -107,6 +108,7 @@ impl StoredGroup {
                     // In a slow store, the leader reads and swaps at the same pace as this loop.
                     // Its swap would come between the tool's read and swap again and again.
                     sleep(sent.elapsed()).await;
+                    has_lost_race = true;
                 }
                 let is_renewed = *first_nonce.get_or_insert(old.record.nonce) != old.record.nonce;
                 let has_lost_races = old.since - began > old.record.period() * PERIODS;
@@ -175,8 +177,12 @@ impl StoredGroup {
 }
 
 /// Reads the record. Returns `None` after it has replaced a missing or damaged one by a blank.
-async fn read_or_mend(link: &AnchorLink) -> Result<Option<SeenRecord>, AnchorError> {
-    match link.read_record().await {
+async fn read_or_mend(
+    link: &AnchorLink,
+    interrupts: bool,
+) -> Result<Option<SeenRecord>, AnchorError> {
+    // A busy leader writes the record faster than this tool can read and swap it.
+    match if interrupts { link.interrupt().await } else { link.read_record().await } {
         Err(AnchorError::DamagedRecord) => {}
         read => return read.map(|()| link.rules().current().cloned()),
     }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The shortest time to live of a long lease. The simulation lowers it, so that its leases are of both kinds.
-fn long_ttl() -> Duration {
+pub(crate) fn long_ttl() -> Duration {
     Duration::from_millis(if has_hook() { 1500 } else { 30_000 })
 }
 

@@ -18,6 +18,7 @@
 //! | [`state_machine`] | takes committed entries and snapshots from openraft |
 //! | [`threads`] | the apply thread and the flush thread |
 //! | [`watches`] | wakes the watches that a write concerns |
+//! | [`journal`] | notes what the anchor has to save |
 //! | [`compaction`] | removes compacted history from the tables |
 //! | [`defragmentation`], [`flush_recorder`] | replace the tables with a smaller copy |
 //! | [`draft`], [`files`] | build a new state beside the current one, and switch to it |
@@ -47,6 +48,7 @@ mod files;
 mod flush_recorder;
 pub(crate) mod full_scan;
 pub(crate) mod hash_checkpoints;
+pub(crate) mod journal;
 mod repair_sources;
 pub(crate) mod running_backups;
 pub(crate) mod state_machine;
@@ -171,6 +173,7 @@ pub(crate) struct State {
     progress: watch::Sender<StateProgress>,
     pub(crate) watches: Arc<WatchRegistry>,
     pub(crate) lessor: Lessor,
+    pub(crate) journal: journal::Journal,
     /// The copies of this state that other members are fetching for a repair.
     pub(crate) repair_sources: RepairSources,
     pub(crate) backups: Backups,
@@ -248,6 +251,7 @@ impl State {
             progress: watch::Sender::new(progress),
             watches: Arc::new(WatchRegistry::new(progress.revision)),
             lessor: Lessor::default(),
+            journal: journal::Journal::default(),
             repair_sources: RepairSources::default(),
             backups: Backups::default(),
             hash_checkpoints: Mutex::default(),

@@ -396,6 +396,7 @@ impl Applier {
         let mut batch = self.core.apply(entries())?;
         point(Point::StateApplied);
         state.lessor.note(&batch.leases, batch.lease_time);
+        state.journal.note(&batch);
         count_leases(&state.meters, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());
@@ -486,6 +487,7 @@ impl Applier {
         loaded: Loaded,
         done: oneshot::Sender<Result<(), Fault>>,
     ) {
+        state.journal.note_gap();
         let swapped = state.publish(loaded).map(|core| {
             self.core = core;
             self.generation += 1;

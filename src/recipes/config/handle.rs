@@ -249,7 +249,7 @@ impl<T> Config<T> {
         let stored = stored.ok_or(Reason::NotInHistory { revision })?;
         let value = self.rules.decode_good(&stored)?;
         let old = self.local.client.get(&self.rules.key).await?;
-        let written = self.local.client.put(&self.rules.key, stored.clone()).await?;
+        let written = self.local.client.with_reserve().put(&self.rules.key, stored.clone()).await?;
         self.finish_write(old, written, &stored, value).await
     }
 
@@ -271,6 +271,7 @@ impl<T> Config<T> {
         self.local.has_written.store(true, Ordering::Relaxed);
         self.history.note_own_write(revision).await;
         self.history.copy_now().await;
+        // The history is written without waiting, and a leader of 0.1.5 waits for no write.
         self.local.client.saved(revision).await?;
         Ok(revision)
     }
@@ -360,9 +361,9 @@ impl<T: Serialize> Config<T> {
             let written = if is_stored && self.is_saved(seen).await? {
                 Some(seen)
             } else if conflicts < CONFLICTS_MAX {
-                client.update_if(key, seen, stored.clone()).await?
+                client.with_reserve().update_if(key, seen, stored.clone()).await?
             } else {
-                Some(client.put(key, stored.clone()).await?)
+                Some(client.with_reserve().put(key, stored.clone()).await?)
             };
             if let Some(written) = written {
                 return self.finish_write(old, written, &stored, decoded).await;
@@ -384,7 +385,7 @@ impl<T: Serialize> Config<T> {
     pub async fn replace(&self, value: &T) -> Result<Revision> {
         let (stored, decoded) = self.rules.to_stored(value)?;
         let old = self.local.client.get(&self.rules.key).await?;
-        let written = self.local.client.put(&self.rules.key, stored.clone()).await?;
+        let written = self.local.client.with_reserve().put(&self.rules.key, stored.clone()).await?;
         self.finish_write(old, written, &stored, decoded).await
     }
 
@@ -434,7 +435,9 @@ impl<T: Serialize> Config<T> {
             }
             let stored = self.encode_over(value, old.as_ref())?;
             // If this fails, the other write may have stored the same bytes, so read again.
-            if let Some(written) = client.update_if(key, seen, stored.clone()).await? {
+            if let Some(written) =
+                client.with_reserve().update_if(key, seen, stored.clone()).await?
+            {
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| true);
             }
         }

@@ -83,7 +83,8 @@ pub(super) struct ValueHistory {
 impl ValueHistory {
     pub(super) fn new(client: &Client, key: &str, kept: usize, is_of_service: bool) -> Self {
         Self {
-            client: client.clone(),
+            // A process can do without the history, so an anchor must not hold it up.
+            client: client.for_sessions(),
             key: key.to_owned(),
             prefix: recipe_prefix("config", key),
             kept,

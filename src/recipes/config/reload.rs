@@ -62,7 +62,8 @@ async fn store_default<T: Serialize>(
         Err(error) if !Codec::Json.can_write(default) => return Err(error),
         Err(error) => return Ok(Some(error)),
     };
-    let written = match client.put_if_absent(&rules.key, stored.clone()).await {
+    // The next process would store a lost default again, so the start need not wait for an anchor.
+    let written = match client.for_sessions().put_if_absent(&rules.key, stored.clone()).await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Some(error)),
         written => written?,
     };

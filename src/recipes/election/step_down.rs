@@ -41,7 +41,10 @@ impl Client {
         let Some(leader) = self.election_leader(name).await? else { return Ok(None) };
         let session = self.session(WAIT_MAX).await?;
         let began = Instant::now();
-        self.put(request_key(name, leader.token), "").lease(session.lease_id()).await?;
+        self.for_sessions()
+            .put(request_key(name, leader.token), "")
+            .lease(session.lease_id())
+            .await?;
         let mut has_resigned = false;
         while !has_resigned && began.elapsed() < WAIT_MAX {
             self.sleep(READ_EVERY).await;

@@ -2,7 +2,7 @@
 
 use super::state::JobKeys;
 use crate::client::Client;
-use crate::error::{Reason, Result};
+use crate::error::{Result};
 use crate::types::{Compare, Op};
 
 impl Client {
@@ -22,13 +22,7 @@ impl Client {
     /// If the future is dropped, the call may still take effect.
     pub async fn run_job_now(&self, name: impl AsRef<str>) -> Result<bool> {
         let keys = JobKeys::new(name.as_ref());
-        match control(self, &keys, Op::put(&keys.requested, "")).await {
-            // The run starts nevertheless, as those of the schedule do.
-            Err(it) if matches!(it.reason(), Reason::NotSaved { is_too_large: true, .. }) => {
-                Ok(true)
-            }
-            requested => requested,
-        }
+        control(self, &keys, Op::put(&keys.requested, "")).await
     }
 
     /// Lets no slot of the job start until [`resume_job`](Self::resume_job). A run that has begun
@@ -36,7 +30,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](Reason::NotSaved).
+    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](crate::Reason::NotSaved).
     ///
     /// # Cancel safety
     ///
@@ -51,7 +45,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](Reason::NotSaved).
+    /// As for [`run_job_now`](Self::run_job_now), and [`NotSaved`](crate::Reason::NotSaved).
     ///
     /// # Cancel safety
     ///
@@ -63,7 +57,8 @@ impl Client {
 }
 
 async fn control(client: &Client, keys: &JobKeys, write: Op) -> Result<bool> {
-    let outcome = client.txn().when(Compare::exists(&keys.state)).then(write).await?;
+    let outcome =
+        client.with_reserve().txn().when(Compare::exists(&keys.state)).then(write).await?;
     if outcome.succeeded {
         client.saved(outcome.revision).await?;
     }

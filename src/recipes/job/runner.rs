@@ -385,9 +385,8 @@ impl Runner<'_> {
         let state = JobState { schedule: self.job.schedule.text.clone(), done_ms };
         let key = &self.job.keys.state;
         let put = Op::put(key, Codec::Json.encode(&state)?);
-        let write = || {
-            self.session.client().txn().when(copy.unchanged(key)).then(put.clone()).into_future()
-        };
+        let client = self.session.client().with_reserve();
+        let write = || client.txn().when(copy.unchanged(key)).then(put.clone()).into_future();
         until_answered(&self.session, write).await.map(drop)
     }
 
@@ -521,8 +520,8 @@ impl Runner<'_> {
             }
             select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;
         }
-        // An anchor gets the record only with the next start. After a recovery from its backup
-        // the run would count as interrupted, and start again.
+        // A leader of 0.1.5 saves the record only with the next start. After a recovery, the run
+        // would count as interrupted, and start again.
         if run.attempt() <= self.job.retries && !shutdown.is_terminated() {
             let save = self.session.client().saving(ready(Result::<()>::Ok(())));
             select(shutdown, Box::pin(self.session.run(save))).await;
@@ -531,7 +530,7 @@ impl Runner<'_> {
     }
 
     /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
-    /// recovery has lost the start.
+    /// recovery has lost the start. A leader of 0.1.5 answers the start without waiting.
     async fn save_start(&self, key: &SessionKey) -> Result<bool> {
         if bug(Bug::JobStartIsNotSaved) {
             return Ok(true);
@@ -542,7 +541,7 @@ impl Runner<'_> {
             // Each attempt also waits for the writes since the previous one. In a busy group, short
             // attempts would therefore never outlast a slow store.
             let request = || client.saved(revision).timeout(crate::types::limits::CALL_TIMEOUT_MAX);
-            let saved = || request().unless_too_large().into_future();
+            let saved = || request().into_future();
             match until_answered(&self.session, saved).await {
                 Err(error) if *error.reason() == Reason::GroupReplaced => {}
                 saved => return saved.map(|()| true),

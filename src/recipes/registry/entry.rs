@@ -208,7 +208,7 @@ impl InstanceEntry {
     ///
     /// It writes even if the key has that name already. That makes the comparison of an earlier, unanswered move fail.
     async fn move_key(&self, holder: &Session, health: &mut HealthSignal) -> Result<bool> {
-        let (client, lease) = (holder.client(), holder.lease_id());
+        let (client, lease) = (holder.client().for_sessions(), holder.lease_id());
         let mut held = None;
         loop {
             let read = self.keys().fold(client.txn(), |txn, key| txn.then(Op::get(key))).await?;
@@ -287,7 +287,8 @@ impl InstanceEntry {
     /// not changed since that read. Returns whether the key was written.
     async fn put(&self, holder: &Session, value: &Bytes, is_serving: bool) -> Result<bool> {
         let placing = self.placing(is_serving, value, holder.lease_id());
-        let txn = || placing.iter().fold(holder.client().txn(), |txn, op| txn.then(op.clone()));
+        let client = holder.client().for_sessions();
+        let txn = || placing.iter().fold(client.txn(), |txn, op| txn.then(op.clone()));
         let absent = self
             .keys()
             .fold(txn(), |txn, key| txn.when(Compare::absent(key)).otherwise(Op::get(key)));

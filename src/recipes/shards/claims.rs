@@ -191,8 +191,9 @@ impl<'a> ShardClaims<'a> {
 
     /// Claims one batch of shards, and starts the work for those that had no owner.
     async fn claim(&mut self, claimed: &UnboundedSender<ClaimedShard>) -> Result<()> {
-        let (mut txn, mut batch) =
-            (self.session().client().txn().when(self.own.held()), Vec::new());
+        let client = self.session().client().for_sessions();
+        let mut txn = client.txn().when(self.own.held());
+        let mut batch = Vec::new();
         for &index in self.to_claim.iter().take(BATCH_MAX) {
             let prefix = self.keys.owners.clone() + &owner_prefix(index);
             let key = SessionKey::new(self.session(), &prefix);
@@ -228,7 +229,8 @@ impl<'a> ShardClaims<'a> {
         // Adjacent shards tend to go to one process, which can then claim them in one transaction.
         sort_by_key(&mut self.to_release, |it| Reverse(it.0.index()));
         let batch = self.to_release.split_off(self.to_release.len().saturating_sub(BATCH_MAX));
-        let txn = self.session().client().txn();
+        let client = self.session().client().for_sessions();
+        let txn = client.txn();
         if batch.iter().fold(txn, |txn, it| txn.then(Op::delete(it.0.key.key()))).await.is_ok() {
             batch.iter().for_each(|it| it.0.key.set_removed());
         }

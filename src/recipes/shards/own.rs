@@ -355,8 +355,9 @@ impl Shards {
     /// Stores or checks the count, and creates the key that lists this process.
     async fn join(&self, session: &Session, name: &str) -> Result<SessionKey> {
         let Self { keys, count, .. } = self;
+        let client = session.client().for_sessions();
         let store = || {
-            let txn = session.client().txn().when(Compare::absent(KeyRange::prefix(&keys.all)));
+            let txn = client.txn().when(Compare::absent(KeyRange::prefix(&keys.all)));
             txn.then(Op::put(&keys.count, count.to_string()))
                 .otherwise(Op::get(&keys.count))
                 .into_future()

@@ -184,7 +184,8 @@ impl<'a> Planner<'a> {
             _ => return Ok(()),
         };
         if self.plan.as_ref() != Some(&next) {
-            let txn = self.own.session().client().txn().when(self.own.held());
+            let client = self.own.session().client().for_sessions();
+            let txn = client.txn().when(self.own.held());
             let put = Op::put(&self.keys.plan, Codec::Json.encode(&next)?);
             if !txn.when(self.copy.unchanged(&self.keys.plan)).then(put).await?.succeeded {
                 return Ok(());

@@ -106,7 +106,7 @@ impl ReplicaDriver {
         self.stop_member().await?;
         let saved = anchor.rules().record().and_then(|record| record.saved_in(group.id));
         let read = move || {
-            let options = ExcerptOptions { is_session: &sessions, bytes_max, known_digest: None };
+            let options = ExcerptOptions { is_session: &sessions, bytes_max };
             files.excerpt(saved, &options)
         };
         let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;

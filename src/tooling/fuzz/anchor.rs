@@ -1,6 +1,6 @@
-//! The fuzz target for the two objects of an anchor.
+//! The fuzz target for the objects of an anchor.
 
-use super::objects::{AnchorBackup, AnchorRecord};
+use super::objects::{AnchorBackup, AnchorChange, AnchorRecord};
 
 /// Decodes the input as each object. Also adds correct checksums, which a fuzzer would not find.
 pub(crate) fn objects(input: &[u8]) {
@@ -12,5 +12,8 @@ pub(crate) fn objects(input: &[u8]) {
     let sealed = [input, &crc32c::crc32c(input).to_be_bytes()].concat();
     if let Ok(backup) = AnchorBackup::decode(&sealed, "a") {
         assert_eq!(AnchorBackup::decode(&backup.encode(), "a"), Ok(backup));
+    }
+    if let Ok(change) = AnchorChange::decode(&sealed) {
+        assert_eq!(AnchorChange::decode(&change.encode()), Ok(change));
     }
 }

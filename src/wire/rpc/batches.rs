@@ -13,6 +13,7 @@
 //!   are sent again, each in a call of its own.
 
 use super::sender::{CallSender, Cancellation};
+use crate::api::member_leases::may_be_session;
 use crate::api::{Call, QUERIES_MAX, Request, Response};
 use crate::error::{Error, Reason};
 use crate::types::limits::{BATCH_MAX, CALL_TIMEOUT_MAX};
@@ -43,28 +44,42 @@ pub(super) enum BatchKind {
     QuorumRead,
     /// A write that a follower forwards to the leader. It waits until its log entry is committed and applied.
     ForwardedWrite,
+    /// The same for a write that never waits for an anchor.
+    ForwardedUnsavedWrite,
     /// A renewal of leases, which needs a round trip to a quorum.
     Renewal,
     /// A renewal that a follower forwards to the leader.
     ForwardedRenewal,
+    /// The last two for plain leases, which may wait for an anchor.
+    PlainRenewal,
+    ForwardedPlainRenewal,
 }
 
 impl BatchKind {
     /// All kinds in declaration order, so that `kind as usize` is an index into this array.
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 8] = [
         Self::LocalRead,
         Self::QuorumRead,
         Self::ForwardedWrite,
+        Self::ForwardedUnsavedWrite,
         Self::Renewal,
         Self::ForwardedRenewal,
+        Self::PlainRenewal,
+        Self::ForwardedPlainRenewal,
     ];
 
     fn is_write(self) -> bool {
-        self == Self::ForwardedWrite
+        matches!(self, Self::ForwardedWrite | Self::ForwardedUnsavedWrite)
     }
 
     fn is_renewal(self) -> bool {
-        matches!(self, Self::Renewal | Self::ForwardedRenewal)
+        matches!(
+            self,
+            Self::Renewal
+                | Self::ForwardedRenewal
+                | Self::PlainRenewal
+                | Self::ForwardedPlainRenewal
+        )
     }
 
     fn limits(self) -> BatchLimits {
@@ -72,11 +87,16 @@ impl BatchKind {
         let one_call = BatchLimits { calls: 1, slow: SLOW, slow_calls: 64, parts: BATCH_MAX };
         match self {
             Self::LocalRead | Self::QuorumRead => BatchLimits { parts: QUERIES_MAX, ..one_call },
-            Self::Renewal | Self::ForwardedRenewal => one_call,
+            Self::Renewal
+            | Self::ForwardedRenewal
+            | Self::PlainRenewal
+            | Self::ForwardedPlainRenewal => one_call,
             // Allow four write calls in flight to keep the leader's disk busy. The long `slow` time prevents extra
             // calls, so later writes stay queued if the leader hangs. Queued writes were never sent, so the follower
             // can forward them to the next leader without the risk that they are applied twice.
-            Self::ForwardedWrite => BatchLimits { calls: 4, slow: CALL_TIMEOUT_MAX, ..one_call },
+            Self::ForwardedWrite | Self::ForwardedUnsavedWrite => {
+                BatchLimits { calls: 4, slow: CALL_TIMEOUT_MAX, ..one_call }
+            }
         }
     }
 }
@@ -112,9 +132,20 @@ impl RequestBatches {
         }
         let query = match request {
             Request::Query(query) => query,
-            Request::Propose { .. } => return Some(BatchKind::ForwardedWrite),
-            Request::KeepAlive { forwarded: true, .. } => return Some(BatchKind::ForwardedRenewal),
-            Request::KeepAlive { forwarded: false, .. } => return Some(BatchKind::Renewal),
+            Request::Propose { proposals, .. } => {
+                return Some(match proposals.iter().all(|it| it.flags.is_unsaved) {
+                    true => BatchKind::ForwardedUnsavedWrite,
+                    false => BatchKind::ForwardedWrite,
+                });
+            }
+            Request::KeepAlive { leases, forwarded } => {
+                return Some(match (leases.iter().copied().all(may_be_session), forwarded) {
+                    (true, false) => BatchKind::Renewal,
+                    (true, true) => BatchKind::ForwardedRenewal,
+                    (false, false) => BatchKind::PlainRenewal,
+                    (false, true) => BatchKind::ForwardedPlainRenewal,
+                });
+            }
             _ => return None,
         };
         let newest = Revision::from(self.newest_revision.load(Ordering::Relaxed));
@@ -258,9 +289,15 @@ fn merge(kind: BatchKind, requests: Vec<Request>) -> Request {
     }
     match kind {
         BatchKind::LocalRead | BatchKind::QuorumRead => Request::Queries(queries),
-        BatchKind::ForwardedWrite => Request::Propose { proposals: all_proposals, forwarded: true },
-        BatchKind::Renewal => Request::KeepAlive { leases: all_leases, forwarded: false },
-        BatchKind::ForwardedRenewal => Request::KeepAlive { leases: all_leases, forwarded: true },
+        BatchKind::ForwardedWrite | BatchKind::ForwardedUnsavedWrite => {
+            Request::Propose { proposals: all_proposals, forwarded: true }
+        }
+        BatchKind::Renewal | BatchKind::PlainRenewal => {
+            Request::KeepAlive { leases: all_leases, forwarded: false }
+        }
+        BatchKind::ForwardedRenewal | BatchKind::ForwardedPlainRenewal => {
+            Request::KeepAlive { leases: all_leases, forwarded: true }
+        }
     }
 }
 

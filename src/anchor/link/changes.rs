@@ -1,0 +1,162 @@
+//! Rule 9 of the [rules](crate::anchor::rules): the swap of the record that makes a save count, and
+//! the reading of a backup together with the changes that follow it.
+//!
+//! ```text
+//! whole save   write the backup ─▶ swap the record, and drop all changes
+//! append                           swap the record, and store one change
+//! reader       read the record ─▶ read the changes ─▶ read the backup ─▶ merge
+//! ```
+//!
+//! A claim swaps the record too. So it fails unless it has read all saves, and no save of the old
+//! group follows it. That needs no clock.
+
+use super::AnchorLink;
+use crate::anchor::AnchorSlot;
+use crate::anchor::objects::{AnchorBackup, AnchorChange, AnchorError, AnchorRecord, CopyPosition};
+use crate::erased::sort_by_key;
+use crate::fault::{Bug, bug};
+use crate::mvcc::merge_changes;
+use crate::poison::IgnorePoison;
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+/// What a change counts at least towards the store's limit, which so bounds their number.
+pub(crate) const CHANGE_BYTES_MIN: usize = 512;
+/// How often a save tries to swap the record while other processes write it.
+const SWAPS_MAX: u32 = 4;
+/// How often an interrupted leader looks whether the other process has made its swap.
+const LOOKS_MAX: u32 = 25;
+
+/// A save that waits for its swap of the record.
+pub(crate) struct RecordedSave {
+    pub(crate) position: CopyPosition,
+    /// For an append: the position at which the change begins. `None` after a whole save.
+    pub(crate) after: Option<CopyPosition>,
+    /// The number and the bytes of the change. A whole save has 0, and no bytes.
+    pub(crate) number: u32,
+    pub(crate) change: Vec<u8>,
+}
+
+impl RecordedSave {
+    fn check(&self, record: &AnchorRecord) -> Result<(), AnchorError> {
+        let away = |text: &str| Err(AnchorError::Away(text.to_owned()));
+        if bug(Bug::SaveIgnoresRecord) {
+            return Ok(());
+        }
+        if !record.is_open_for(self.position.group.id) {
+            return away("the anchor's record does not name this group now");
+        }
+        match self.after {
+            // The number of the change may be in use.
+            Some(after) if record.saved != Some(after) => away("another replica has saved since"),
+            // Only the changes have the later writes, so they must not be dropped.
+            None if record.saved > Some(self.position) => away("another replica has saved more"),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl AnchorLink {
+    /// Makes `save` count. Returns whether the next save may be an append.
+    pub(crate) async fn record_save(&self, save: &RecordedSave) -> Result<bool, AnchorError> {
+        for _ in 0..SWAPS_MAX {
+            let turn = self.record_turn.lock().await;
+            let known = self.written.lock().ignore_poison().take();
+            let (old, version) = match known {
+                Some(known) => known,
+                None => self.fetch_record().await?.unwrap_or_default(),
+            };
+            // A renewal replaces a missing record.
+            save.check(&old).inspect_err(|_| self.prompted.notify_one())?;
+            // The nonce stays, because a save gives no permit.
+            let new = AnchorRecord { saved: Some(save.position), ..old.clone() };
+            let call = match self.changes_bytes_max {
+                0 => self.store.swap(AnchorSlot::Record, Some(version), new.encode()),
+                _ => self.store.append(version, new.encode(), save.number, save.change.clone()),
+            };
+            match self.call_write(call, &new).await {
+                Ok(true) => return Ok(true),
+                Ok(false) => drop(turn),
+                // Only the answer may be lost. But an earlier leader may have written the same
+                // record with other numbers of changes, so no append may follow.
+                Err(error @ AnchorError::Away(_)) => {
+                    return match self.fetch_record().await {
+                        Ok(Some((found, _))) if found == new => Ok(false),
+                        _ => Err(error),
+                    };
+                }
+                Err(error) => return Err(error),
+            }
+            self.give_way(&old).await?;
+        }
+        Err(AnchorError::Away("other processes keep writing the anchor's record".to_owned()))
+    }
+
+    /// If the record has only a new version, another process has interrupted this leader. Waits a
+    /// moment for the swap of that process.
+    async fn give_way(&self, old: &AnchorRecord) -> Result<(), AnchorError> {
+        let time = self.short_pause();
+        let end = Instant::now() + time;
+        while Instant::now() < end && self.fetch_record().await?.is_some_and(|(now, _)| now == *old)
+        {
+            sleep(time / LOOKS_MAX).await;
+        }
+        Ok(())
+    }
+
+    /// The backup with the changes that follow it. If the caller has read the record before, the
+    /// result has all that this record counts as saved, unless the store has lost it.
+    pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
+        Box::pin(async move {
+            // In the other order, a whole save could drop the changes of the backup that was read.
+            let mut early = None;
+            if bug(Bug::BackupIsReadFirst) {
+                early = Some(self.read_backup_alone().await?);
+            }
+            let changes = self.read_changes().await?;
+            let backup = match early {
+                Some(backup) => backup,
+                None => self.read_backup_alone().await?,
+            };
+            backup.map(|backup| merged(backup, changes)).transpose()
+        })
+    }
+
+    async fn read_changes(&self) -> Result<Vec<AnchorChange>, AnchorError> {
+        if self.changes_bytes_max == 0 {
+            return Ok(Vec::new());
+        }
+        let stored = self.call(self.store.read_changes()).await?;
+        let decoded = stored.iter().map(|bytes| AnchorChange::decode(bytes));
+        // The data then ends before a damaged change, and the record shows that it lacks writes.
+        decoded.filter(|change| *change != Err(AnchorError::DamagedBackup)).collect()
+    }
+}
+
+/// Adds the `changes` that follow `backup` without a gap. The others are older, or of other groups.
+fn merged(
+    backup: AnchorBackup,
+    mut changes: Vec<AnchorChange>,
+) -> Result<AnchorBackup, AnchorError> {
+    sort_by_key(&mut changes, |change| change.from);
+    let mut position = backup.position;
+    let mut rows = Vec::new();
+    for change in changes {
+        if change.from.group == position.group && (change.from..change.to).contains(&position) {
+            position = change.to;
+            rows.push(change.rows);
+        }
+    }
+    if rows.is_empty() {
+        return Ok(backup);
+    }
+    // All checksums were right, so an error means that a newer version has written them.
+    let data = merge_changes(&backup.data, &rows).map_err(|fault| {
+        AnchorError::Refused(format!(
+            "this version of quorate cannot read the anchor's changes: {}. Run the version that \
+             has written them",
+            fault.reason()
+        ))
+    })?;
+    Ok(AnchorBackup { position, data, ..backup })
+}

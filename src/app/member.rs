@@ -1,8 +1,8 @@
 //! The participants that run a member in this process: a replica, and a node.
 
 use super::participant::{AnyParticipant, Participant};
+use crate::client::Client;
 use crate::client::group_events::GroupEvents;
-use crate::client::{Client};
 use crate::error::{Error, Reason, Result};
 use crate::logging::Awaited;
 use crate::node::{Node, NodeOptions};

@@ -46,7 +46,7 @@ impl Client {
         self.flagged(|flags| flags.may_use_reserve = true)
     }
 
-    /// Returns a client for data that means nothing after the end of all sessions. Neither an
+    /// Returns a client for the bookkeeping of recipes, which a recovery may lose. Neither an
     /// outage of the anchor's store nor a full anchor stops its writes.
     pub(crate) fn for_sessions(&self) -> Self {
         self.flagged(|flags| *flags = WriteFlags::OF_SESSION)

@@ -400,8 +400,6 @@ impl NodeBuilder {
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn highest_format_level(mut self, level: u16) -> Self {
-        // The simulated releases serve the level before the newest, so that there is one to raise.
-        self.0.code.level.lowest = Level::new(Level::NEWEST.get() - 1);
         self.0.code.level.highest = Level::new(level);
         self
     }

@@ -42,6 +42,7 @@ pub(super) struct SessionKey {
     taken: watch::Sender<Option<Error>>,
     /// The task that watches the key, and sets `taken`.
     key_watch: Option<Task>,
+    is_unsaved: bool,
 }
 
 impl SessionKey {
@@ -62,7 +63,14 @@ impl SessionKey {
             removed,
             taken,
             key_watch: None,
+            is_unsaved: false,
         }
+    }
+
+    /// Makes no transaction of this key wait for an anchor. The caller waits where it has to.
+    pub(super) fn unsaved(mut self) -> Self {
+        self.is_unsaved = true;
+        self
     }
 
     pub(super) fn session(&self) -> &Session {
@@ -192,7 +200,11 @@ impl SessionKey {
             OpKind::Delete(_) | OpKind::Txn(_) => false,
         };
         let client = self.session.client();
-        if ops.iter().all(is_of_session) { client.for_sessions() } else { client.with_reserve() }
+        if self.is_unsaved || ops.iter().all(is_of_session) {
+            client.for_sessions()
+        } else {
+            client.with_reserve()
+        }
     }
 
     /// Replaces the value of the key.

@@ -36,7 +36,7 @@ async fn saved_changes_outlive_all_replicas_and_the_loss_of_others_is_reported()
             client.put("large", large.clone()).ttl(SECOND * 3600).await?;
         }
         client.config("limit", 1).await?.set(&250).await?;
-        client.put("unsaved", "").await
+        client.unsaved().put("unsaved", "").await
     });
     let unsaved = write.await.unwrap();
     group.kill(0).await;
@@ -133,7 +133,7 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
     group.isolate(0).await;
     group.run_for(SECOND * 3).await;
     anchor.set_fault(Some(AnchorFault::Away));
-    group.on(1, async |client| client.put("limits/a", "2").await).await.unwrap();
+    group.on(1, async |client| client.unsaved().put("limits/a", "2").await).await.unwrap();
     group.run_until(|| *config.get() == 2).await;
     group.kill(1).await;
     group.kill(2).await;
@@ -171,11 +171,13 @@ async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_
     // The successor would otherwise begin with a backup of the next leader.
     anchor.set_fault(Some(AnchorFault::Away));
     let deposed = group.leader().await;
-    let kept = group.on(deposed, async |it| it.put("limit", "1").await).await.unwrap();
+    let kept = group.on(deposed, async |it| it.unsaved().put("limit", "1").await).await.unwrap();
     group.isolate(deposed).await;
-    let uncommitted = group.on(deposed, async |it| it.put("limit", "2").timeout(SECOND * 3).await);
+    let uncommitted =
+        group.on(deposed, async |it| it.unsaved().put("limit", "2").timeout(SECOND * 3).await);
     assert!(uncommitted.await.unwrap_err().may_have_applied());
-    let lost = group.on((deposed + 1) % 3, async |it| it.put("limit", "3").await).await.unwrap();
+    let lost =
+        group.on((deposed + 1) % 3, async |it| it.unsaved().put("limit", "3").await).await.unwrap();
     assert_eq!(lost, kept.next());
     group.run_until(|| mirrored() == Some(3)).await;
 
@@ -216,7 +218,7 @@ async fn a_surviving_follower_keeps_the_last_unsaved_write() {
     group.run_for(SECOND * 5).await;
     anchor.set_fault(Some(AnchorFault::Away));
     let leader = group.leader().await;
-    group.on(leader, async |it| it.put("unsaved", "").await).await.unwrap();
+    group.on(leader, async |it| it.unsaved().put("unsaved", "").await).await.unwrap();
     group.run_for(SECOND / 4).await;
     let follower = (leader + 1) % 3;
     outlive(&group, &anchor, follower).await;
@@ -230,7 +232,7 @@ async fn the_folder_of_a_killed_replica_replaces_a_missing_backup() {
     let group = start(3, &anchor).await.unwrap();
     group.run_for(SECOND * 5).await;
     let leader = group.leader().await;
-    group.on(leader, async |it| it.saved(it.put("saved", "").await?).await).await.unwrap();
+    group.on(leader, async |it| it.put("saved", "").await).await.unwrap();
     for index in 0..3 {
         group.kill(index).await;
     }
@@ -248,7 +250,7 @@ async fn a_short_outage_of_the_store_costs_no_session_and_a_long_one_heals() {
     let session = session(&group, 0, SECOND * 5).await;
     let config = group.on(0, async |_| app.config("limit", 1).await).await.unwrap();
     group.on(0, async |_| config.set(&2).await).await.unwrap();
-    group.run_for(SECOND).await;
+    group.run_for(SECOND * 6).await;
     let before = anchor.bytes_written();
     group.run_for(SECOND * 35).await;
     assert!(anchor.bytes_written() - before < 7 * 600, "an idle group writes only its record");

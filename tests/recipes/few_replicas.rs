@@ -89,7 +89,7 @@ async fn a_cut_off_replica_follows_the_backup_and_both_sides_report_the_fault() 
     set_limit(&group, leader, 2).await;
     group.run_for(SECOND * 5).await;
     assert_eq!(*limit.get(), 2);
-    group.on(leader, async |it| it.saving(it.delete("limit")).await).await.unwrap();
+    group.on(leader, async |it| it.delete("limit").await).await.unwrap();
     group.run_for(SECOND * 5).await;
     assert_eq!(*limit.get(), 1);
 

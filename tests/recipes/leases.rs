@@ -202,8 +202,10 @@ async fn sessions_and_short_leases_cause_no_entries_even_after_a_change_of_the_l
         client.session(MINUTE).await.unwrap()
     };
     let session = group.on(REMOTE, open).await;
+    // A new group raises its level once.
+    group.run_for(seconds(2)).await;
     let before = log_index(&group).await;
-    group.run_for(seconds(20)).await;
+    group.run_for(seconds(18)).await;
     kill_leader(&group).await;
     group.run_for(seconds(25)).await;
     assert_eq!(log_index(&group).await, before + 1, "only the first entry of the new leader");

@@ -45,10 +45,7 @@ async fn a_group_with_a_slow_store_keeps_its_permit_and_admits_replicas() {
 async fn writes_that_a_slow_store_has_saved_outlive_all_replicas() {
     let group = start(2).await;
     for key in ["first", "second", "third"] {
-        let save = group.on(0, async |client| {
-            let revision = client.put(key, "").await?;
-            client.saved(revision).timeout(STEP * 8).await
-        });
+        let save = group.on(0, async |client| client.put(key, "").timeout(STEP * 8).await);
         save.await.unwrap();
     }
     group.kill(0).await;
@@ -66,7 +63,7 @@ async fn the_survivor_of_two_goes_on_and_leaves_all_data_in_a_slow_store() {
     group.run_for(SECOND * 10).await;
     let dead = group.leader().await;
     group.kill(dead).await;
-    let put = group.on(1 - dead, async |client| client.put("key", "").timeout(SECOND * 25).await);
+    let put = group.on(1 - dead, async |client| client.put("key", "").timeout(SECOND * 45).await);
     put.await.unwrap();
     group.shutdown(1 - dead).await;
     let next = group.add_replica(serve).await.unwrap();
@@ -87,7 +84,7 @@ async fn a_job_starts_in_a_busy_group_with_a_slow_store() {
             Ok::<_, String>(())
         });
         while !has_run.load(Ordering::SeqCst) {
-            client.counter("steps").add(1).await.unwrap();
+            client.unsaved().counter("steps").add(1).await.unwrap();
             sleep(SECOND / 2).await;
         }
     });

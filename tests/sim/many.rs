@@ -230,8 +230,16 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::RevertedFolderCounts
         | Bug::OldNonceAdmits
         | Bug::RestoreIgnoresClock
+        | Bug::WritesDoNotWait
+        | Bug::SaveIgnoresRecord
+        | Bug::WholeSaveNeedsNoRecord
+        | Bug::ChangesAreDroppedFirst
+        | Bug::BackupIsReadFirst
         | Bug::JobStartIsNotSaved => "anchor",
-        Bug::BackupIsNotChecked | Bug::TooLargeIsOk | Bug::TakeoverDoesNotWait => "saves",
+        Bug::BackupIsNotChecked
+        | Bug::TooLargeIsOk
+        | Bug::QuotaIsIgnored
+        | Bug::TakeoverDoesNotWait => "saves",
         Bug::PermitCountsFromAnswer
         | Bug::WatchesAreAdded
         | Bug::NotesOutliveNonce

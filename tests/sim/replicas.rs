@@ -9,6 +9,7 @@
 //! The folders are real and lose nothing at a kill, because the simulated disk cannot rename a folder. The other
 //! scenarios test power losses.
 
+mod acknowledged;
 pub mod anchored;
 mod anchored_work;
 mod fleet;
@@ -40,7 +41,7 @@ const READY_BEATS: u64 = 400;
 const ALARM_BEATS: u64 = 100;
 
 /// The points at which a replica is killed or paused.
-pub const POINTS: [Point; 11] = [
+pub const POINTS: [Point; 12] = [
     Point::FoundingReserved,
     Point::FoundingChecked,
     Point::FoundingStored,
@@ -48,6 +49,7 @@ pub const POINTS: [Point; 11] = [
     Point::RefoundingRetired,
     Point::PermitConfirmed,
     Point::BackupStored,
+    Point::SaveRecorded,
     Point::ClaimPrepared,
     Point::ClaimWritten,
     Point::ClosingStored,

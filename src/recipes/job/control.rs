@@ -2,7 +2,7 @@
 
 use super::state::JobKeys;
 use crate::client::Client;
-use crate::error::{Result};
+use crate::error::Result;
 use crate::types::{Compare, Op};
 
 impl Client {

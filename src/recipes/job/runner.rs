@@ -385,7 +385,7 @@ impl Runner<'_> {
         let state = JobState { schedule: self.job.schedule.text.clone(), done_ms };
         let key = &self.job.keys.state;
         let put = Op::put(key, Codec::Json.encode(&state)?);
-        let client = self.session.client().with_reserve();
+        let client = self.session.client().for_sessions();
         let write = || client.txn().when(copy.unchanged(key)).then(put.clone()).into_future();
         until_answered(&self.session, write).await.map(drop)
     }
@@ -451,7 +451,8 @@ impl Runner<'_> {
         if bug(Bug::JobOnlyLocks) {
             conditions.pop();
         }
-        let mut key = SessionKey::new(&self.session, &keys.running);
+        // The start is saved below. A process that stops meanwhile can then give the slot back.
+        let mut key = SessionKey::new(&self.session, &keys.running).unsaved();
         writes.push(key.put(self.process.clone().into()));
         let unused = |revision, is_newest| UnusedStart {
             revision,
@@ -520,8 +521,8 @@ impl Runner<'_> {
             }
             select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;
         }
-        // A leader of 0.1.5 saves the record only with the next start. After a recovery, the run
-        // would count as interrupted, and start again.
+        // The record is written without waiting for an anchor. After a recovery that lacks it, the
+        // run would count as interrupted, and start again.
         if run.attempt() <= self.job.retries && !shutdown.is_terminated() {
             let save = self.session.client().saving(ready(Result::<()>::Ok(())));
             select(shutdown, Box::pin(self.session.run(save))).await;
@@ -530,7 +531,7 @@ impl Runner<'_> {
     }
 
     /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
-    /// recovery has lost the start. A leader of 0.1.5 answers the start without waiting.
+    /// recovery has lost the start.
     async fn save_start(&self, key: &SessionKey) -> Result<bool> {
         if bug(Bug::JobStartIsNotSaved) {
             return Ok(true);

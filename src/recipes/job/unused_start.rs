@@ -22,6 +22,6 @@ impl UnusedStart {
     pub(super) async fn give_back(mut self, client: &Client, limit: Duration) -> Result<()> {
         self.record.attempt = self.record.attempt.saturating_sub(1);
         let put = Op::put(&self.record_key, Codec::Json.encode(&self.record)?);
-        client.with_reserve().txn().when(self.is_newest).then(put).timeout(limit).await.map(drop)
+        client.for_sessions().txn().when(self.is_newest).then(put).timeout(limit).await.map(drop)
     }
 }

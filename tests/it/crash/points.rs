@@ -41,6 +41,7 @@ const OF_REPLICAS: [Point; 13] = [
     Point::RestoreRenumbered,
     Point::PermitConfirmed,
     Point::BackupStored,
+    Point::SaveRecorded,
     Point::ClaimPrepared,
     Point::ClaimWritten,
     Point::ClosingStored,

@@ -4,8 +4,8 @@
 //! | check | holds |
 //! |---|---|
 //! | one holder of the lock; rising tokens and revisions | always |
-//! | no saved write is lost; no slot of the job runs twice | unless both objects were deleted |
-//! | each other lost write is in a loss that a record has reported | likewise |
+//! | no [acknowledged](super::acknowledged) write is lost; no slot of the job runs twice | unless both objects were deleted |
+//! | each lost write of `unsaved` is in a loss that a record has reported | likewise |
 //! | all replicas write, and a holder works | two permits, a time to live and 5 s after the faults |
 
 use super::anchored_work::AnchoredWork;
@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The shortest permit: 30 heartbeats.
 pub(super) const PERMIT: Duration = Duration::from_secs(6);
 
-const PLOTS: [(&str, Plot); 17] = [
+const PLOTS: [(&str, Plot); 20] = [
     ("random faults", Run::any_faults),
     ("a hidden group", Run::hidden_group),
     ("random faults", Run::any_faults),
@@ -46,6 +46,9 @@ const PLOTS: [(&str, Plot); 17] = [
     ("a foreign folder", Run::foreign_folder),
     ("a reverted folder", Run::reverted_folder),
     ("an empty anchor", Run::empty_anchor),
+    ("all replicas vanish", Run::vanishing),
+    ("an upgrade", Run::upgrade),
+    ("a leader that pauses in a save", Run::paused_saver),
 ];
 
 pub fn run(seed: u64, root: &Path, book: &Book) -> Report {
@@ -77,6 +80,8 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
         done: Arc::default(),
         is_outsider: false,
         is_tool: false,
+        is_old: false,
+        holds_level: run.dice.percent(10),
         has_settings: matches!(
             std::env::var("SCENARIO").unwrap_or_default().trim(),
             "settings" | "slow"
@@ -92,6 +97,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
     let done = Arc::clone(&run.work().done);
     let done = done.lock().unwrap();
     counts.insert("saved writes".to_owned(), done.saved.len() as u64);
+    counts.insert("judged writes".to_owned(), done.acknowledged.count);
     counts.insert("slots".to_owned(), done.slots.len() as u64);
     counts.insert("refused settings".to_owned(), done.refused_settings.load(Ordering::Relaxed));
     run.report(seed, name.to_owned(), counts)
@@ -137,6 +143,63 @@ impl Run {
                 let fault = *self.dice.pick(&StoreFault::ALL);
                 self.break_store(hosts, fault);
             }
+        }
+    }
+
+    /// All replicas vanish with their folders, at a random moment or within a save.
+    fn vanishing(&mut self) {
+        for _ in 0..self.dice.within(1, 2) {
+            let count = *self.dice.pick(&[1, 1, 2, 3]);
+            let hosts = self.found(count);
+            if self.dice.percent(50) {
+                let fault = *self.dice.pick(&StoreFault::ALL);
+                self.break_store(&hosts, fault);
+            }
+            self.wait(5, 20);
+            if self.dice.percent(50) {
+                let point = *self.dice.pick(&[Point::BackupStored, Point::SaveRecorded]);
+                self.fleet.traps.arm(point, Effect::Replace);
+                self.fleet.until(20, |it| it.traps.state().armed.is_empty());
+            }
+            self.vanish();
+            self.mend();
+        }
+    }
+
+    fn vanish(&mut self) {
+        self.fleet.hosts().into_iter().for_each(|host| self.fleet.remove(host, End::PowerLoss));
+    }
+
+    /// New replicas replace those of the release before. All may vanish in between.
+    fn upgrade(&mut self) {
+        self.work().is_old = true;
+        self.work().done.lock().unwrap().has_old_replicas = true;
+        let count = self.dice.within(1, 3) as usize;
+        let old = self.found(count);
+        self.work().is_old = false;
+        let vanishes_at = self.dice.roll(count as u64 * 2) as usize;
+        for (step, host) in old.into_iter().enumerate() {
+            self.found(1);
+            self.wait(0, 20);
+            if step == vanishes_at {
+                self.vanish();
+                break;
+            }
+            self.shut_down(&[host]);
+        }
+        self.work().done.lock().unwrap().has_old_replicas = false;
+        self.wait(0, 20);
+        if self.dice.percent(50) {
+            self.vanish();
+        }
+    }
+
+    /// The next leader saves more, and then the earlier one goes on with its own save.
+    fn paused_saver(&mut self) {
+        self.found(3);
+        for _ in 0..3 {
+            self.fleet.traps.arm(Point::BackupStored, Effect::Pause);
+            self.wait(15, 25);
         }
     }
 
@@ -283,6 +346,7 @@ impl Run {
     /// Deletes the record, and sometimes the backup with it.
     fn delete(&mut self) {
         let objects = self.store().objects.clone();
+        self.store().has_lost_data = true;
         objects.delete(AnchorSlot::Record);
         if self.dice.percent(30) {
             objects.delete(AnchorSlot::Backup);
@@ -314,6 +378,9 @@ impl Run {
             "no work after the faults",
             works,
         );
+        // A slow store needs several calls for a save, and the write before it may time out first.
+        let saves = |_: &Fleet| work.done.lock().unwrap().acknowledged.latest_start >= since;
+        self.fleet.require(400, "no write is saved after the faults", saves);
     }
 
     fn check_writes(&mut self) {
@@ -327,6 +394,9 @@ impl Run {
         }
         let done = Arc::clone(&self.work().done);
         let saved = done.lock().unwrap().saved.clone();
+        // The replicas go on writing during the read below.
+        let acknowledged = std::mem::take(&mut done.lock().unwrap().acknowledged);
+        done.lock().unwrap().acknowledged.count = acknowledged.count;
         let Some(&host) = self.fleet.hosts().first().filter(|_| !done.lock().unwrap().is_wiped)
         else {
             return;
@@ -334,6 +404,9 @@ impl Run {
         let read =
             |it: quorate::Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
         let Some((stored, _)) = self.fleet.request(host, read) else { return };
+        for lost in acknowledged.lost_in(&stored) {
+            self.fleet.book.violation(format!("lost writes: {lost}"));
+        }
         for ack in acks.iter().filter(|ack| !stored.iter().any(|it| it.key == ack.key)) {
             let covers = |it: &quorate::admin::LostWrites| {
                 it.after.get() < ack.revision && ack.revision < it.before.get()

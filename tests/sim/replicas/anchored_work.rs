@@ -1,8 +1,10 @@
 //! The application in a replica with an anchor. It holds a lock, runs a job, and saves writes.
 
+use super::acknowledged::Acknowledged;
 use super::process::{Ack, HEARTBEAT, Process};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
+use crate::group::OLDEST;
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::future::OptionFuture;
@@ -34,6 +36,10 @@ pub struct AnchoredWork {
     pub is_tool: bool,
     /// Whether the replicas also run a service with [`Settings`].
     pub has_settings: bool,
+    /// Whether the replicas act as the release before.
+    pub is_old: bool,
+    /// Whether the replicas keep the group at the level of that release.
+    pub holds_level: bool,
 }
 
 #[derive(Default)]
@@ -44,11 +50,12 @@ pub struct Done {
     /// The longest time between two steps of holders.
     pub longest_gap: Duration,
     pub slots: BTreeSet<SystemTime>,
+    /// The unsaved writes for which `saved` has returned.
     pub saved: Vec<Ack>,
     /// Whether the anchor has lost both objects, and so promises nothing about the data.
     pub is_wiped: bool,
-    /// Jobs go on unsaved while the data is too large.
-    pub may_repeat_slots: bool,
+    pub acknowledged: Acknowledged,
+    pub has_old_replicas: bool,
     pub refused_settings: Arc<AtomicU64>,
 }
 
@@ -59,7 +66,14 @@ impl AnchoredWork {
             return self.run_tool(store, process, folder).await;
         }
         let autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
-        let opened = process.builder(folder).open_replica(autopilot.leave_within(HEARTBEAT * 40));
+        let mut builder = process.builder(folder);
+        if self.is_old {
+            builder = builder.highest_format_level(OLDEST);
+        }
+        if self.holds_level {
+            builder = builder.hold_format_level();
+        }
+        let opened = builder.open_replica(autopilot.leave_within(HEARTBEAT * 40));
         let replica = match opened.await {
             Ok(replica) => replica,
             Err(error) => return process.seen.lock().unwrap().ended = Some(Err(error)),
@@ -75,11 +89,14 @@ impl AnchoredWork {
         } else {
             process.seen.lock().unwrap().replica = Some(replica);
         }
+        let unsaved = client.unsaved();
         if self.is_outsider {
-            return repeat(4, || process.write(&client)).await;
+            return repeat(4, || process.write(&unsaved)).await;
         }
         tokio::join!(
-            repeat(4, || process.write(&client)),
+            repeat(4, || process.write(&unsaved)),
+            repeat(1, || self.write_saved(&process, &client)),
+            repeat(7, || self.read_anchor(&process)),
             repeat(15, || self.save(&process, &client)),
             repeat(1, || self.hold(&process, &client)),
             repeat(1, || self.run_job(&process, &client)),
@@ -141,7 +158,6 @@ impl AnchoredWork {
             if !process.book.has_stopped(process.host)
                 && !done.slots.insert(run.slot())
                 && !done.is_wiped
-                && !done.may_repeat_slots
             {
                 process.book.violation(format!("job: the slot {:?} runs twice", run.slot()));
             }

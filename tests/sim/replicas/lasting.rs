@@ -11,7 +11,6 @@ use super::store::StoreFault;
 use super::{Plot, Run};
 use crate::net::HostId;
 use quorate::admin::Alarm;
-use quorate::anchor::AnchorSlot;
 use quorate::{Problem, Replica};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -168,10 +167,8 @@ impl Run {
         let count = self.dice.within(2, 3) as usize;
         let mut hosts = self.begin(count, PERMIT);
         hosts.retain(|it| !self.fleet.leads(*it));
-        for slot in [AnchorSlot::Record, AnchorSlot::Backup] {
-            let store = self.store();
-            store.standby.put(slot, store.objects.get(slot).unwrap_or_default());
-        }
+        let standby = self.store().standby.clone();
+        self.store().copy_to(&standby);
         self.break_store(&hosts[..1], StoreFault::UsesStandby);
         self.keep_holder(PERMIT * 2);
         self.require_alarm(Alarm::StoresDiffer);

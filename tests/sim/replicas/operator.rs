@@ -168,6 +168,7 @@ impl Run {
 
     fn wipe_anchor(&mut self) {
         SLOTS.into_iter().for_each(|slot| self.store().objects.delete(slot));
+        self.store().has_lost_data = true;
         self.work().done.lock().unwrap().is_wiped = true;
     }
 
@@ -186,7 +187,8 @@ impl Run {
 
     /// A service with the same name and network, and an empty store of its own.
     fn other_service(&mut self) -> AnchoredWork {
-        let store = Store::new(self.dice.fork("other store"), self.fleet.book.clone());
+        let mut store = Store::new(self.dice.fork("other store"), self.fleet.book.clone());
+        store.changes_bytes_max = self.store().changes_bytes_max;
         let store = Arc::new(Mutex::new(store));
         AnchoredWork { store, done: Arc::default(), is_outsider: true, ..self.work().clone() }
     }
@@ -201,9 +203,7 @@ impl Run {
     fn copy_store_to(&mut self, other: &AnchoredWork) {
         self.fleet.book.say(|| "the store is copied".to_owned());
         let copy: MemoryAnchor = other.store.lock().unwrap().objects.clone();
-        for slot in SLOTS {
-            self.store().objects.get(slot).into_iter().for_each(|bytes| copy.put(slot, bytes));
-        }
+        self.store().copy_to(&copy);
     }
 
     /// Compares the keys of the last group with the acknowledged writes of all services.

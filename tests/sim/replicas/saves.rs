@@ -1,9 +1,10 @@
-//! `SCENARIO=saves`: the data grows past the anchor's limit, the store loses objects and writes,
+//! `SCENARIO=saves`: writes reach the anchor's limit, the store loses objects and writes,
 //! and a tool replaces the data. The checks of [`anchored`](super::anchored) hold too.
 //!
 //! | check | holds |
 //! |---|---|
 //! | no change that returned `Ok` is lost | unless the store lost it in the replicas' last permit |
+//! | a write that does not fit is refused | unless the release before leads |
 //! | a group without an alarm has a current backup | one permit after each write and each loss |
 
 use super::anchored::PERMIT;
@@ -19,10 +20,11 @@ use quorate::auth::User;
 use quorate::sim::Point;
 use quorate::{Client, Error, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 
 /// The history of one configuration exceeds this limit.
-const BYTES_MAX: usize = 48 * 1024;
-const VALUE_BYTES: usize = 8 * 1024;
+const BYTES_MAX: usize = 128 * 1024;
+const VALUE_BYTES: usize = 24 * 1024;
 
 pub(super) const PLOTS: [(&str, Plot); 4] = [
     ("a full store that loses data", Run::lossy_store),
@@ -44,6 +46,10 @@ struct Changes {
 impl Run {
     fn lossy_store(&mut self) {
         self.store().bytes_max = BYTES_MAX;
+        // Only the release before lets the data grow too large.
+        let is_old = self.dice.percent(35);
+        self.work().is_old = is_old;
+        self.work().done.lock().unwrap().has_old_replicas = is_old;
         let count = *self.dice.pick(&[1, 1, 2, 2, 3]);
         self.found(count);
         let mut changes = Changes::default();
@@ -54,7 +60,11 @@ impl Run {
             if round == grows_at || self.dice.percent(40) {
                 self.resize(&mut changes);
             }
-            self.lose(&mut changes);
+            // The leader could not write such data again.
+            match changes.is_too_large {
+                true => self.change(&mut changes),
+                false => self.lose(&mut changes),
+            }
             if self.dice.percent(40) {
                 self.change(&mut changes);
             }
@@ -110,8 +120,20 @@ impl Run {
     }
 
     fn resize(&mut self, changes: &mut Changes) {
+        if !self.work().is_old {
+            let put = |it: Client| async move { Ok(it.put("ballast", vec![0; BYTES_MAX]).await) };
+            let answer = self.fleet.request(self.fleet.hosts()[0], put);
+            if answer.is_some_and(|it| !it.is_err_and(|error| error.kind() == ErrorKind::NoSpace)) {
+                self.fleet.violation("quota: a write that does not fit is not refused");
+            }
+            return;
+        }
+        // The backup has to be whole before the data stops fitting.
+        if !changes.is_too_large {
+            let left = (changes.lost_at + PERMIT).saturating_sub(self.fleet.now);
+            self.watch_health(left.div_duration_f64(HEARTBEAT).ceil() as u64, changes);
+        }
         changes.is_too_large ^= true;
-        self.work().done.lock().unwrap().may_repeat_slots = true;
         let ballast = vec![0; if changes.is_too_large { BYTES_MAX } else { 0 }];
         self.fleet.book.say(|| format!("the ballast has {} bytes", ballast.len()));
         self.fleet
@@ -125,6 +147,7 @@ impl Run {
         let goes_back = self.dice.percent(50);
         let old = Vec::from_iter(slots.iter().map(|it| objects.get(*it).filter(|_| goes_back)));
         self.change(changes);
+        self.store().has_lost_data = true;
         self.fleet.book.say(|| format!("the store loses {slots:?}; it goes back: {goes_back}"));
         for (slot, old) in slots.iter().zip(old) {
             objects.delete(*slot);
@@ -140,12 +163,13 @@ impl Run {
     }
 
     fn watch_health(&mut self, beats: u64, changes: &Changes) {
-        let objects = self.store().objects.clone();
+        let store = Arc::clone(&self.work().store);
         let is_wrong = |fleet: &Fleet| {
             let due = fleet.shared().acks.iter().rfind(|it| it.end + PERMIT <= fleet.now).cloned();
             let lacks = |ack: Ack| {
-                !String::from_utf8_lossy(&objects.get(Backup).unwrap_or_default())
-                    .contains(&ack.key)
+                let store = store.lock().unwrap();
+                store.objects.get(Backup).is_none()
+                    || !String::from_utf8_lossy(&store.data()).contains(&ack.key)
             };
             changes.lost_at + PERMIT <= fleet.now && fleet.is_healthy() && due.is_some_and(lacks)
         };

@@ -30,7 +30,7 @@ pub enum StoreFault {
     RefusesBackups,
     /// The replica uses [`Store::standby`]. Random faults do not include this one either.
     UsesStandby,
-    /// Nor this one: the answer to the next swap of the record is slow, and the store then refuses.
+    /// Nor this one: the answer to the next renewal of the record is slow, and the store then refuses.
     LastAnswerIsSlow,
     /// That answer is on its way.
     AnswersSlowly,
@@ -45,12 +45,17 @@ pub struct Swap {
     slot: AnchorSlot,
     old: Option<String>,
     new: Vec<u8>,
+    /// For an append: the number of the change, and its bytes.
+    change: Option<(u32, Vec<u8>)>,
 }
 
 pub struct Store {
     pub objects: MemoryAnchor,
     pub standby: MemoryAnchor,
     pub bytes_max: usize,
+    pub changes_bytes_max: usize,
+    /// Whether a plot has deleted an object, or put an older one back.
+    pub has_lost_data: bool,
     pub faults: BTreeMap<HostId, StoreFault>,
     /// How long each call takes, from the request to the answer.
     pub delay: Option<Delay>,
@@ -64,12 +69,15 @@ pub struct Store {
 }
 
 impl Store {
-    pub fn new(dice: Dice, book: Book) -> Self {
+    pub fn new(mut dice: Dice, book: Book) -> Self {
         let (objects, faults, late, losses, phases) = Default::default();
         Self {
             objects,
             standby: MemoryAnchor::default(),
             bytes_max: quorate::limits::ANCHOR_BYTES_MAX,
+            // The small limits cause frequent whole saves.
+            changes_bytes_max: *dice.pick(&[0, 0, 2 << 10, 8 << 10, 1 << 20]),
+            has_lost_data: false,
             faults,
             delay: None,
             late,
@@ -80,9 +88,43 @@ impl Store {
         }
     }
 
-    fn apply(&mut self, Swap { slot, old, new }: Swap) -> io::Result<bool> {
-        let sealed = serde_json::from_slice::<serde_json::Value>(&new);
-        let is_written = self.objects.swap(slot, old, new).now_or_never().unwrap()?.is_written();
+    /// The bytes of the backup and of all changes.
+    pub fn data(&self) -> Vec<u8> {
+        let mut parts = at_once(self.objects.read_changes());
+        parts.extend(self.objects.get(AnchorSlot::Backup));
+        parts.concat()
+    }
+
+    pub fn copy_to(&self, copy: &MemoryAnchor) {
+        for slot in [AnchorSlot::Record, AnchorSlot::Backup] {
+            self.objects.get(slot).into_iter().for_each(|bytes| copy.put(slot, bytes));
+        }
+        for (change, number) in at_once(self.objects.read_changes()).into_iter().zip(0..) {
+            let Some(record) = at_once(copy.read(AnchorSlot::Record)) else { return };
+            at_once(copy.append(record.version, record.bytes, number, change));
+        }
+    }
+
+    /// Whether the record has a saved position, by which a successor would miss the backup.
+    pub fn counts_saves(&self) -> bool {
+        self.saved().is_some()
+    }
+
+    /// The first revision of the saved group, and the saved log index.
+    fn saved(&self) -> Option<(u64, u64)> {
+        let bytes = self.objects.get(AnchorSlot::Record)?;
+        let sealed = serde_json::from_slice::<serde_json::Value>(&bytes).ok()?;
+        let saved = &sealed["record"]["saved"];
+        saved["group"]["first_revision"].as_u64().zip(saved["index"].as_u64())
+    }
+
+    fn apply(&mut self, swap: Swap) -> io::Result<bool> {
+        let sealed = serde_json::from_slice::<serde_json::Value>(&swap.new);
+        let before = self.saved();
+        let is_written = swap.apply_to(&self.objects);
+        if self.saved().is_some() && self.saved() < before {
+            self.book.violation(format!("lost writes: the record has gone back from {before:?}"));
+        }
         if let Some(record) = sealed.as_ref().ok().filter(|_| is_written).map(|it| &it["record"]) {
             self.book.say(|| format!("record: {record}"));
             *self.phases.entry(format!("records: {}", record["phase"])).or_default() += 1;
@@ -91,6 +133,22 @@ impl Store {
         }
         Ok(is_written)
     }
+}
+
+impl Swap {
+    fn apply_to(self, objects: &MemoryAnchor) -> bool {
+        let Self { slot, old, new, change } = self;
+        at_once(match change {
+            Some((number, change)) => objects.append(old.unwrap(), new, number, change),
+            None => objects.swap(slot, old, new),
+        })
+        .is_written()
+    }
+}
+
+/// The result of a call of a [`MemoryAnchor`] that has no fault.
+fn at_once<T>(call: AnchorFuture<'_, T>) -> T {
+    call.now_or_never().unwrap().unwrap()
 }
 
 pub struct StoreClient {
@@ -155,29 +213,68 @@ impl Anchor for StoreClient {
         self.store.lock().unwrap().bytes_max
     }
 
-    /// An adapter need not tell the version, so a fifth of the answers lack it.
     fn swap(
         &self,
         slot: AnchorSlot,
         old: Option<String>,
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
-        Box::pin(self.call(move |store| {
-            if !self.try_swap(store, Swap { slot, old, new })? {
-                return Ok(SwapOutcome::Refused);
-            }
-            let version = self.read_in(store, slot)?.map(|object| object.version);
-            Ok(SwapOutcome::Written(if store.dice.percent(20) { None } else { version }))
+        self.write(Swap { slot, old, new, change: None })
+    }
+
+    fn changes_bytes_max(&self) -> usize {
+        self.store.lock().unwrap().changes_bytes_max
+    }
+
+    fn append(
+        &self,
+        old: String,
+        new: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        let change = Some((number, change));
+        self.write(Swap { slot: AnchorSlot::Record, old: Some(old), new, change })
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(self.call(|store| {
+            let mut changes = at_once(self.objects_in(store).read_changes());
+            store.dice.shuffle(&mut changes);
+            Ok(changes)
+        }))
+    }
+
+    fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
+        Box::pin(self.call(|store| match store.faults.get(&self.host) {
+            Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
+            _ => Ok(at_once(self.objects_in(store).interrupt())),
         }))
     }
 }
 
 impl StoreClient {
-    fn read_in(&self, store: &Store, slot: AnchorSlot) -> io::Result<Option<StoredObject>> {
+    fn objects_in<'a>(&self, store: &'a Store) -> &'a MemoryAnchor {
         match store.faults.get(&self.host) {
-            Some(StoreFault::UsesStandby) => store.standby.read(slot).now_or_never().unwrap(),
-            _ => store.objects.read(slot).now_or_never().unwrap(),
+            Some(StoreFault::UsesStandby) => &store.standby,
+            _ => &store.objects,
         }
+    }
+
+    fn read_in(&self, store: &Store, slot: AnchorSlot) -> io::Result<Option<StoredObject>> {
+        self.objects_in(store).read(slot).now_or_never().unwrap()
+    }
+
+    /// An adapter need not tell the version, so a fifth of the answers lack it.
+    fn write(&self, swap: Swap) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(self.call(move |store| {
+            let slot = swap.slot;
+            if !self.try_swap(store, swap)? {
+                return Ok(SwapOutcome::Refused);
+            }
+            let version = self.read_in(store, slot)?.map(|object| object.version);
+            Ok(SwapOutcome::Written(if store.dice.percent(20) { None } else { version }))
+        }))
     }
 
     fn try_swap(&self, store: &mut Store, swap: Swap) -> io::Result<bool> {
@@ -192,17 +289,23 @@ impl StoreClient {
             Some(StoreFault::RefusesBackups) if slot == AnchorSlot::Backup => {
                 Err(io::ErrorKind::StorageFull.into())
             }
-            Some(StoreFault::UsesStandby) => Ok(store
-                .standby
-                .swap(slot, swap.old, swap.new)
-                .now_or_never()
-                .unwrap()?
-                .is_written()),
-            Some(StoreFault::LastAnswerIsSlow) if slot == AnchorSlot::Record => {
+            Some(StoreFault::UsesStandby) => Ok(swap.apply_to(&store.standby)),
+            Some(StoreFault::LastAnswerIsSlow) if is_renewal(store, &swap) => {
                 store.faults.insert(self.host, StoreFault::AnswersSlowly);
                 store.apply(swap)
             }
             _ => store.apply(swap),
         }
     }
+}
+
+/// Whether `swap` gives the record a new nonce.
+fn is_renewal(store: &Store, swap: &Swap) -> bool {
+    let nonce = |bytes: &[u8]| {
+        serde_json::from_slice::<serde_json::Value>(bytes)
+            .ok()
+            .map(|it| it["record"]["nonce"].clone())
+    };
+    let old = store.objects.get(AnchorSlot::Record).unwrap_or_default();
+    swap.slot == AnchorSlot::Record && nonce(&swap.new) != nonce(&old)
 }

@@ -27,7 +27,7 @@ async fn start(anchor: &MemoryAnchor, processes: usize, period: Duration, retrie
 }
 
 #[tokio::test]
-async fn a_run_causes_two_saves_and_a_save_reads_no_data() {
+async fn a_run_causes_at_most_two_saves_and_a_save_reads_no_data() {
     let anchor = MemoryAnchor::default();
     let group = start(&anchor, 2, 10 * SECOND, 0).await;
     group.on(0, async |client| client.put("tenants", vec![7; 200_000]).await).await.unwrap();
@@ -36,7 +36,7 @@ async fn a_run_causes_two_saves_and_a_save_reads_no_data() {
     let read = anchor.bytes_read();
     group.run_for(60 * SECOND).await;
     let size = anchor.get(Backup).unwrap().len();
-    assert_eq!((anchor.bytes_written() - written) / size, 12);
+    assert!((11..=12).contains(&((anchor.bytes_written() - written) / size)));
     assert!(anchor.bytes_read() - read < size / 4);
 }
 

@@ -65,7 +65,7 @@ async fn each_acknowledged_write_outlives_all_replicas() {
         for process in [0, 1, 2, outside] {
             let write = group.on(process, async |client| {
                 let puts =
-                    (0..20).map(|at| client.put(format!("{process}/{at}"), [7; 99]).into_future());
+                    (0..20).map(|at| client.put(format!("{process}/{at}"), vec![7; 99]).into_future());
                 try_join_all(puts).await?;
                 client.delete(format!("{process}/0")).await?;
                 client.counter("invoices").add(1).await?;
@@ -122,7 +122,7 @@ async fn with_changes_the_cost_of_a_save_follows_the_write_and_not_the_state() {
     let put = async |count| {
         for at in 0..count {
             group
-                .on(0, async |it| it.put(format!("small/{}", at % 7), [1; 300]).await)
+                .on(0, async |it| it.put(format!("small/{}", at % 7), vec![1; 300]).await)
                 .await
                 .unwrap();
         }
@@ -162,7 +162,7 @@ async fn a_full_anchor_refuses_growth_and_lets_all_else_go_on() {
                 );
                 assert!(error.to_string().contains("delete keys"), "{error}");
             }
-            let refused = client.unsaved().put("other", [0; 200]).await.unwrap_err();
+            let refused = client.unsaved().put("other", vec![0; 200]).await.unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::NoSpace);
             pushed
         });
@@ -177,7 +177,7 @@ async fn a_full_anchor_refuses_growth_and_lets_all_else_go_on() {
             let usage = client.anchor_status().await?.unwrap().usage.unwrap();
             assert_eq!(usage.largest[0].0, "quorate/queue/mail/");
             assert!(usage.bytes.abs_diff(usage.bytes_max / 16 * 15) < 200, "{usage:?}");
-            session.lock("report").await?.unlock().await?;
+            session.lock("report").await?.release().await?;
             client.config("limit", 1).await?.set(&250).await?;
             client.auth().add_user(User::new("ann")).await?;
             client.ids("orders").next().await?;
@@ -237,8 +237,8 @@ async fn in_an_outage_puts_are_not_applied_and_locks_go_on() {
                 };
                 let locks = async {
                     sleep(SECOND * 2).await;
-                    session.lock("report").await?.unlock().await?;
-                    session.register("api", &1).await?.deregister().await?;
+                    session.lock("report").await?.release().await?;
+                    session.register("api", &1).await?.leave().await?;
                     client.put("own", "").lease(session.lease_id()).await?;
                     client.delete("own").await?;
                     client.session(SECOND * 5).await?.close().await?;

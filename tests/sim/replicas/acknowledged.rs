@@ -91,7 +91,7 @@ impl AnchoredWork {
                 Promise::Setting(key, value)
             }
             _ => {
-                client.put(&key, [7; 70]).timeout(TIMEOUT).await?;
+                client.put(&key, vec![7; 70]).timeout(TIMEOUT).await?;
                 Promise::Put(key)
             }
         };

@@ -176,9 +176,9 @@ FUZZERS ?= 2
 fuzz:
 	fuzz/run $(SECONDS) $(FUZZERS) $(TARGETS)
 
-## Run ordinary tests for longer: thorough crash power stalls
+## Run ordinary tests for longer: thorough crash power stalls losses
 stress:
-	$(call parts,thorough crash power stalls)
+	$(call parts,thorough crash power stalls losses)
 
 # The library's tests, with more cases for the expensive ones. Property tests get a new seed, or SEED.
 stress.thorough.run = THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
@@ -198,6 +198,10 @@ stress.power.run = IMAGES=$(IMAGES) cargo test --locked --profile sim --test sim
 
 # Three replicas go through ten minutes of a table lock in PostgreSQL, and of a missing standby.
 stress.stalls.run = THOROUGH=1 cargo test --locked --workspace --test postgres eight_backends -- --nocapture
+
+# Three replicas on PostgreSQL write all the time. LOSSES times, all are killed and lose their folders.
+LOSSES ?= 50
+stress.losses.run = LOSSES=$(LOSSES) cargo test --locked --workspace --test postgres all_processes_vanish -- --nocapture
 
 ## Run real processes behind firewalls and proxies that fail: [faults] worst
 network:
@@ -327,9 +331,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover fleet overload shards test-groups
+## Repeat measurements of the manual: takeover puts fleet overload shards test-groups
 measure:
-	$(call parts,takeover fleet overload shards test-groups)
+	$(call parts,takeover puts fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -345,6 +349,10 @@ $(NETWORK) --ttl 1 --rounds $(ROUNDS) c-kill:3 c-kill:3@mesh c-pod:3 c-stop:3 c-
 $(NETWORK) --ttl 5 --rounds $(ROUNDS) c-return c-panic
 $(RELEASE)/quorate-bench compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 endef
+
+# Puts that wait for an anchor in PostgreSQL. `quorate-bench puts --help` explains OPTIONS.
+measure.puts.build = $(BENCH_BUILD)
+measure.puts.run = $(RELEASE)/quorate-bench puts $(OPTIONS)
 
 # 10,000 clients stay for ten minutes, and through a kill of each member.
 measure.fleet.build = $(BENCH_BUILD)

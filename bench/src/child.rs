@@ -3,6 +3,7 @@
 use crate::store::Result;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::path::Path;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, stdin};
 use tokio::process::{self, ChildStdout, Command};
@@ -15,7 +16,15 @@ pub(crate) struct Child {
 
 impl Child {
     pub(crate) fn spawn(configure: impl FnOnce(&mut Command) -> &mut Command) -> Result<Self> {
-        let mut command = Command::new(std::env::current_exe()?);
+        Self::spawn_program(&std::env::current_exe()?, configure)
+    }
+
+    /// `program` is a build of this one.
+    pub(crate) fn spawn_program(
+        program: &Path,
+        configure: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Result<Self> {
+        let mut command = Command::new(program);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = configure(&mut command).spawn()?;
         let answers = BufReader::new(process.stdout.take().ok_or("it is piped")?).lines();

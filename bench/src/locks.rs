@@ -6,11 +6,12 @@
 use crate::child::{Child, answer_parent};
 use crate::pair::quartiles;
 use crate::proc::tcp_packets;
+use crate::puts::{key, value};
 use crate::store::Result;
 use crate::table::digits;
 use clap::Args;
-use quorate::App;
-use quorate_test_kit::{Postgres, free_address};
+use quorate::{App, Client, Tls};
+use quorate_test_kit::{Postgres, free_addresses};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::{NoTls, Statement};
 
-const REPLICAS: usize = 3;
+pub(crate) const REPLICAS: usize = 3;
 const START_LIMIT: Duration = Duration::from_secs(120);
 /// A row has no queue, so a caller that finds it taken tries again after this pause.
 const ROW_PAUSE: Duration = Duration::from_millis(5);
@@ -44,62 +45,88 @@ pub(crate) struct Options {
     run_ms: u64,
 }
 
+/// `puts --other` sends this to the replicas of 0.1.5 too, and reads their [`AppFigures`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct LockLoad {
-    callers: i64,
-    names: i64,
-    run_ms: u64,
+pub(crate) struct AppLoad {
+    pub(crate) callers: i64,
+    /// The number of locks, or of keys.
+    pub(crate) names: i64,
+    pub(crate) run_ms: u64,
+    /// Whether the callers put random keys, in place of locks.
+    pub(crate) puts: bool,
 }
 
-/// The figures of one load. An operation is a lock with its release.
+/// The figures of one load. An operation is a lock with its release, or a put.
 #[derive(Default, Serialize, Deserialize)]
-struct LockFigures {
-    per_second: f64,
-    median_ms: f64,
-    p99_ms: f64,
+#[serde(default)]
+pub(crate) struct AppFigures {
+    pub(crate) operations: usize,
+    pub(crate) per_second: f64,
+    pub(crate) median_ms: f64,
+    pub(crate) p99_ms: f64,
     /// For a replica: the log entries for each operation.
-    entries: Option<f64>,
+    pub(crate) entries: Option<f64>,
     /// The TCP packets with data for each operation. A round trip has two.
-    packets: Option<f64>,
-    is_at_leader: bool,
+    pub(crate) packets: Option<f64>,
+    pub(crate) is_at_leader: bool,
 }
 
-enum Caller {
+pub(crate) enum Caller {
     App(App),
+    Put {
+        app: App,
+        keys: i64,
+    },
     Database {
         client: tokio_postgres::Client,
         take: Statement,
         release: Statement,
         _io: JoinSet<()>,
     },
+    Update {
+        client: tokio_postgres::Client,
+        statement: Statement,
+        _io: JoinSet<()>,
+    },
+}
+
+/// The connection works until the set with its task is dropped.
+pub(crate) async fn connect(server: &Postgres) -> Result<(tokio_postgres::Client, JoinSet<()>)> {
+    let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
+    let mut io = JoinSet::new();
+    io.spawn(async { drop(connection.await) });
+    Ok((client, io))
 }
 
 impl Caller {
     async fn connect(server: &Postgres, [take, release]: [&str; 2]) -> Result<Self> {
-        let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
-        let mut _io = JoinSet::new();
-        _io.spawn(async { drop(connection.await) });
+        let (client, _io) = connect(server).await?;
         let take = client.prepare(take).await?;
         let release = client.prepare(release).await?;
         Ok(Self::Database { client, take, release, _io })
     }
 
-    async fn lock_and_release(&self, name: i64) -> Result {
+    async fn operate(&self, name: i64) -> Result {
         match self {
             Self::App(app) => app.lock(format!("customer/{name}")).await?.release().await?,
+            Self::Put { app, keys } => {
+                app.client().put(key(fastrand::i64(0..*keys)), value()).await?;
+            }
             Self::Database { client, take, release, .. } => {
                 while client.execute(take, &[&name]).await? == 0 {
                     sleep(ROW_PAUSE).await;
                 }
                 client.execute(release, &[&name]).await?;
             }
+            Self::Update { client, statement, .. } => {
+                client.execute(statement, &[&value()]).await?;
+            }
         }
         Ok(())
     }
 }
 
-/// Returns the figures, and the number of operations.
-async fn measure(callers: Vec<Caller>, load: LockLoad) -> Result<(LockFigures, usize)> {
+pub(crate) async fn measure(callers: Vec<Caller>, load: AppLoad) -> Result<AppFigures> {
     let sent_before = tcp_packets();
     let began = Instant::now();
     let mut tasks = JoinSet::<Result<Vec<f64>>>::new();
@@ -108,38 +135,36 @@ async fn measure(callers: Vec<Caller>, load: LockLoad) -> Result<(LockFigures, u
             let mut times = Vec::new();
             while times.is_empty() || began.elapsed() < Duration::from_millis(load.run_ms) {
                 let start = Instant::now();
-                caller.lock_and_release(index % load.names).await?;
+                caller.operate(index % load.names).await?;
                 times.push(start.elapsed().as_secs_f64() * 1e3);
             }
             Ok(times)
         });
     }
     let mut times = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
-    let per_second = times.len() as f64 / began.elapsed().as_secs_f64();
+    let operations = times.len();
+    let per_second = operations as f64 / began.elapsed().as_secs_f64();
     let sent = tcp_packets().zip(sent_before).map(|(now, before)| now - before);
-    let packets = sent.map(|it| it as f64 / times.len() as f64);
+    let packets = sent.map(|it| it as f64 / operations as f64);
     times.sort_by(f64::total_cmp);
-    let [median_ms, p99_ms] = [50, 99].map(|percent| times[times.len() * percent / 100]);
-    Ok((
-        LockFigures { per_second, median_ms, p99_ms, packets, ..LockFigures::default() },
-        times.len(),
-    ))
+    let [median_ms, p99_ms] = [50, 99].map(|percent| times[operations * percent / 100]);
+    Ok(AppFigures { operations, per_second, median_ms, p99_ms, packets, ..AppFigures::default() })
 }
 
-async fn in_database(server: &Postgres, lock: [&str; 2], load: LockLoad) -> Result<LockFigures> {
+async fn in_database(server: &Postgres, lock: [&str; 2], load: AppLoad) -> Result<AppFigures> {
     let mut callers = Vec::new();
     for _ in 0..load.callers {
         let caller = Caller::connect(server, lock).await?;
         // The first statements of a connection fill its caches, which a pool has done before.
-        caller.lock_and_release(0).await?;
+        caller.operate(0).await?;
         callers.push(caller);
     }
-    Ok(measure(callers, load).await?.0)
+    measure(callers, load).await
 }
 
 /// The process of a replica. It measures each load that its parent sends.
 pub(crate) async fn replica() -> Result {
-    let app = App::from_env("locks")?.anchors(quorate_anchors::open).start().await?;
+    let app = App::from_env(Replicas::NAME)?.anchors(quorate_anchors::open).start().await?;
     let votes = async {
         while app.status().is_none_or(|it| it.voters.len() < REPLICAS) {
             sleep(Duration::from_millis(100)).await;
@@ -147,37 +172,73 @@ pub(crate) async fn replica() -> Result {
     };
     timeout(START_LIMIT, votes).await.map_err(|_| format!("no group: {:?}", app.health()))?;
     let status = || app.status().ok_or("the replica is no longer a member");
-    answer_parent(async |load: LockLoad| {
+    answer_parent(async |load: AppLoad| {
         let before = status()?;
-        let callers = (0..load.callers).map(|_| Caller::App(app.clone())).collect();
-        let (figures, operations) = measure(callers, load).await?;
+        let caller = |_| match load.puts {
+            true => Caller::Put { app: app.clone(), keys: load.names },
+            false => Caller::App(app.clone()),
+        };
+        let figures = measure((0..load.callers).map(caller).collect(), load).await?;
+        let operations = figures.operations;
         let indexes = status()?.applied_index.zip(before.applied_index);
         let entries = indexes.map(|(last, first)| (last - first) as f64 / operations as f64);
-        Ok(LockFigures { entries, is_at_leader: before.leader == Some(before.id), ..figures })
+        Ok(AppFigures { entries, is_at_leader: before.leader == Some(before.id), ..figures })
     })
     .await
 }
 
-/// Starts the replicas, and returns them with Raft's leader last.
-async fn start_replicas(folder: &Path, anchor: &Postgres) -> Result<Vec<Child>> {
-    let secret = format!("{:032x}", fastrand::u128(..));
-    let spawn = |index| {
-        Child::spawn(|it| {
-            it.arg("locks-replica")
-                .env_clear()
-                .env("QUORATE_ANCHOR", anchor.url())
-                .env("QUORATE_SECRET", &secret)
-                .env("QUORATE_LISTEN", free_address())
-                .env("QUORATE_DATA_DIR", folder.join(format!("replica-{index}")))
+pub(crate) struct Replicas {
+    /// Raft's leader comes last.
+    pub(crate) children: Vec<Child>,
+    pub(crate) client: Client,
+}
+
+impl Replicas {
+    pub(crate) const NAME: &str = "locks";
+
+    /// The replicas run `program`, or else this one. Without an anchor they get a list of peers.
+    pub(crate) async fn start(
+        program: Option<&Path>,
+        folder: &Path,
+        anchor: Option<&str>,
+    ) -> Result<Self> {
+        let program = program.map_or_else(std::env::current_exe, |path| Ok(path.to_owned()))?;
+        let secret = format!("{:032x}", fastrand::u128(..));
+        let addresses = free_addresses(REPLICAS);
+        let group = match anchor {
+            Some(anchor) => ("QUORATE_ANCHOR", anchor.to_owned()),
+            None => ("QUORATE_PEERS", addresses.join(",")),
+        };
+        let spawn = |index: usize| {
+            Child::spawn_program(&program, |it| {
+                it.arg("locks-replica")
+                    .env_clear()
+                    .envs(std::env::var_os("KUBECONFIG").map(|file| ("KUBECONFIG", file)))
+                    .env(group.0, &group.1)
+                    .env("QUORATE_SECRET", &secret)
+                    .env("QUORATE_LISTEN", &addresses[index])
+                    .env("QUORATE_DATA_DIR", folder.join(format!("replica-{index}")))
+            })
+        };
+        let mut replicas = Vec::new();
+        for mut replica in (0..REPLICAS).map(spawn).collect::<Result<Vec<_>>>()? {
+            let warm_up = AppLoad { callers: 1, names: 1, run_ms: 500, puts: false };
+            replicas.push((replica.ask::<AppFigures>(warm_up).await?.is_at_leader, replica));
+        }
+        replicas.sort_by_key(|(leads, _)| *leads);
+        let client = Client::builder().endpoints(&addresses).tls(Tls::secret(secret));
+        Ok(Self {
+            children: replicas.into_iter().map(|(_, replica)| replica).collect(),
+            client: client.connect().await?,
         })
-    };
-    let mut replicas = Vec::new();
-    for mut replica in (0..REPLICAS).map(spawn).collect::<Result<Vec<_>>>()? {
-        let warm_up = LockLoad { callers: 1, names: 1, run_ms: 500 };
-        replicas.push((replica.ask::<LockFigures>(warm_up).await?.is_at_leader, replica));
     }
-    replicas.sort_by_key(|(leads, _)| *leads);
-    Ok(replicas.into_iter().map(|(_, replica)| replica).collect())
+
+    pub(crate) async fn kill(self) -> Result {
+        for child in self.children {
+            child.kill().await?;
+        }
+        Ok(())
+    }
 }
 
 /// The kinds of locks, in the order of the figures of a round. Ratios are to the first.
@@ -201,16 +262,16 @@ pub(crate) async fn locks(options: Options) -> Result {
     // Otherwise the kernel would write the new databases to the disk during the rounds.
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(std::fs::File::open(&options.data)?)?;
-    let mut replicas = start_replicas(folder.path(), &anchor).await?;
+    let mut replicas = Replicas::start(None, folder.path(), Some(&anchor.url())).await?;
     println!("PostgreSQL {}", alone.value("SHOW server_version"));
     for (callers, names) in [(1, 1), (64, 64), (16, 1)] {
-        let load = LockLoad { callers, names, run_ms: options.run_ms };
+        let load = AppLoad { callers, names, run_ms: options.run_ms, puts: false };
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
             rounds.push([
                 in_database(&primary, ROW, load).await?,
-                replicas[0].ask(load).await?,
-                replicas[REPLICAS - 1].ask(load).await?,
+                replicas.children[0].ask(load).await?,
+                replicas.children[REPLICAS - 1].ask(load).await?,
                 in_database(&alone, ROW, load).await?,
                 in_database(&alone, ADVISORY, load).await?,
             ]);
@@ -220,24 +281,22 @@ pub(crate) async fn locks(options: Options) -> Result {
         }
         print_rows(load, &rounds);
     }
-    for replica in replicas {
-        replica.kill().await?;
-    }
+    replicas.kill().await?;
     for server in [&mut anchor, &mut alone, &mut primary, &mut standby] {
         server.stop().await;
     }
     Ok(())
 }
 
-fn print_rows(load: LockLoad, rounds: &[[LockFigures; KINDS.len()]]) {
+fn print_rows(load: AppLoad, rounds: &[[AppFigures; KINDS.len()]]) {
     let title = format!("callers: {}, names: {}", load.callers, load.names);
-    let compared = |it: &LockFigures| if load.callers == 1 { it.median_ms } else { it.per_second };
+    let compared = |it: &AppFigures| if load.callers == 1 { it.median_ms } else { it.per_second };
     let what = if load.callers == 1 { "time" } else { "rate" };
     println!(
         "{title:<38}      /s  p50 ms  p99 ms packets entries  ratio of the {what} (quartiles)"
     );
     for (kind, title) in KINDS.iter().enumerate() {
-        let median = |figure: fn(&LockFigures) -> Option<f64>| {
+        let median = |figure: fn(&AppFigures) -> Option<f64>| {
             let all: Option<Vec<_>> = rounds.iter().map(|it| figure(&it[kind])).collect();
             format!("{:>8}", all.map(|it| digits(quartiles(it)[1])).unwrap_or_default())
         };

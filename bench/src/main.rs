@@ -28,6 +28,7 @@ mod ours;
 mod pair;
 mod plan;
 mod proc;
+mod puts;
 mod report;
 mod role;
 mod scale;
@@ -75,6 +76,8 @@ enum Command {
     Overload(fleet::overload::Options),
     /// Lock and unlock through `App` with an anchor, beside locks in PostgreSQL.
     Locks(locks::Options),
+    /// Put through `App` with an anchor, beside an UPDATE in PostgreSQL and the puts of etcd.
+    Puts(puts::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
     Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
@@ -102,7 +105,7 @@ enum Command {
     /// A replica, which `churn` starts.
     #[command(hide = true)]
     ChurnReplica(churn::ReplicaOptions),
-    /// A replica, which `locks` starts.
+    /// A replica, which `locks` and `puts` start.
     #[command(hide = true)]
     LocksReplica,
     /// The new clients, which `overload` starts.
@@ -171,6 +174,7 @@ fn main() -> ExitCode {
         }
         // Both sides get the runtime of `#[tokio::main]`, which a service has.
         Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
+        Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
         Command::LocksReplica => run(Builder::new_multi_thread(), locks::replica()),
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),

@@ -7,15 +7,16 @@ PERMIT_SECONDS = 30
 @dataclass
 class Goal:
     seconds: float
-    keeps_all: bool  # unsaved writes too
+    keeps_all: bool  # also a step that a watch has shown, and that was not acknowledged
     scenarios: str
     unready: float = 10  # the longest time without a ready pod
     permits: int = 0  # how many permits the leader's work may wait beyond `seconds`
+    lacks_store: bool = False  # the steps wait for the store, so `seconds` limits only the terms
 
 
 # The long ones come first, so that the jobs end at about the same time.
 GOALS = [
-    Goal(7, True, "long-outage+replicas3+permit300", unready=0),
+    Goal(7, True, "long-outage+replicas3+permit300", unready=0, lacks_store=True),
     Goal(10, True, "canaries+replicas1", unready=0),
     # The work may not end at all. Its writes pause until the leader has founded a successor group.
     Goal(5, True, "lose-standby", unready=0),
@@ -23,7 +24,8 @@ GOALS = [
     Goal(10, False, "bad-value", unready=150, permits=1),
     Goal(10, False, "crash-all", unready=60, permits=1),
     Goal(2, True, "rollout rollout+replicas1 rollout+replicas3 rollout+replicas8", unready=0),
-    Goal(2, True, "drain-1 api-away leader-without-api refused-config", unready=0),
+    Goal(2, True, "drain-1 refused-config", unready=0),
+    Goal(2, True, "api-away leader-without-api", unready=0, lacks_store=True),
     Goal(2, True, "kill-leader+replicas1"),  # a step of the counter takes a second
     Goal(7, True, "kill-leader", unready=0),
     Goal(5, True, "rollout+recreate scale-0-3 delete-all", unready=15),

@@ -90,6 +90,8 @@ def leader_without_api(trial):
     raft_leader = json.loads(trial.through_anchor("anchor", "show", "--json"))["members"][0]
     with dropping([it for it in trial.pods() if f"{it.address}:7401" == raft_leader], TO_API):
         time.sleep(45)
+        if not trial.is_counting():
+            raise Failure("the other replica has not taken the saves over")
     require_one_term(trial)
     require_one_group(trial)
 

@@ -11,6 +11,7 @@ from two_leaders import Term, overlaps
 
 TERM_BEGINS = "counts now"
 TERM_ENDS = re.compile(r": stopping$|a session is lost|a leadership is lost")
+ACKNOWLEDGED = re.compile(r"the counter is (\d+) at revision (\d+)")
 # A line has the time at which containerd read it, and then the time at which the service wrote it.
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)")
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
@@ -28,6 +29,20 @@ class Step:
     revision: int
     value: int
     created: int  # the revision that created the key
+
+
+@dataclass
+class Receipt:
+    """A step that the group has acknowledged to the service."""
+
+    revision: int
+    value: int
+
+
+def receipts_in(log: str) -> list[Receipt]:
+    # The last line may be incomplete.
+    found = ACKNOWLEDGED.findall(log[: log.rfind("\n") + 1])
+    return [Receipt(int(revision), int(value)) for value, revision in found]
 
 
 def terms_in(log, holder, last_alive):
@@ -66,6 +81,27 @@ def terms_of_groups(steps):
 def has_lost_data(steps):
     pairs = pairwise(in_order(steps))
     return any(new.value <= old.value or new.created != old.created for old, new in pairs)
+
+
+def has_lost_receipt(steps: list[Step], receipts: list[Receipt]) -> bool:
+    """Whether the counter has gone back behind an acknowledged step.
+
+    A watch can show a step before the anchor has it, so the loss of any other step is no fault.
+    """
+    writes = [*steps, *receipts]
+    return any(
+        write.revision > receipt.revision and write.value <= receipt.value
+        for receipt in receipts
+        for write in writes
+    )
+
+
+def longest_leaderless(terms: list[Term], since: float, until: float) -> float:
+    longest = 0.0
+    for term in sorted(terms, key=lambda term: term.began):
+        longest = max(longest, term.began - since)
+        since = max(since, term.ended)
+    return max(longest, until - since)
 
 
 def longest_gap(steps, since, until):
@@ -127,8 +163,11 @@ def longest_unready(counts, since, until):
     return longest
 
 
-def safety(steps, terms, is_counting, keeps_data):
-    """Returns the columns `two` and `data`, and the complaints."""
+def safety(steps, terms, is_counting, keeps_data, receipts: list[Receipt] | None = None):
+    """Returns the columns `two` and `data`, and the complaints.
+
+    With an anchor the caller gives the `receipts`, and none of them may be lost in any scenario.
+    """
     columns = {"two": "no", "data": "kept" if is_counting else "?"}
     complaints = []
     if found := [*overlaps(terms), *overlaps(terms_of_groups(steps))]:
@@ -138,7 +177,13 @@ def safety(steps, terms, is_counting, keeps_data):
     if steps and not terms:
         columns["two"] = "?"
         complaints.append(f"the counter has run, but no pod has logged `{TERM_BEGINS}`")
-    if has_lost_data(steps):
+    if receipts is not None and steps and not receipts:
+        columns["data"] = "?"
+        complaints.append("the counter has run, but no pod has logged an acknowledged step")
+    elif receipts and has_lost_receipt(steps, receipts):
+        columns["data"] = "lost"
+        complaints.append("an acknowledged write is lost")
+    elif has_lost_data(steps) and (keeps_data or receipts is None):
         columns["data"] = "lost"
         if keeps_data:
             complaints.append("the data is lost")

@@ -2,7 +2,8 @@
 import unittest
 
 import anchor_goals
-from judge import Step, Term, longest_gap, longest_unready, recovery, safety, terms_in
+from judge import Step, Term, longest_gap, longest_leaderless, longest_unready
+from judge import receipts_in, recovery, safety, terms_in
 
 LEADS = "pod counts now, with the fencing token 7"
 
@@ -50,6 +51,23 @@ class Judge(unittest.TestCase):
     def test_a_new_key_is_a_loss_even_with_a_higher_value(self):
         steps = group(0, range(5)) + group(10**9, range(15, 30), created=10**9)
         self.assertEqual(judged(process({1: LEADS}, 30), steps), ("no", "lost", True))
+
+    def test_an_anchor_may_lose_a_step_only_if_it_was_not_acknowledged(self) -> None:
+        def verdict(log: str) -> tuple[str, bool]:
+            steps = [Step(1, 1, 1, 1), Step(2, 2, 2, 1), Step(20, 10**9, 2, 1)]
+            terms = process({1: LEADS}, 30)
+            columns, complaints = safety(steps, terms, True, False, receipts_in(log))
+            return columns["data"], bool(complaints)
+
+        first = "the counter is 1 at revision 1\n"
+        self.assertEqual(verdict(first), ("kept", False))
+        self.assertEqual(verdict(first + "the counter is 2 at revision 2\n"), ("lost", True))
+        self.assertEqual(verdict(first + "the counter is 2 at revision 10"), ("kept", False))
+        self.assertEqual(verdict(""), ("?", True))
+
+    def test_the_time_without_a_term_counts_from_the_event_to_the_end(self) -> None:
+        terms = [Term("old", 0, 10), Term("new", 13, 20)]
+        self.assertEqual([longest_leaderless(terms, 5, until) for until in (20, 30)], [3, 10])
 
     def test_steps_without_a_logged_leader_fail(self):
         self.assertEqual(judged([], group(0, range(5))), ("?", "kept", True))

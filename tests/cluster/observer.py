@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from commands import Failure, Stream, Watch
-from judge import TERM_BEGINS, TIME, Step, Term, terms_in, time_of
+from judge import TERM_BEGINS, TIME, Receipt, Step, Term, receipts_in, terms_in, time_of
 from pods import STATE, Pod
 
 TICK_SECONDS = 0.5
@@ -89,6 +89,9 @@ class Observer:
     def terms(self):
         logs = list(self.logs.values())
         return [term for log in logs for term in terms_in(log.text, log.pod.name, log.last_alive)]
+
+    def receipts(self) -> list[Receipt]:
+        return [receipt for log in list(self.logs.values()) for receipt in receipts_in(log.text)]
 
     def lives(self):
         """When each process has run. The holder is its pod."""

@@ -112,18 +112,22 @@ class Trial:
         self.columns["unready"] = f"{unready:.1f}s" if self.observer.ready_counts else "-"
         if not self.has_lease:
             keeps_data = self.scenario.keeps_data and "recreate" not in self.variants
+            receipts = None
             if self.has_anchor:
                 keeps_data = self.evaluate_anchor(steps, terms, unready)
-            columns, complaints = judge.safety(steps, terms, is_counting, keeps_data)
+                receipts = self.observer.receipts()
+            columns, complaints = judge.safety(steps, terms, is_counting, keeps_data, receipts)
             self.columns |= columns
             self.complaints += complaints
         self.columns["nodes"] = self.placement()
 
     def evaluate_anchor(self, steps, terms, unready):
-        """Returns whether unsaved writes have to be kept too."""
+        """Returns whether steps that only a watch has shown have to be kept too."""
         goal = anchor_goals.of(self.name)
         lives = [it for it in self.observer.lives() if it.holder not in self.victims]
         seconds = judge.recovery(steps, terms, lives, self.event, bool(self.victims))
+        if goal.lacks_store:
+            seconds = judge.longest_leaderless(terms, self.event, time.time())
         self.columns["after"] = f"{seconds:.1f}s"
         if seconds > goal.seconds:
             self.complaints.append(f"no leader has worked for more than {goal.seconds} s")

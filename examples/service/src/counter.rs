@@ -53,12 +53,14 @@ async fn add(client: &Client, leadership: &Leadership, step: u64) -> Result<()> 
         }
         None => (0, Revision::from(0)),
     };
+    let sum = value.saturating_add(step);
     let outcome = client
         .txn()
         .when(leadership.held()) // the group compares the fencing token, and refuses a former leader
         .when(Compare::mod_revision(VALUE).equals(revision)) // a write that arrives late must not set the counter back
-        .then(Op::put(VALUE, value.saturating_add(step).to_string()))
+        .then(Op::put(VALUE, sum.to_string()))
         .await?;
     ensure!(outcome.succeeded, "another process leads, or has changed {VALUE}");
+    tracing::info!("the counter is {sum} at revision {}", outcome.revision);
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The adapter against a real PostgreSQL: directly, with TLS, and behind PgBouncer.
 
+mod acknowledged;
 mod addresses;
 mod changes;
 #[path = "../../conformance/many_changes.rs"]

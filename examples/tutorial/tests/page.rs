@@ -75,7 +75,7 @@ async fn two_replicas_on_postgres_reload_fail_over_and_keep_the_setting() {
 
     let tls = quorate::Tls::secret(SECRET);
     let client = Client::builder().endpoints(&addresses).tls(tls).connect().await.unwrap();
-    client.saving(client.put("batch", "250")).await.unwrap();
+    client.put("batch", "250").await.unwrap();
     let leads = |replica: &Replica| replica.token_with(250).is_some();
     let leader = until("the new value", || replicas.iter().position(leads)).await;
     let other = 1 - leader;

@@ -27,7 +27,7 @@ impl Service {
 async fn survives(count: usize) {
     let mut service = Service::start(count, true).await;
     let client = Client::connect(&service.peers).await.unwrap();
-    client.saved(client.put("billing/settings", SETTINGS).await.unwrap()).await.unwrap();
+    client.put("billing/settings", SETTINGS).await.unwrap();
 
     service.restart_database().await;
     service.works().await;

@@ -10,20 +10,16 @@ use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
 use crate::interrupt::until_interrupted;
 use crate::output::{Output, Table, hex};
+use crate::progress;
 use crate::survey::{Survey, confirm_majority};
-use crate::{progress, typed};
-use indicatif::{HumanBytes, HumanDuration};
+use indicatif::HumanBytes;
 use quorate::admin::{Backup, BackupInfo, Restored};
 use quorate::auth::Permission;
 use quorate::{Client, Reason, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tempfile::NamedTempFile;
-
-/// The year 2001 in microseconds since 1970. A group that began at 1 never gets this far.
-const CLOCK_REVISION_MIN: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Save {
@@ -49,7 +45,7 @@ pub(crate) struct Restore {
     #[arg(conflicts_with_all = ["into_anchor", "force", "take_over", "keep_in"])]
     dir: Option<PathBuf>,
     /// Replace the data in the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME instead
-    #[arg(long, conflicts_with = "revisions")]
+    #[arg(long)]
     into_anchor: bool,
     /// With --into-anchor: accept the backup of a group with another name, or with none
     #[arg(long)]
@@ -60,7 +56,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     without_auth: bool,
     #[command(flatten)]
-    bump: Bump,
+    _removed: RemovedBump,
 }
 
 #[derive(Debug, clap::Args)]
@@ -77,15 +73,20 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
     #[command(flatten)]
-    bump: Bump,
+    _removed: RemovedBump,
 }
 
 #[derive(Debug, clap::Args)]
-struct Bump {
-    /// How far the revisions of the new group begin above the old ones; the same on all founders
-    #[arg(long = "bump", value_name = "REVISIONS", value_parser = typed::number)]
-    #[arg(default_value_t = Backup::REVISION_BUMP)]
-    revisions: u64,
+#[command(about = None, long_about = None)]
+struct RemovedBump {
+    /// Only fails, with the next step
+    #[arg(id = "bump", long = "bump", hide = true, value_parser = refuse_bump)]
+    _bump: Option<u64>,
+}
+
+fn refuse_bump(_: &str) -> Result<u64, &'static str> {
+    Err("a restored group begins its revisions at the clock: remove --bump. For a file of \
+         `quorate-etcd copy`, repeat the copy with this version")
 }
 
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
@@ -188,10 +189,7 @@ pub(crate) async fn restore(
         ))
         .await;
     };
-    // A pipe can be read only once.
-    let info = if args.file.is_file() { Some(Backup::inspect(&args.file).await?) } else { None };
-    out.note(warning_of_later_group(info.map(|it| it.revision), &args.bump));
-    let restored = restore_into(&args.file, dir, &args.bump, args.without_auth).await?;
+    let restored = restore_into(&args.file, dir, args.without_auth).await?;
     let flag = if args.without_auth { ", also with --without-auth" } else { "" };
     let new = dir.display();
     let mut steps = vec![
@@ -211,7 +209,7 @@ pub(crate) async fn restore(
 }
 
 pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
-    let Recover { data_dir, log_dir, into, backup, bump } = &args;
+    let Recover { data_dir, log_dir, into, backup, .. } = &args;
     // The operator deletes the old folders later, and would delete a new one inside them too.
     if is_within(into, data_dir) || log_dir.as_ref().is_some_and(|old| is_within(into, old)) {
         return Err(Failure::usage(
@@ -229,8 +227,8 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
         let written = Backup::from_folder(data_dir, log_dir.as_deref(), file).await;
         written.map_err(hint_if_open("stop that member first"))
     });
-    out.note(warning_of_later_group(Some(written.await?.revision), bump));
-    let restored = restore_into(draft.path(), into, bump, false).await?;
+    written.await?;
+    let restored = restore_into(draft.path(), into, false).await?;
     if let Some(file) = backup {
         let kept = draft.persist(file, false);
         kept.map_err(|it| it.hint(format!("{} is restored all the same", into.display())))?;
@@ -251,12 +249,8 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
     let start = format!("Start the service on {new}, with an empty log folder if it uses one, and");
     match &args.backup {
         Some(file) => {
-            let bump = match args.bump.revisions {
-                Backup::REVISION_BUMP => String::new(),
-                other => format!(" --bump {other}"),
-            };
             steps.push(format!(
-                "Copy {} to each other founder, and run `quorate restore FILE NEW_DIR{bump}` there.",
+                "Copy {} to each other founder, and run `quorate restore FILE NEW_DIR` there.",
                 file.display()
             ));
             steps.push(format!(
@@ -277,16 +271,11 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
     steps
 }
 
-async fn restore_into(
-    file: &Path,
-    folder: &Path,
-    bump: &Bump,
-    without_auth: bool,
-) -> Result<Restored, Failure> {
+async fn restore_into(file: &Path, folder: &Path, without_auth: bool) -> Result<Restored, Failure> {
     let _spinner = progress::spinner("restoring");
     let restored = match without_auth {
-        true => Backup::restore_without_auth(file, folder, bump.revisions).await,
-        false => Backup::restore_with(file, folder, bump.revisions).await,
+        true => Backup::restore_without_auth(file, folder).await,
+        false => Backup::restore(file, folder).await,
     };
     restored.map_err(hint_if_open("name a new folder"))
 }
@@ -306,29 +295,6 @@ fn is_within(path: &Path, folder: &Path) -> bool {
     existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
-/// Says what the command cannot know about the groups after the revision `last`. Fixed members
-/// cannot begin at the clock as replicas do, because all founders need the same state.
-fn warning_of_later_group(last: Option<Revision>, bump: &Bump) -> String {
-    let clock = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64);
-    let last = last.map_or(0, Revision::get);
-    let behind = clock.checked_sub(last.saturating_add(bump.revisions));
-    let (cause, remedy) = match behind.filter(|_| last >= CLOCK_REVISION_MIN) {
-        Some(behind) => {
-            let time = HumanDuration(Duration::from_micros(behind));
-            (format!("a group was founded in the last {time}"), format!("--bump {}", clock - last))
-        }
-        None => ("another group has run since this state".to_owned(), "a larger bump".to_owned()),
-    };
-    let replicas = match last < clock {
-        true => "Replicas and a solo node begin at the clock, and need no bump",
-        false => "That also holds for replicas, because this state is ahead of the clock",
-    };
-    format!(
-        "warning: no safe revision is known for fixed members. If {cause}, fencing tokens can go \
-         back: use a new folder with {remedy}, the same on all founders. {replicas}"
-    )
-}
-
 fn step_for_replicas(folder: &Path) -> String {
     format!(
         "Replicas instead: start one on {}, and the others with empty folders. With an anchor, \
@@ -341,13 +307,11 @@ fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<
     if out.is_json() {
         return out.json(&json!({
             "backup": info_json(&restored.backup),
-            "revision": restored.revision,
             "state_hash": hex(restored.state_hash),
             "next_steps": steps,
         }));
     }
     let mut table = info_table(&restored.backup);
-    table.row(["new revision", &restored.revision.to_string()]);
     table.row(["new state hash", &hex(restored.state_hash)]);
     table.print(out)?;
     out.raw("\nNext steps:\n")?;

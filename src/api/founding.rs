@@ -4,8 +4,9 @@
 use super::locate::LastEntry;
 use crate::error::{Error, Reason};
 
-/// The default distance between the revision of a backup and that of its restored state.
-pub(crate) const REVISION_BUMP: u64 = 1_000_000_000;
+/// The distance between the revision of a backup and that of its restored state. A group begins
+/// there only if it reads no clock, or if its clock is behind the backup.
+pub(crate) const REVISION_GAP: u64 = 1_000_000_000;
 
 /// The first revision of a group whose predecessor has reached `last`, and may have gone on.
 ///

@@ -13,15 +13,44 @@ use crate::erased::sort_by_key;
 use crate::error::Fault;
 use crate::lmdb;
 use crate::types::Revision;
-use heed::RwTxn;
+use heed::{RoTxn, RwTxn};
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A file beside a state that was restored with the default bump. It has the backup's revision.
+/// A file beside a restored state, with the backup's revision. Some restores of 0.1 lack it.
 const BACKUP_REVISION: &str = "BACKUP_REVISION";
 /// The time limit for closing the state. Closing waits only for open readers, and there are none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+
+/// The keys with a revision above `last`, in the order of their writes.
+fn keys_after(
+    txn: &RoTxn<'_>,
+    tables: Tables,
+    last: Revision,
+) -> Result<Vec<(Vec<u8>, Image)>, Fault> {
+    let mut later = Vec::new();
+    for row in tables.range(txn, Table::Latest, Unbounded, Unbounded)? {
+        let (key, row) = row?;
+        let image = Image::decode(key, row)?;
+        if image.modified.revision > last {
+            later.push((key.to_vec(), image));
+        }
+    }
+    sort_by_key(&mut later, |(_, image)| image.modified);
+    Ok(later)
+}
+
+/// Adds `distance` to those revisions of `image` that are above `last`.
+fn renumber_key(head: &mut Head, key: &[u8], image: &mut Image, last: Revision, distance: i64) {
+    head.subtract(image.hash(key));
+    for revision in [&mut image.create_revision, &mut image.modified.revision] {
+        if *revision > last {
+            *revision = revision.get().saturating_add_signed(distance).into();
+        }
+    }
+    head.add(image.hash(key));
+}
 
 /// Adds `distance` to each revision of a key that is above `last`.
 pub(super) fn renumber_keys(
@@ -31,29 +60,14 @@ pub(super) fn renumber_keys(
     last: Revision,
     distance: i64,
 ) -> Result<(), Fault> {
-    let mut later = Vec::new();
-    for row in tables.range(txn, Table::Latest, Unbounded, Unbounded)? {
-        let (key, row) = row?;
-        let image = Image::decode(key, row)?;
-        if image.modified.revision > last {
-            later.push((key.to_vec(), image));
-        }
-    }
+    let mut later = keys_after(txn, tables, last)?;
     // A large value is stored under its position, and must not overwrite one that has yet to move.
-    sort_by_key(&mut later, |(_, image)| image.modified);
     if distance > 0 {
         later.reverse();
     }
-    let moved = |revision: Revision| match revision > last {
-        true => Revision::from(revision.get().saturating_add_signed(distance)),
-        false => revision,
-    };
     for (key, mut image) in later {
         let before = tables::position_key(image.modified);
-        head.subtract(image.hash(&key));
-        image.create_revision = moved(image.create_revision);
-        image.modified.revision = moved(image.modified.revision);
-        head.add(image.hash(&key));
+        renumber_key(head, &key, &mut image, last, distance);
         tables.put(txn, &key, &image)?;
         if let Some(value) = tables.find::<LargeValue>(txn, &before)? {
             tables.remove(txn, Table::Values, &before)?;
@@ -61,6 +75,38 @@ pub(super) fn renumber_keys(
         }
     }
     Ok(())
+}
+
+/// Moves the counters of a restored state to the revision `first`. Returns the distance.
+fn renumber_head(head: &mut Head, first: u64) -> i64 {
+    let distance = first.wrapping_sub(head.revision.get()) as i64;
+    head.revision = first.into();
+    head.compact_revision = first.into();
+    // A group that has run since the backup may have begun its ids at its own first revision.
+    head.lease_chosen = head.lease_chosen.saturating_add_signed(distance).max(first);
+    head.client_chosen = head.client_chosen.saturating_add_signed(distance).max(first);
+    distance
+}
+
+/// The parts of a restored state that depend on its first revision. Founders agree on the hash of
+/// the renumbered state before any of them changes its folder.
+#[derive(Debug)]
+pub(crate) struct RestoredOutline {
+    pub(crate) earlier: EarlierRevisions,
+    head: Head,
+    unconfirmed: Vec<(Vec<u8>, Image)>,
+}
+
+impl RestoredOutline {
+    /// What [`RestoredState::begin_at`] would return.
+    pub(crate) fn hash_at(&self, first: u64) -> u128 {
+        let mut head = self.head;
+        let distance = renumber_head(&mut head, first);
+        for (key, image) in &self.unconfirmed {
+            renumber_key(&mut head, key, &mut image.clone(), self.earlier.last.into(), distance);
+        }
+        head.state_hash()
+    }
 }
 
 /// The closed state of a data folder into which a backup was restored. All methods block.
@@ -71,7 +117,7 @@ pub(crate) struct RestoredState {
 }
 
 impl RestoredState {
-    /// Lets a group begin at the clock even if the bump of the `state` leads beyond that. Otherwise
+    /// Lets a group begin at the clock even if the `state` has a higher revision. Otherwise
     /// the group would be ahead of the clock, and the next restore would repeat its revisions.
     pub(crate) fn note_backup(state: &Path, revision: Revision) -> Result<(), Fault> {
         lmdb::replace_file(&state.join(BACKUP_REVISION), format!("{revision}\n").as_bytes())
@@ -86,6 +132,17 @@ impl RestoredState {
         let head = self.with_store(|store| Ok(store.read_head()?.0))?;
         let is_restored = head.applied.is_none() && head.revision > Revision::FIRST;
         Ok(is_restored.then(|| self.revisions_before(&head)))
+    }
+
+    /// Call this only for a state that no group has used. It reads all keys.
+    pub(crate) fn outline(&self) -> Result<RestoredOutline, Fault> {
+        self.with_store(|store| {
+            let view = store.view()?;
+            let head = *view.head();
+            let earlier = self.revisions_before(&head);
+            let unconfirmed = keys_after(view.reader().txn, store.tables, earlier.last.into())?;
+            Ok(RestoredOutline { earlier, head, unconfirmed })
+        })
     }
 
     fn revisions_before(&self, head: &Head) -> EarlierRevisions {
@@ -103,15 +160,11 @@ impl RestoredState {
             if head.applied.is_some() || first <= last {
                 return Err(Fault::assertion("only a restored state gets a later first revision"));
             }
-            let distance = first.wrapping_sub(head.revision.get()) as i64;
             let marker = |head: &Head| tables::position_key(Position::start_of(head.revision));
             let mut txn = store.env.write_txn()?;
             store.tables.remove(&mut txn, Table::Events, &marker(&head))?;
+            let distance = renumber_head(&mut head, first);
             renumber_keys(&mut txn, store.tables, &mut head, last.into(), distance)?;
-            head.revision = first.into();
-            head.compact_revision = first.into();
-            head.lease_chosen = head.lease_chosen.saturating_add_signed(distance);
-            head.client_chosen = head.client_chosen.saturating_add_signed(distance);
             store.tables.put(&mut txn, &marker(&head), &KeyChange::restore())?;
             store.tables.put_meta(&mut txn, &head)?;
             txn.commit().map_err(lmdb::failed(&store.env))?;

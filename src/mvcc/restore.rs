@@ -3,22 +3,22 @@
 //! ```text
 //! kept       current keys and values, leases, and the key list of each lease; the policy, on or off as it was
 //! dropped    history with its old values, log position, members, answers kept for retried requests, tokens
-//! new        revision + bump, lease and client ids + bump; compact_revision = the new revision
+//! new        revision + gap, lease and client ids + gap; compact_revision = the new revision
 //! ```
 //!
 //! Clients of the new group can still hold numbers from the old group: revisions, which are also fencing tokens, and
 //! ids of leases and clients. The new group starts a new log, but must not issue any of these numbers again. The
-//! restore therefore adds `bump` to each of the three counters. The user chooses `bump`. It must be larger than the
-//! amount by which any of the counters has advanced in the old group since the backup was taken.
+//! restore therefore adds a `gap` to each of the three counters. If the first revision of the new
+//! group is not known yet, its founders [renumber](super::renumber) the state later.
 //!
 //! The new history (the table `ev`) has only a marker row at the new revision, so a watch from a revision of the old
 //! group fails with `Compacted`.
 //!
 //! Invariants
 //! - A key keeps its value, lease, revisions and version, and the `sequence` counter that numbers its changes.
-//!   Only revisions that the backup marks as unconfirmed rise with the bump.
+//!   Only revisions that the backup marks as unconfirmed rise with the gap.
 //! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
-//! - The same backup and the same bump always give the same state with the same hash.
+//! - The same backup and the same gap always give the same state with the same hash.
 
 use super::backup::{BackupVerifier, VerifiedBackup};
 use super::dedup::ClientRow;
@@ -45,7 +45,7 @@ pub(crate) struct Restorer {
     env: lmdb::Env,
     tables: Tables,
     verifier: BackupVerifier,
-    bump: u64,
+    gap: u64,
     /// The sum of the hashes of the backup's registered clients and tokens. The new state drops them, so `finish`
     /// subtracts this sum from its hash.
     forgotten: u128,
@@ -60,23 +60,23 @@ impl std::fmt::Debug for Restorer {
 }
 
 impl Restorer {
-    /// Starts a restore in a folder that contains no state. The new revisions begin `bump` above those of the backup.
-    pub(crate) fn new(folder: &Path, map_bytes: usize, bump: u64) -> Result<Self, Fault> {
-        Self::new_with(folder, map_bytes, bump, lmdb::Sync::LastCommitMayBeLost)
+    /// Starts a restore in a folder that contains no state. The new revisions begin `gap` above those of the backup.
+    pub(crate) fn new(folder: &Path, map_bytes: usize, gap: u64) -> Result<Self, Fault> {
+        Self::new_with(folder, map_bytes, gap, lmdb::Sync::LastCommitMayBeLost)
     }
 
     pub(super) fn new_with(
         folder: &Path,
         map_bytes: usize,
-        bump: u64,
+        gap: u64,
         sync: lmdb::Sync,
     ) -> Result<Self, Fault> {
-        // Refuse a `bump` that is 0 or too large before any file is created.
-        bumped(0, bump)?;
+        // Refuse a `gap` that is 0 or too large before any file is created.
+        raised(0, gap)?;
         let env = open_environment(folder, map_bytes, sync)?;
         let tables = Tables::make(&env)?;
         let verifier = BackupVerifier::new();
-        Ok(Self { env, tables, verifier, bump, forgotten: 0, policy: None, disables_auth: false })
+        Ok(Self { env, tables, verifier, gap, forgotten: 0, policy: None, disables_auth: false })
     }
 
     /// Sets whether authentication is switched off in the new state. Its users and roles stay.
@@ -109,17 +109,17 @@ impl Restorer {
 
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
-        let Self { env, tables, verifier, bump, forgotten, policy, disables_auth } = self;
+        let Self { env, tables, verifier, gap, forgotten, policy, disables_auth } = self;
         let VerifiedBackup { info, head, confirmed, membership } = verifier.finish()?;
         let members = membership.as_ref().map_or(0, MembershipRow::hash);
-        let revision = bumped(head.revision.get(), bump)?;
+        let revision = raised(head.revision.get(), gap)?;
         let mut head = Head {
             applied: None,
             revision: Revision::from(revision),
             compact_revision: Revision::from(revision),
             keys: head.keys,
-            lease_chosen: bumped(head.lease_chosen, bump)?,
-            client_chosen: bumped(head.client_chosen, bump)?,
+            lease_chosen: raised(head.lease_chosen, gap)?,
+            client_chosen: raised(head.client_chosen, gap)?,
             rows_hash: head.rows_hash.wrapping_sub(members).wrapping_sub(forgotten),
             level: head.level,
             // The clock begins at zero. No deadline is below its lease's time to live, so each lease gets all that time
@@ -131,7 +131,7 @@ impl Restorer {
         let at = tables::position_key(Position::start_of(head.revision));
         tables.append(&mut txn, &at, &KeyChange::restore())?;
         if let Some(confirmed) = confirmed {
-            renumber_keys(&mut txn, tables, &mut head, confirmed, bump as i64 - 1)?;
+            renumber_keys(&mut txn, tables, &mut head, confirmed, gap as i64 - 1)?;
         }
         if let Some(policy) = policy {
             head.subtract(policy.hash());
@@ -174,12 +174,12 @@ fn keep(txn: &mut RwTxn<'_>, tables: Tables, row: &SnapshotRow) -> Result<(), Fa
     if is_kept { tables.append_raw(txn, *table, key, row) } else { Ok(()) }
 }
 
-/// Adds `bump` to a counter of the old group. Fails if `bump` is 0 or the result is too large.
-fn bumped(number: u64, bump: u64) -> Result<u64, Fault> {
+/// Adds `gap` to a counter of the old group. Fails if `gap` is 0 or the result is too large.
+fn raised(number: u64, gap: u64) -> Result<u64, Fault> {
     // Stay within half of `COUNT_MAX`, so that the new group can still increase the counter.
-    let bumped = number.checked_add(bump).filter(|bumped| bump > 0 && *bumped <= COUNT_MAX / 2);
-    bumped.ok_or_else(|| {
-        let detail = format!("revisions cannot continue {bump} above {number}");
+    let raised = number.checked_add(gap).filter(|raised| gap > 0 && *raised <= COUNT_MAX / 2);
+    raised.ok_or_else(|| {
+        let detail = format!("revisions cannot continue {gap} above {number}");
         Fault::from_reason(Reason::BadOption { detail })
     })
 }

@@ -13,7 +13,7 @@
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
-use crate::member::backup::running_member::{self, Piece};
+use crate::member::backup::running_member::{self, Piece, RestoreOptions};
 use crate::member::backup::stopped_member::StoppedMember;
 use crate::raft::run_blocking;
 use crate::types::{BackupInfo, Restored};
@@ -141,8 +141,9 @@ fn not_written(error: io::Error) -> Error {
 /// The new group has an id and a log of its own. It has all keys with their values, revisions, versions and leases. The
 /// leases get their full time to live when the group has its first leader.
 ///
-/// The new group has no history. Its first revision is above all revisions of the old group, and a read or watch from
-/// an earlier revision fails with [`Compacted`](crate::Reason::Compacted).
+/// The new group has no history. Its first revision is the [clock](crate::_docs::backup) at its
+/// founding, and so is above the revisions of all earlier groups. A read or watch from an earlier
+/// revision fails with [`Compacted`](crate::Reason::Compacted).
 ///
 /// ```
 /// # #[tokio::main]
@@ -174,21 +175,6 @@ fn not_written(error: io::Error) -> Error {
 pub struct Backup;
 
 impl Backup {
-    /// The default gap between the last revision in the backup and the first revision of the new group.
-    ///
-    /// The gap has to be larger than the number of revisions that the old group has created since the backup. Otherwise
-    /// a watch position or fencing token from the old group could be mistaken for one from the new group. A billion is
-    /// enough for a thousand writes a second for eleven days.
-    ///
-    /// A [replica](crate::NodeBuilder::autopilot) and a [solo](crate::NodeBuilder::solo) node need
-    /// no such estimate. They move the restored state to the clock when they found their group. Any
-    /// other bump is a minimum for them.
-    ///
-    /// ```
-    /// assert_eq!(quorate::admin::Backup::REVISION_BUMP, 1_000_000_000);
-    /// ```
-    pub const REVISION_BUMP: u64 = crate::api::founding::REVISION_BUMP;
-
     /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::backup) of a
     /// group that has lost its majority for good. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
@@ -306,8 +292,7 @@ impl Backup {
         on_a_thread(move |go_on| running_member::inspect(&path, go_on)).await
     }
 
-    /// Restores a backup into the data folder of a founder. The revisions of the new group begin
-    /// [`REVISION_BUMP`](Self::REVISION_BUMP) above those of the backup.
+    /// Restores a backup into the data folder of a founder.
     ///
     /// The folder must not contain data of a member. It is created if it does not exist. Other files in it, such as the
     /// `lost+found` of a new volume, stay as they are.
@@ -349,66 +334,33 @@ impl Backup {
     /// # Ok(()) }
     /// ```
     pub async fn restore(path: impl AsRef<Path>, folder: impl AsRef<Path>) -> Result<Restored> {
-        Self::restore_with(path, folder, Self::REVISION_BUMP).await
+        restore(path.as_ref(), folder.as_ref(), RestoreOptions::default()).await
     }
 
-    /// Like [`restore`](Self::restore), but the new group's revisions begin `bump` above those of the backup. `bump`
-    /// has to be the same on all founders, and at least 1.
-    ///
-    /// # Errors
-    ///
-    /// As for [`restore`](Self::restore); and [`Reason::BadOption`](crate::Reason::BadOption) if `bump` is 0, or so
-    /// large that the group would have no revisions left.
-    ///
-    /// # Cancel safety
-    ///
-    /// As for [`restore`](Self::restore).
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let (path, data) = (folder.path().join("backup"), folder.path().join("new"));
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
-    /// # node.backup(&mut tokio::fs::File::create(&path).await?).await?;
-    /// // The backup is old, and the group has made many revisions since.
-    /// let restored = quorate::admin::Backup::restore_with(&path, data, 1_000_000_000_000).await?;
-    /// assert!(restored.revision.get() > 1_000_000_000_000);
-    /// # Ok(()) }
-    /// ```
-    pub async fn restore_with(
-        path: impl AsRef<Path>,
-        folder: impl AsRef<Path>,
-        bump: u64,
-    ) -> Result<Restored> {
-        restore(path.as_ref(), folder.as_ref(), (bump, false)).await
-    }
-
-    /// Like [`restore_with`](Self::restore_with), but switches authentication off in the restored state. Users and roles
+    /// Like [`restore`](Self::restore), but switches authentication off in the restored state. Users and roles
     /// stay. This is the last way back in after the password of root was lost. All founders must be restored in this way.
     ///
     /// # Errors
     ///
-    /// As for [`restore_with`](Self::restore_with).
+    /// As for [`restore`](Self::restore).
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {
     /// use quorate::admin::Backup;
     ///
-    /// Backup::restore_without_auth("group.backup", "data", Backup::REVISION_BUMP).await?;
+    /// Backup::restore_without_auth("group.backup", "data").await?;
     /// # Ok(()) }
     /// ```
     pub async fn restore_without_auth(
         path: impl AsRef<Path>,
         folder: impl AsRef<Path>,
-        bump: u64,
     ) -> Result<Restored> {
-        restore(path.as_ref(), folder.as_ref(), (bump, true)).await
+        let options = RestoreOptions { disables_auth: true, ..Default::default() };
+        restore(path.as_ref(), folder.as_ref(), options).await
     }
 }
 
-/// `options` has the bump of the revision, and whether authentication is switched off.
-async fn restore(path: &Path, folder: &Path, options: (u64, bool)) -> Result<Restored> {
+async fn restore(path: &Path, folder: &Path, options: RestoreOptions) -> Result<Restored> {
     let (path, folder) = (path.to_owned(), folder.to_owned());
     let map_bytes = map_size::to_reserve(map_size::DEFAULT);
     on_a_thread(move |go_on| running_member::restore(&path, &folder, options, map_bytes, go_on))

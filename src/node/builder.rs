@@ -6,7 +6,7 @@ use crate::api::address;
 #[cfg(feature = "sim")]
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
-use crate::member::bootstrap::Founders;
+use crate::member::bootstrap::{FirstRevision, Founders};
 use crate::member::roster::Roster;
 use crate::raft::identity::BootstrapRecord;
 use crate::types::Policy;
@@ -345,7 +345,15 @@ impl NodeBuilder {
     /// that of its restored state. Its fencing tokens can then repeat those of an earlier group.
     #[doc(hidden)]
     pub fn revisions_without_clock(mut self) -> Self {
-        self.0.code.ignores_clock = true;
+        self.0.code.first_revision = FirstRevision::OfState;
+        self
+    }
+
+    /// For quorate's own programs, and no part of the API: `solo` and `form` take `first` in place
+    /// of the clock.
+    #[doc(hidden)]
+    pub fn revisions_from(mut self, first: u64) -> Self {
+        self.0.code.first_revision = FirstRevision::Given(first);
         self
     }
 

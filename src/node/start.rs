@@ -16,12 +16,12 @@ use crate::lmdb::{self, FolderLock};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
 use crate::member::bootstrap::join;
-use crate::member::bootstrap::{BootstrapState, Founders};
+use crate::member::bootstrap::{BootstrapState, Founders, RestoredBase};
 use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
 use crate::member::requests::gateway::Gateway;
 use crate::member::running::{MemberParts, RaftMember};
 use crate::raft::folders::MemberFolders;
-use crate::raft::identity::{Base, BootstrapRecord, Identity, Records, wall_clock};
+use crate::raft::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::log::LogStore;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::State;
@@ -133,13 +133,6 @@ impl NodeOptions {
             }
             let found = Records::find(&log)?;
             self.set_first_revision(found.as_ref(), &log, map_bytes)?;
-            let at_clock = !self.code.ignores_clock;
-            // Several founders need the same state, so only a single one can move a restored state.
-            let founds_alone =
-                matches!(start, Start::Solo) && found.is_none_or(|it| it.founding.is_none());
-            if founds_alone && at_clock {
-                member::backup::in_place::begin_at_clock(self.folder(), map_bytes, wall_clock())?;
-            }
             // Do not open a state that is marked as damaged or diverged. The repair below replaces
             // it with the state of another member, once this member knows its id.
             let repair = StateRepair::find(self.folder(), map_bytes)?;
@@ -155,9 +148,8 @@ impl NodeOptions {
             };
             let mut records = Records::open(&log).await?;
             let base = state.as_ref().and_then(|state| state.base());
-            if state.as_ref().is_some_and(|state| state.progress().applied.is_none()) {
-                records.check_base(base)?;
-            }
+            let founds = matches!(start, Start::Solo | Start::Form(_));
+            let restored = self.check_first_state(&mut state, &records, founds, map_bytes)?;
             let handler = NodeHandler::new(records.incarnation);
             let rpc_connections = self.max_client_connections();
             let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
@@ -221,8 +213,10 @@ impl NodeOptions {
             };
             // An empty state that this founder has made from its record is no restored backup. The
             // founders that still lack the record would refuse it as one.
-            let restored = if records.first_revision().is_some() { None } else { base };
-            let bootstrap = BootstrapState::new(founders.on(restored, at_clock), records);
+            let is_made = restored.is_none() && records.first_revision().is_some();
+            let own_base = if is_made { None } else { base };
+            let founders = founders.on(own_base, restored.clone(), self.code.first_revision);
+            let bootstrap = BootstrapState::new(founders, records);
             handler.begin_bootstrap(bootstrap.clone());
             let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
                 Some(identity) => identity,
@@ -236,6 +230,9 @@ impl NodeOptions {
                 // revision.
                 open.close(GRACE);
                 self.set_first_revision(Some(&records), &log, map_bytes)?;
+            }
+            if let Some((restored, first)) = restored.zip(records.first_state()) {
+                restored.begin_with(first)?;
             }
             point(Point::StartFounded);
             if let Some(repair) = repair {
@@ -302,6 +299,34 @@ impl NodeOptions {
             session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
             Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))
         })
+    }
+
+    /// Fails if a state without an applied entry does not lead to the first state of its group. If
+    /// it is restored, and may have to be renumbered, closes it and returns its description.
+    fn check_first_state(
+        &self,
+        state: &mut Option<Arc<State>>,
+        records: &Records,
+        founds: bool,
+        map_bytes: usize,
+    ) -> Result<Option<Arc<RestoredBase>>, Fault> {
+        let Some(open) = state.as_ref().filter(|state| state.progress().applied.is_none()) else {
+            return Ok(None);
+        };
+        let base = open.base();
+        let first = records.first_state();
+        // A replica without a record renumbers its state itself, before it stores one.
+        let may_renumber = if records.founding.is_some() { first != base } else { founds };
+        let Some(base) = base.filter(|_| may_renumber) else {
+            return records.check_base(base).map(|()| None);
+        };
+        open.close(GRACE);
+        *state = None;
+        let restored = RestoredBase::read(self.folder(), map_bytes, base)?;
+        if !first.is_some_and(|first| restored.leads_to(first)) {
+            records.check_base(Some(base))?;
+        }
+        Ok(Some(Arc::new(restored)))
     }
 
     /// Gives the closed state of a founder its first revision, if the group begins with an empty state at a later one

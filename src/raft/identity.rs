@@ -265,9 +265,14 @@ impl Records {
         })
     }
 
+    /// The state with which this member has to begin, if it is a founder.
+    pub(crate) fn first_state(&self) -> Option<Base> {
+        self.founding.as_ref().filter(|_| self.joined.is_none())?.base
+    }
+
     /// The revision at which this member's empty state has to begin, if it is a founder of such a group.
     pub(crate) fn first_revision(&self) -> Option<u64> {
-        let base = self.founding.as_ref().filter(|_| self.joined.is_none())?.base?;
+        let base = self.first_state()?;
         base.is_empty().then_some(base.revision)
     }
 

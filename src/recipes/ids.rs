@@ -56,7 +56,7 @@ impl Ids {
     /// # Errors
     ///
     /// - The errors of [`Client::put`], if the reserved ids are used up. It is always safe to call again.
-    /// - [`ValueRefused`](Reason::ValueRefused) if a restore has raised the group's revision to 2⁵³.
+    /// - [`ValueRefused`](Reason::ValueRefused) if the group's revision has reached 2⁵³.
     ///
     /// # Cancel safety
     ///
@@ -71,7 +71,7 @@ impl Ids {
         let revision = self.client.for_sessions().put(&self.key, "").await?;
         let end = i64::try_from(revision.next().get()).ok().and_then(|it| it.checked_mul(BLOCK));
         let end = end.ok_or_else(|| Reason::ValueRefused {
-            detail: format!("the revision {revision} is too high for ids of 63 bits: restore with a smaller bump"),
+            detail: format!("the revision {revision} is too high for ids of 63 bits: export the keys into a new group"),
         })?;
         let first = end - BLOCK;
         *self.reserved.lock().ignore_poison() = first + 1..end;

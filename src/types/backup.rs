@@ -50,7 +50,6 @@ pub struct BackupInfo {
 /// # node.backup(&mut bytes).await?;
 /// # std::fs::write(&path, bytes)?;
 /// let restored = quorate::admin::Backup::restore(path, data).await?;
-/// assert_eq!(restored.revision.get(), restored.backup.revision.get() + 1_000_000_000);
 /// println!("must be the same on all founders: {:032x}", restored.state_hash);
 /// # Ok(()) }
 /// ```
@@ -60,8 +59,6 @@ pub struct BackupInfo {
 pub struct Restored {
     /// The summary of the backup that was restored.
     pub backup: BackupInfo,
-    /// The revision of the restored state. Clients cannot read or watch from an older revision.
-    pub revision: Revision,
-    /// The hash of the restored state.
+    /// The hash of the restored state, before the founders give it its first revision.
     pub state_hash: u128,
 }

@@ -51,8 +51,8 @@ impl Founders {
         self.folder.path().join(format!("founder-{founder}"))
     }
 
-    async fn restore(&self, founder: usize, path: &Path, bump: u64) -> Restored {
-        Backup::restore_with(path, self.data(founder), bump).await.unwrap()
+    async fn restore(&self, founder: usize, path: &Path) -> Restored {
+        Backup::restore(path, self.data(founder)).await.unwrap()
     }
 
     async fn form(&self, patience: Duration) -> Vec<Result<Node>> {
@@ -141,14 +141,14 @@ async fn a_group_can_be_founded_from_a_backup() {
     let founders = Founders::new();
     let mut restored = Vec::new();
     for founder in 0..3 {
-        restored.push(founders.restore(founder, &path, Backup::REVISION_BUMP).await);
+        restored.push(founders.restore(founder, &path).await);
     }
     assert!(restored.iter().all(|it| *it == restored[0]), "{restored:?}");
     assert_eq!(restored[0].backup, info);
-    let base = restored[0].revision;
-    assert_eq!(base.get(), info.revision.get() + Backup::REVISION_BUMP);
 
     let nodes = founders.start().await;
+    let base = nodes[0].client().txn().await.unwrap().revision;
+    assert!(base > info.revision);
     for node in &nodes {
         assert_ne!(node.status().group, old_group);
         let client = node.client();
@@ -188,7 +188,7 @@ async fn a_group_can_be_founded_from_a_backup() {
 async fn check_new_tokens(client: &Client, before: FencingToken, base: Revision) {
     let session = client.session(Duration::from_secs(30)).await.unwrap();
     assert!(
-        session.lease_id().get() > Backup::REVISION_BUMP,
+        session.lease_id().get() > before.get(),
         "lease ids continue above those of the old group"
     );
     let lock = timeout(PATIENCE, session.lock("job")).await.unwrap().unwrap();
@@ -226,7 +226,7 @@ async fn a_snapshot_of_a_restored_group_includes_the_restored_keys() {
 
     let founders = Founders::new();
     for founder in 0..3 {
-        founders.restore(founder, &path, 1_000_000).await;
+        founders.restore(founder, &path).await;
     }
     let start = |founder: usize| {
         let builder = builder(&founders.data(founder)).listen(&founders.addresses[founder]);
@@ -270,7 +270,7 @@ async fn a_restored_folder_keeps_its_state_if_founding_fails() {
 
     let founders = Founders::new();
     for founder in 0..3 {
-        founders.restore(founder, &path, 5).await;
+        founders.restore(founder, &path).await;
     }
     // Two of three founders start twice and find no third. Then all three start.
     for _ in 0..2 {
@@ -325,33 +325,27 @@ async fn founders_with_different_restored_states_do_not_form_a_group() {
     old.client().put("k", "2").await.unwrap();
     backup(&old, &paths[1]).await;
     old.shutdown().await.unwrap();
-    let advice = "restore one backup, with one bump, into the folders of all founders";
+    let advice = "restore one backup into new folders on all founders";
 
-    // The founders restore different backups, then a backup and nothing, then one backup with different revision bumps.
+    // The founders restore different backups, and then a backup and nothing.
     let founders = Founders::new();
     for founder in 0..3 {
-        founders.restore(founder, &paths[founder / 2], 100).await;
+        founders.restore(founder, &paths[founder / 2]).await;
     }
-    let (one, two) =
-        (format!("at revision {}", first + 100), format!("at revision {}", first + 101));
+    let restored = first + 1_000_000_000;
+    let (one, two) = (format!("at revision {restored}"), format!("at revision {}", restored + 1));
     check_difference_is_reported(founders.form(SHORT).await, &[&one, &two, advice]);
 
     let founders = Founders::new();
     for founder in 0..2 {
-        founders.restore(founder, &paths[0], 100).await;
+        founders.restore(founder, &paths[0]).await;
     }
     check_difference_is_reported(founders.form(SHORT).await, &[&one, "an empty state", advice]);
     // The failed founding has not bound the founders to a group: if the third one restores the backup too, they form
     // one.
     fs::remove_dir_all(founders.data(2)).unwrap();
-    founders.restore(2, &paths[0], 100).await;
+    founders.restore(2, &paths[0]).await;
     shutdown(founders.start().await).await;
-
-    let founders = Founders::new();
-    for founder in 0..3 {
-        founders.restore(founder, &paths[0], 100 + founder as u64 / 2).await;
-    }
-    check_difference_is_reported(founders.form(SHORT).await, &[&one, &two, advice]);
 }
 
 #[tokio::test]
@@ -398,8 +392,6 @@ async fn a_truncated_backup_is_refused_and_no_node_starts_from_an_interrupted_re
     let missing = Backup::restore(folder.path().join("missing"), folder.path().join("none")).await;
     refused(missing, ErrorKind::Storage, "cannot read");
     assert!(!folder.path().join("none").exists(), "the folder was created");
-    let unbumped = Backup::restore_with(&path, &data, 0).await;
-    refused(unbumped, ErrorKind::InvalidInput, "revisions cannot continue 0 above");
     fs::write(&path, &whole).unwrap();
     // A power loss at the very end of a restore: all data is there, and so is the marker file.
     Backup::restore(&path, &data).await.unwrap();

@@ -96,7 +96,7 @@ async fn a_folder_backup_includes_an_uncommitted_write_that_the_old_group_later_
     let revision = async |key| recovered.client().get(key).await.unwrap().unwrap().mod_revision;
     assert_eq!(revision("committed").await, committed);
     // The old group gives the next revision to another write.
-    assert!(revision("uncommitted").await.get() > Backup::REVISION_BUMP);
+    assert!(revision("uncommitted").await > committed.next());
     recovered.shutdown().await.unwrap();
 
     for other in others {

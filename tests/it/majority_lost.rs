@@ -48,7 +48,7 @@ async fn a_new_group_restored_from_the_last_survivor_lacks_only_the_latest_write
     // Restore the backup on each host, and found the new group.
     let data = |member: usize| group.folder.path().join(format!("new-{member}"));
     for member in 0..3 {
-        assert!(Backup::restore(&backup, data(member)).await.unwrap().revision > info.revision);
+        assert_eq!(Backup::restore(&backup, data(member)).await.unwrap().backup, info);
     }
     let form =
         |member: usize| builder(&data(member)).listen(&addresses[member]).form(addresses.clone());

@@ -402,7 +402,7 @@ async fn a_node_that_joins_a_restored_group_gets_a_snapshot() {
     let addresses = addresses(3);
     let start = async |founder: usize| {
         let data = folder.path().join(format!("founder-{founder}"));
-        Backup::restore_with(&path, &data, 1000).await.unwrap();
+        Backup::restore(&path, &data).await.unwrap();
         let builder = Node::builder(data).listen(&addresses[founder]).heartbeat(HEARTBEAT);
         builder.form(addresses.clone()).await.unwrap()
     };
@@ -417,7 +417,7 @@ async fn a_node_that_joins_a_restored_group_gets_a_snapshot() {
 
     // A folder with a restored backup cannot join a group.
     let restored = Newcomer::new();
-    Backup::restore_with(&path, restored.data(), 1000).await.unwrap();
+    Backup::restore(&path, restored.data()).await.unwrap();
     let refused = restored.builder().join(&addresses).await.unwrap_err();
     assert!(matches!(refused.reason(), Reason::BadMembers { .. }), "{refused}");
     for node in [first, second, third, node] {

@@ -113,7 +113,7 @@ async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
         assert_equal_states(nodes.iter().map(Node::client)).await;
         for node in nodes {
             let (revision, keys) = read_keys(&node.client()).await.unwrap();
-            assert_eq!(revision, restored.revision.get());
+            assert!(revision > info.revision.get());
             assert_same(&keys, &expected.keys);
             assert_same(&read_leases(&node.client()).await.unwrap(), &expected.leases);
             node.shutdown().await.unwrap();
@@ -253,7 +253,7 @@ async fn a_backup_of_format_2_is_restored_with_a_new_revision_for_its_uncommitte
         assert_eq!(client.get("committed").await.unwrap().unwrap().mod_revision, committed);
         let uncommitted = client.get(AFTER).await.unwrap().unwrap();
         assert_eq!(uncommitted.value, "the loss of the majority");
-        assert!(uncommitted.mod_revision.get() > Backup::REVISION_BUMP);
+        assert!(uncommitted.mod_revision > committed.next());
         node.shutdown().await.unwrap();
     }
 }

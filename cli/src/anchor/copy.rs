@@ -6,7 +6,7 @@ use crate::output::Output;
 use quorate::admin::{AnchorContents, Backup, StoredGroup};
 use quorate::anchor::AnchorSlot;
 use quorate::auth::{Login, Permission};
-use quorate::{Client, Node};
+use quorate::{Client, Node, NodeBuilder};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -27,19 +27,19 @@ impl BackupCopy {
 
     pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
         let folder = private_folder()?;
-        Backup::restore_with(file, folder.path(), 1).await?;
-        Self::start(folder).await
+        let last = Backup::restore(file, folder.path()).await?.backup.revision;
+        // Commands show the revision of the copy, which has to stay near that of the backup.
+        Self::start(Node::builder(folder.path()).revisions_from(last.get() + 1), folder).await
     }
 
     /// The data of a new group.
     pub(super) async fn empty() -> Result<Self, Failure> {
-        Self::start(private_folder()?).await
+        let folder = private_folder()?;
+        Self::start(Node::builder(folder.path()).revisions_without_clock(), folder).await
     }
 
-    async fn start(folder: TempDir) -> Result<Self, Failure> {
-        // Commands show the revision of the copy, which has to stay near that of the backup.
-        let builder = Node::builder(folder.path()).hold_format_level().revisions_without_clock();
-        Ok(Self { node: builder.solo().await?, _folder: folder })
+    async fn start(builder: NodeBuilder, folder: TempDir) -> Result<Self, Failure> {
+        Ok(Self { node: builder.hold_format_level().solo().await?, _folder: folder })
     }
 
     /// Like `to_read`, but an anchor that has never had data gives an empty copy.

@@ -45,15 +45,13 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
         assert_eq!(names_in(&folder), ["state"]);
     }
 
-    let restore = |folder: &Path| run(quorate(&["restore", &file, "--bump", "1000"]).arg(folder));
+    let restore = |folder: &Path| run(quorate(&["restore", &file]).arg(folder));
     let new = Group::start_with(1, false, |folder| {
         assert!(restore(folder).ok().stdout.contains("Next steps"));
         restore(folder).exits(2, "");
     });
     let read = new.run(&["get", "b", "--json"]).ok().json();
     assert_eq!(read["entries"][0]["value"], "2");
-    let bump = read["revision"].as_u64().unwrap() - saved["revision"].as_u64().unwrap();
-    assert!((1000..2000).contains(&bump), "{read}");
 
     let mut bytes = fs::read(&file).unwrap();
     bytes.pop();
@@ -63,27 +61,20 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
 }
 
 #[test]
-fn a_restore_behind_the_clock_names_the_bump_that_keeps_tokens_rising() {
-    let first = Group::start_at_revision_1(1);
+fn each_restore_of_one_backup_goes_on_above_the_one_before_and_warns_of_nothing() {
+    let first = Group::start(1);
     let file = first.path("state");
-    let restore =
-        |folder: &str, flags: &[&str]| run(quorate(&["restore", &file, folder]).args(flags)).ok();
     first.run(&["backup", &file]).ok();
-    assert!(!restore(&first.path("from one"), &[]).stderr.contains("--bump"));
-
-    let clock = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
-    let hours_ago = (clock - 5 * 3_600_000_000).to_string();
-    let older = Group::start_with(1, false, |folder| {
-        restore(folder.to_str().unwrap(), &["--bump", &hours_ago]);
-    });
-    older.run(&["backup", &file, "--force"]).ok();
-    let warning = restore(&first.path("behind"), &[]).stderr;
-    assert!(warning.contains("in the last 5 hours"), "{warning}");
-    // The warning comes before the command finds that it cannot write.
-    run(&mut quorate(&["restore", &file, &first.path("behind")])).exits(2, "no safe revision");
-    let (bump, _) = warning.split_once("--bump ").unwrap().1.split_once(',').unwrap();
-    let repeated = restore(&first.path("repeated"), &["--json", "--bump", bump]).json();
-    assert!(repeated["revision"].as_u64().unwrap() > clock, "{repeated}");
+    let put =
+        |group: &Group| group.run(&["put", "a", "1", "--json"]).ok().json()["revision"].as_u64();
+    let mut revisions = vec![put(&first)];
+    for size in [3, 1] {
+        revisions.push(put(&Group::start_with(size, false, |folder| {
+            let restored = run(quorate(&["restore", &file]).arg(folder)).ok();
+            assert!(!restored.stderr.contains("warning"), "{restored:?}");
+        })));
+    }
+    assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
 }
 
 #[test]

@@ -5,8 +5,8 @@
 //! etcd ── pages of one revision ──▶ a temporary group of one ──▶ backup file ── quorate restore ──▶ the new group
 //! ```
 //!
-//! The way through a backup has two reasons. The new group never serves a part of the keys. And a restore can begin the
-//! revisions above those of etcd, so that no client sees them go back.
+//! The way through a backup has two reasons. The new group never serves a part of the keys. And the temporary group can
+//! begin at the revision of etcd, so that no client sees revisions go back.
 
 use crate::copy_users::copy_users;
 use crate::flags::Kind::{Switch, Text};
@@ -54,6 +54,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
 ];
 
+const RANGE: &str = "/etcdserverpb.KV/Range";
 /// The first page has this many keys. Later ones grow or shrink, so that a page has about `PAGE_BYTES`.
 const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 8192;
@@ -62,8 +63,6 @@ const PAGE_BYTES: usize = 8 << 20;
 const AT_ONCE: usize = 256;
 /// The shortest time to live that the new group gets for a lease. The temporary group would refuse a shorter one.
 const TTL_MIN: Duration = Duration::from_secs(3);
-/// How far `quorate restore` raises the revision by default.
-const DEFAULT_BUMP: u64 = 1_000_000_000;
 
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let from = flags.required("from", "copy")?;
@@ -90,8 +89,10 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         tempfile::Builder::new().prefix(".quorate-copy-").tempdir_in(parent).map_err(unwritable)?;
     let file = tempfile::NamedTempFile::new_in(folder.path()).map_err(unwritable)?;
     let builder = Node::builder(folder.path().join("data")).quota(u64::MAX).keep_revisions(1);
-    // The copied keys need revisions near etcd's, from which the printed bump is computed.
-    let node = builder.revisions_without_clock().solo().await?;
+    // quorate-etcd reads no clock, so the backup itself has to be above the revisions of etcd.
+    let first_page: RangeResponse = ask(&etcd, RANGE, all_keys()).await?;
+    let revision = first_page.header.map_or(0, |header| header.revision);
+    let node = builder.revisions_from(revision.cast_unsigned()).solo().await?;
     let target = node.client();
     let copied = async {
         let notes = match is_without_auth || authentication == Authentication::Missing {
@@ -100,13 +101,13 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
             ],
             false => copy_users(&etcd, &target, authentication, login).await?,
         };
-        let Copied { revision, keys, leases } = copy_all(&etcd, &target).await?;
+        let Copied { keys, leases } = copy_all(&etcd, &target, first_page, revision).await?;
         let mut writer = tokio::fs::File::from_std(file.reopen().map_err(unwritable)?);
         node.backup(&mut writer).await?;
         writer.sync_all().await.map_err(unwritable)?;
         let info = Backup::inspect(file.path()).await?;
         match (info.keys, info.leases) == (keys, leases) {
-            true => Ok((revision, info, notes)),
+            true => Ok((info, notes)),
             false => Err(Failure::Other(
                 "a lease has expired during the copy: repeat it on a less busy host".to_owned(),
             )),
@@ -118,38 +119,38 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         () = signal => Err(Failure::Other("interrupted; no file was written".to_owned())),
     };
     node.shutdown().await?;
-    let (revision, info, notes) = copied?;
+    let (info, notes) = copied?;
     file.persist_noclobber(path).map_err(|error| unwritable(error.error))?;
     #[cfg(unix)]
     std::fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(unwritable)?;
-    let (keys, leases, path, bump) =
-        (info.keys, info.leases, path.display(), revision + DEFAULT_BUMP);
+    let (keys, leases, path) = (info.keys, info.leases, path.display());
     print(&format!("copied revision {revision} of etcd. Keys: {keys}, leases: {leases}"));
     notes.iter().for_each(|note| print(note));
-    print(&format!(
-        "on each member of the new group, run: quorate restore {path} DATA_DIR --bump {bump}"
-    ));
+    print(&format!("on each member of the new group, run: quorate restore {path} DATA_DIR"));
     Ok(())
 }
 
-/// What was read from etcd, and at which of its revisions.
+/// What was read from etcd.
 struct Copied {
-    revision: u64,
     keys: u64,
     leases: u64,
 }
 
-async fn copy_all(etcd: &GrpcClient, target: &Client) -> Result<Copied, Failure> {
-    let mut keys = 0;
+/// The request for the first page.
+fn all_keys() -> RangeRequest {
     let all = Bytes::from_static(b"\0");
-    let mut request = RangeRequest {
-        key: all.clone(),
-        range_end: all,
-        limit: FIRST_PAGE_KEYS,
-        ..Default::default()
-    };
-    let mut page: RangeResponse = ask(etcd, "/etcdserverpb.KV/Range", request.clone()).await?;
-    request.revision = page.header.map_or(0, |header| header.revision);
+    RangeRequest { key: all.clone(), range_end: all, limit: FIRST_PAGE_KEYS, ..Default::default() }
+}
+
+/// Copies the keys of `revision`, which begin with `page`.
+async fn copy_all(
+    etcd: &GrpcClient,
+    target: &Client,
+    mut page: RangeResponse,
+    revision: i64,
+) -> Result<Copied, Failure> {
+    let mut keys = 0;
+    let mut request = RangeRequest { revision, ..all_keys() };
     // Read the leases after that revision. A lease that is missing now has ended, and its keys are gone from etcd too.
     let leases = read_leases(etcd).await?;
     let grants = stream::iter(&leases).map(|(id, ttl)| {
@@ -165,9 +166,9 @@ async fn copy_all(etcd: &GrpcClient, target: &Client) -> Result<Copied, Failure>
         let Some(next) = next else { break };
         let limit = if bytes < PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
         (request.key, request.limit) = (next.into(), limit.clamp(1, PAGE_KEYS_MAX));
-        page = ask(etcd, "/etcdserverpb.KV/Range", request.clone()).await?;
+        page = ask(etcd, RANGE, request.clone()).await?;
     }
-    Ok(Copied { revision: request.revision.cast_unsigned(), keys, leases: leases.len() as u64 })
+    Ok(Copied { keys, leases: leases.len() as u64 })
 }
 
 /// Renews all leases of `target` until an error occurs. Otherwise short leases would expire during a long copy.

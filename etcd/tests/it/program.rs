@@ -263,14 +263,14 @@ async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     let copy = async |to| run(folder.path(), &["copy", "--from", &source.url(), "--to", to]).await;
     let said = succeeded(copy("copy").await);
     assert!(said.contains(&format!("revision {revision} of etcd. Keys: 302, leases: 1")), "{said}");
+    assert!(said.trim().ends_with("quorate restore copy DATA_DIR"), "{said}");
 
-    let (bump, data) =
-        (said.trim().rsplit(' ').next().unwrap().parse().unwrap(), folder.path().join("new"));
-    assert!(
-        Backup::restore_with(folder.path().join("copy"), &data, bump).await.unwrap().revision.get()
-            > revision as u64
-    );
-    let node = quorate::Node::builder(data).solo().await.unwrap();
+    let data = folder.path().join("new");
+    Backup::restore(folder.path().join("copy"), &data).await.unwrap();
+    let node = quorate::Node::builder(data).revisions_without_clock().solo().await.unwrap();
+    // No revision of etcd comes back, however high that was.
+    let first = node.client().get("k/0").await.unwrap().unwrap();
+    assert!(first.create_revision.get() > revision as u64, "{first:?}");
     let copied =
         node.client().range(KeyRange::all()).await.unwrap().entries.into_iter().map(KeyValue::from);
     let content = |kv: KeyValue| (kv.key, kv.value, kv.lease);

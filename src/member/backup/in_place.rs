@@ -9,7 +9,7 @@
 //! continue the refounding, because another replica may have refounded the group since.
 
 use super::for_anchor::last_entry;
-use super::running_member::{inspect, restore};
+use super::running_member::{RestoreOptions, inspect, restore};
 use super::stopped_member::{StoppedMember, send_backup, voters};
 use crate::api::founding::{EarlierRevisions, Tail, first_revision};
 use crate::api::locate::LastEntry;
@@ -131,13 +131,13 @@ impl ReplicaFiles {
     pub(crate) fn replace(&self, last: u64, first: u64) -> Result<(Base, Option<PathBuf>), Error> {
         let Self { data, map_bytes, .. } = self;
         let path = data.join(BACKUP);
-        let bump = bump(last, first)?;
+        let options = RestoreOptions { gap: Some(gap(last, first)?), ..Default::default() };
         // This syncs the folder, and with it the name of the backup, before it moves a file.
         let kept = self.set_aside()?;
         point(Point::RefoundingRetired);
-        let restored = restore(&path, data, (bump, false), *map_bytes, &|| true)?;
+        let restored = restore(&path, data, options, *map_bytes, &|| true)?;
         remove(&path)?;
-        Ok((Base { revision: restored.revision.get(), hash: restored.state_hash }, kept))
+        Ok((Base { revision: first, hash: restored.state_hash }, kept))
     }
 
     /// Retires the member's files, if there are any, and returns their new folder.
@@ -180,17 +180,8 @@ impl ReplicaFiles {
     }
 }
 
-/// Moves a restored state in the locked folder `data`, if there is one, to the `clock`. Blocks.
-pub(crate) fn begin_at_clock(data: &Path, map_bytes: usize, clock: u64) -> Result<(), Fault> {
-    let state = RestoredState::in_folder(data, map_bytes)?;
-    match state.earlier_revisions()? {
-        Some(earlier) => state.begin_at(earlier.first_revision(clock)).map(drop),
-        None => Ok(()),
-    }
-}
-
 /// The distance from the `last` revision of the old group to `clock`, at which the new group begins.
-fn bump(last: u64, clock: u64) -> Result<u64, Error> {
+fn gap(last: u64, clock: u64) -> Result<u64, Error> {
     Ok(first_revision(last, clock)? - last)
 }
 
@@ -218,11 +209,12 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
     if is_interrupted {
         tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
-        let bump = match clock {
-            Some(clock) => bump(inspect(&path, &|| true)?.revision.get(), clock)?,
+        let gap = match clock {
+            Some(clock) => gap(inspect(&path, &|| true)?.revision.get(), clock)?,
             None => 1,
         };
-        restore(&path, data, (bump, false), map_bytes, &|| true)?;
+        let options = RestoreOptions { gap: Some(gap), ..Default::default() };
+        restore(&path, data, options, map_bytes, &|| true)?;
     }
     Ok(remove(&path)?)
 }

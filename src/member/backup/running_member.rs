@@ -13,7 +13,7 @@
 //! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
 //! incomplete folder, but the restore can be repeated in it.
 
-use crate::api::founding::REVISION_BUMP;
+use crate::api::founding::REVISION_GAP;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::member::local_member::LocalMember;
@@ -103,12 +103,20 @@ pub(crate) fn inspect(path: &Path, go_on: &dyn Fn() -> bool) -> Result<BackupInf
     Ok(verifier.info()?)
 }
 
-/// Restores a backup into a folder. The new group starts `bump` revisions above the revision of the backup. Blocks, and
-/// ends early when `go_on` returns false.
+/// How a restored state differs from its backup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RestoreOptions {
+    /// The distance from the backup's revision to the first one of the new group. `None` if the
+    /// founders choose that revision later.
+    pub(crate) gap: Option<u64>,
+    pub(crate) disables_auth: bool,
+}
+
+/// Restores a backup into a folder. Blocks, and ends early when `go_on` returns false.
 pub(crate) fn restore(
     path: &Path,
     folder: &Path,
-    (bump, disables_auth): (u64, bool),
+    options: RestoreOptions,
     map_bytes: usize,
     go_on: &dyn Fn() -> bool,
 ) -> Result<Restored, Error> {
@@ -116,12 +124,12 @@ pub(crate) fn restore(
     let _lock = FolderLock::take(folder)?;
     let restoring = RestoreFolder::begin(folder)?;
     let state = restoring.state();
-    let restorer =
-        Restorer::new(&state, map_bytes, bump).map(|it| it.disabling_auth(disables_auth));
-    let loaded = restorer.and_then(|mut restorer| {
+    let restorer = Restorer::new(&state, map_bytes, options.gap.unwrap_or(REVISION_GAP));
+    let loaded = restorer.and_then(|restorer| {
+        let mut restorer = restorer.disabling_auth(options.disables_auth);
         read(file, path, go_on, |chunk| restorer.push(chunk))?;
         let restored = finish(restorer, &state)?;
-        if bump == REVISION_BUMP {
+        if options.gap.is_none() {
             RestoredState::note_backup(&state, restored.backup.revision)?;
         }
         Ok(restored)
@@ -142,7 +150,7 @@ pub(crate) fn restore(
 fn finish(restorer: Restorer, state: &Path) -> Result<Restored, Fault> {
     let (store, backup) = restorer.finish()?;
     let view = store.view()?;
-    let restored = Restored { backup, revision: view.revision(), state_hash: view.hash() };
+    let restored = Restored { backup, state_hash: view.hash() };
     drop(view);
     if store.close(CLOSE_LIMIT) { Ok(restored) } else { Err(Fault::already_open(state)) }
 }

@@ -16,6 +16,8 @@
 //! The other founders write the first entry of the log themselves. So they know the voters, and can
 //! elect a leader if the first founder fails before it has sent that entry.
 //!
+//! The record names the group's [first state](first_state), which begins at the clock.
+//!
 //! A node that enters an existing group uses [`join`] instead.
 //!
 //! Invariants
@@ -31,9 +33,11 @@
 //!   waits, because only their record can tell it that the group already exists.
 //! - If a founder does not answer within the time limit, the error names it.
 
+mod first_state;
 pub(crate) mod join;
 
 pub(crate) use crate::mvcc::set_first_revision;
+pub(crate) use first_state::{FirstRevision, RestoredBase};
 
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
@@ -41,9 +45,7 @@ use crate::erased::{Gather, join_all};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
 use crate::poison::IgnorePoison;
-use crate::raft::identity::{
-    Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock,
-};
+use crate::raft::identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records};
 use crate::raft::log::LogStore;
 use crate::raft::{Entry, EntryPayload, LogId, Membership, Peer, Vote};
 use crate::vec_map::VecMap;
@@ -72,6 +74,17 @@ pub(super) struct BootstrapRequest {
     pub(super) base: Option<Base>,
 }
 
+impl BootstrapRequest {
+    /// From level 6 on, a first founder appends this byte while it intends to renumber a restored
+    /// state. A founder of 0.1.5 could not follow such a record, and finds the request malformed.
+    const RENUMBERS: u8 = 6;
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let marked = || codec::decode(bytes.strip_suffix(&[Self::RENUMBERS])?).ok();
+        codec::decode(bytes).ok().or_else(marked)
+    }
+}
+
 /// A founder's answer to a `BootstrapRequest`: `Founded` if it holds the founding record, otherwise `Empty`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum BootstrapAnswer {
@@ -88,8 +101,8 @@ pub(crate) struct Founders {
     pub(crate) own: String,
     /// Identifies the restored backup that this founder begins with. `None` if it begins with an empty state.
     pub(crate) base: Option<Base>,
-    /// Whether the revisions of a new, empty group begin at the wall clock.
-    pub(crate) starts_at_clock: bool,
+    restored: Option<Arc<RestoredBase>>,
+    first_revision: FirstRevision,
 }
 
 impl Founders {
@@ -120,19 +133,17 @@ impl Founders {
         }
         // From here on, spell this node's address as the list does.
         let own = addresses[place].clone();
-        Ok(Self { name: name.to_owned(), addresses, own, base: None, starts_at_clock: false })
+        Ok(Self::with(name, addresses, own))
+    }
+
+    fn with(name: &str, addresses: Vec<String>, own: String) -> Self {
+        let first_revision = FirstRevision::OfState;
+        Self { name: name.to_owned(), addresses, own, base: None, restored: None, first_revision }
     }
 
     /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
     pub(crate) fn alone(name: &str) -> Self {
-        let addresses = vec![String::new()];
-        Self {
-            name: name.to_owned(),
-            addresses,
-            own: String::new(),
-            base: None,
-            starts_at_clock: false,
-        }
+        Self::with(name, vec![String::new()], String::new())
     }
 
     /// The founders of an existing group, from its founding record.
@@ -140,12 +151,26 @@ impl Founders {
         let addresses: Vec<String> = founding.addresses().map(str::to_owned).collect();
         let own =
             address::position_in(&addresses, &own).map_or(own, |place| addresses[place].clone());
-        Self { name: founding.name.clone(), addresses, own, base: None, starts_at_clock: false }
+        Self::with(&founding.name, addresses, own)
     }
 
-    /// Sets the restored state that this founder begins with, and whether an empty one begins at the wall clock.
-    pub(crate) fn on(self, base: Option<Base>, starts_at_clock: bool) -> Self {
-        Self { base, starts_at_clock, ..self }
+    /// Sets the restored state that this founder begins with, and the source of the first revision.
+    pub(crate) fn on(
+        self,
+        base: Option<Base>,
+        restored: Option<Arc<RestoredBase>>,
+        first_revision: FirstRevision,
+    ) -> Self {
+        Self { base, restored, first_revision, ..self }
+    }
+
+    /// The state that the first founder names in a new record.
+    fn first_state(&self) -> Option<Base> {
+        let Some(clock) = self.first_revision.read() else { return self.base };
+        match &self.restored {
+            Some(restored) => Some(restored.at_clock(clock)),
+            None => self.base.or(Some(Base::empty_at(clock))),
+        }
     }
 
     fn others(&self) -> impl Iterator<Item = &String> {
@@ -209,8 +234,8 @@ impl Founders {
         let empty = || "an empty state".to_owned();
         let show = |base: Option<Base>| base.map_or_else(empty, |it| it.to_string());
         let detail = format!(
-            "{sender} begins with {}, and {} with {}: restore one backup, with one bump, into the \
-             folders of all founders, or none into any",
+            "{sender} begins with {}, and {} with {}: restore one backup into new folders on all \
+             founders, or none on any",
             show(base),
             self.own,
             show(self.base)
@@ -219,10 +244,11 @@ impl Founders {
     }
 
     /// Fails unless this founder can begin with the state that the founding record names. The first founder decides
-    /// whether revisions begin at the clock, and any founder can make that empty state.
+    /// whether revisions begin at the clock, and any founder can follow.
     fn check_record_base(&self, base: Option<Base>) -> Result<(), Error> {
-        match (self.base, base) {
-            (None, Some(base)) if base.is_empty() => Ok(()),
+        match (&self.restored, base) {
+            (None, Some(base)) if self.base.is_none() && base.is_empty() => Ok(()),
+            (Some(restored), Some(base)) if restored.leads_to(base) => Ok(()),
             _ => self.check_base("the group", base),
         }
     }
@@ -379,8 +405,8 @@ impl BootstrapState {
 
     /// Answers the request of another founder.
     pub(crate) fn answer(&self, question: &Bytes) -> Result<Bytes, Error> {
-        let malformed = |_| Reason::Malformed { what: "founding message".to_owned() };
-        let ask: BootstrapRequest = codec::decode(question).map_err(malformed)?;
+        let malformed = || Reason::Malformed { what: "founding message".to_owned() };
+        let ask = BootstrapRequest::decode(question).ok_or_else(malformed)?;
         let records = self.records();
         let is_founder = self.founders.is_other(&ask.own);
         self.is_reached.fetch_or(is_founder, Ordering::Relaxed);
@@ -446,13 +472,25 @@ impl BootstrapState {
         })
     }
 
+    /// Whether this founder is going to create a record that renumbers the restored state.
+    fn intends_to_renumber(&self) -> bool {
+        self.founders.restored.is_some()
+            && self.founders.first_revision != FirstRevision::OfState
+            && self.founders.is_first()
+            && self.founding().is_none()
+    }
+
     async fn ask_all<'a>(
         &'a self,
         clients: &'a VecMap<String, RpcClient>,
     ) -> Vec<(&'a str, Result<BootstrapAnswer, Error>)> {
         let Founders { own, name, addresses, base, .. } = self.founders.clone();
         let ask = BootstrapRequest { own, name, addresses, base };
-        let question = Bytes::from(codec::encode(&ask));
+        let mut question = codec::encode(&ask);
+        if self.intends_to_renumber() {
+            question.push(BootstrapRequest::RENUMBERS);
+        }
+        let question = Bytes::from(question);
         let others = self.founders.others().filter_map(|address| clients.get_key_value(address));
         let (addresses, calls): (Vec<_>, Vec<_>) = others
             .map(|(address, client)| {
@@ -482,6 +520,16 @@ impl BootstrapState {
                         let detail = format!("{same} and {address} are one and the same node");
                         return Err(Reason::BadMembers { detail }.into());
                     }
+                }
+                Err(error)
+                    if matches!(error.reason(), Reason::Malformed { .. })
+                        && self.intends_to_renumber() =>
+                {
+                    let detail = format!(
+                        "{address} runs quorate 0.1, which cannot begin a restored group at the \
+                         clock: upgrade it, and start all founders again on their folders"
+                    );
+                    return Err(Reason::FoundersDiffer { detail }.into());
                 }
                 // Give up if another founder refuses the request. But keep asking if the cause is an untrusted
                 // certificate, because a trusted one may still be installed before the time limit.
@@ -538,8 +586,7 @@ impl BootstrapState {
             let Ok(BootstrapAnswer::Empty { incarnation, .. }) = answer else { return None };
             founders.push(Founder { address: (*address).to_owned(), incarnation: *incarnation });
         }
-        let at_clock = self.founders.starts_at_clock.then(|| Base::empty_at(wall_clock()));
-        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.base.or(at_clock)))
+        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.first_state()))
     }
 
     /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data folder was replaced

@@ -81,3 +81,38 @@ fn founder_lists_that_spell_the_same_addresses_differently_count_as_equal() {
     let twice = Founders::new("", strings(&["a:1", "A:1"]), "a:1").unwrap_err();
     assert!(twice.to_string().contains("a:1 is listed twice, also as A:1"), "{twice}");
 }
+
+#[test]
+fn a_request_that_announces_a_renumbering_is_malformed_only_for_a_founder_of_0_1() {
+    let own = "a:1".to_owned();
+    let base = Some(Base { revision: 7, hash: 6 });
+    let ask = BootstrapRequest { addresses: vec![own.clone()], own, name: String::new(), base };
+    let mut bytes = codec::encode(&ask);
+    assert_eq!(bytes, b"\x03a:1\x00\x01\x03a:1\x01\x07\x06");
+    assert_eq!(BootstrapRequest::decode(&bytes).unwrap().base, base);
+    bytes.push(BootstrapRequest::RENUMBERS);
+    assert_eq!(BootstrapRequest::decode(&bytes).unwrap().base, base);
+    assert!(codec::decode::<BootstrapRequest>(&bytes).is_err());
+}
+
+#[tokio::test]
+async fn only_a_first_founder_that_renumbers_a_restored_state_refuses_a_founder_of_0_1() {
+    let (_logs, log) = crate::raft::log::tests::empty_log(16 << 20);
+    let records = Records::open(&log).await.unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let base = Base { revision: 7, hash: 6 };
+    let restored = Arc::new(RestoredBase::read(data.path(), 64 << 20, base).unwrap());
+    let founder = |own, restored, first_revision| {
+        let founders = founders(&["a:1", "b:1"], own).on(Some(base), restored, first_revision);
+        BootstrapState::new(founders, records.clone())
+    };
+    assert!(!founder("a:1", None, FirstRevision::Clock).intends_to_renumber());
+    assert!(!founder("a:1", Some(restored.clone()), FirstRevision::OfState).intends_to_renumber());
+    assert!(!founder("b:1", Some(restored.clone()), FirstRevision::Clock).intends_to_renumber());
+
+    let first = founder("a:1", Some(restored), FirstRevision::Clock);
+    let malformed = Reason::Malformed { what: "founding message".to_owned() };
+    let error = first.consider(&log, &[("b:1", Err(malformed.into()))]).await.unwrap_err();
+    assert!(error.to_string().contains("b:1 runs quorate 0.1"), "{error}");
+    assert_eq!(first.founding(), None);
+}

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use tempfile::TempDir;
 
-const BUMP: u64 = 1000;
+const GAP: u64 = 1000;
 
 fn origin() -> BackupOrigin {
     BackupOrigin::new(0x11, "jobs".into())
@@ -66,15 +66,15 @@ fn inspect(bytes: &[u8], cut: usize) -> Result<BackupInfo, Fault> {
     verifier.info()
 }
 
-fn restore_in(folder: &Path, bytes: &[u8], cut: usize, bump: u64) -> Result<Store, Fault> {
-    let mut restorer = Restorer::new_with(folder, MAP_BYTES, bump, Sync::Never)?;
+fn restore_in(folder: &Path, bytes: &[u8], cut: usize, gap: u64) -> Result<Store, Fault> {
+    let mut restorer = Restorer::new_with(folder, MAP_BYTES, gap, Sync::Never)?;
     bytes.chunks(cut).try_for_each(|chunk| restorer.push(chunk))?;
     restorer.finish().map(|(store, _)| store)
 }
 
-pub(super) fn restore(bytes: &[u8], bump: u64) -> Result<(TempDir, Store), Fault> {
+pub(super) fn restore(bytes: &[u8], gap: u64) -> Result<(TempDir, Store), Fault> {
     let folder = tempfile::tempdir().unwrap();
-    let store = restore_in(folder.path(), bytes, bytes.len(), bump)?;
+    let store = restore_in(folder.path(), bytes, bytes.len(), gap)?;
     Ok((folder, store))
 }
 
@@ -160,8 +160,8 @@ fn a_truncated_or_extended_backup_is_refused_with_the_offset_of_the_damage() {
     }
     let longer = [whole(), b"\0"].concat();
     assert_eq!(refusal_of(inspect(&longer, 999)).0, whole().len() as u64);
-    assert!(restore(&longer, BUMP).is_err());
-    assert!(restore(&whole()[..whole().len() - 1], BUMP).is_err());
+    assert!(restore(&longer, GAP).is_err());
+    assert!(restore(&whole()[..whole().len() - 1], GAP).is_err());
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn a_backup_with_a_missing_row_is_refused_despite_correct_checksums() {
         let bytes = [head, &stream_of_rows(&rest)].concat();
         let is_members = all[left_out].1 == b"membership";
         assert!(inspect(&bytes, 999).is_err(), "{number} {is_members}");
-        assert!(restore(&bytes, BUMP).is_err());
+        assert!(restore(&bytes, GAP).is_err());
     }
 }
 
@@ -254,7 +254,7 @@ fn a_restore_refuses_impossible_rows_even_if_their_checksums_are_correct() {
         [head, &repaired].concat()
     };
     let whole = edited(&mut |_, _, _| {});
-    restore(&whole, BUMP).unwrap();
+    restore(&whole, GAP).unwrap();
     // Edit the last key of the table, so that the rows stay sorted.
     let too_long = edited(&mut |table, key, _| {
         if table == Table::Latest as u8 && key.starts_with(b"z") {
@@ -284,7 +284,7 @@ fn a_restore_refuses_impossible_rows_even_if_their_checksums_are_correct() {
         ("a value of no key", empty_key),
         ("a lease that is not there", no_lease),
     ] {
-        let refused = restore(&bytes, BUMP).map(drop).unwrap_err();
+        let refused = restore(&bytes, GAP).map(drop).unwrap_err();
         let is_told = matches!(refused.reason(), Reason::BackupDamaged { .. });
         assert!(is_told, "{what}: {refused}");
     }
@@ -295,10 +295,10 @@ fn a_restored_state_has_current_keys_and_no_history() {
     let lab = lab();
     let old = lab.view();
     let (bytes, _) = backup(lab.view());
-    let (_folder, store) = restore(&bytes, BUMP).unwrap();
+    let (_folder, store) = restore(&bytes, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
-    let revision = old.revision().get() + BUMP;
+    let revision = old.revision().get() + GAP;
     assert_eq!(view.revision().get(), revision);
     assert_eq!((view.compact_revision(), view.applied()), (view.revision(), None));
     assert_eq!(view.membership(), None);
@@ -323,8 +323,8 @@ fn a_restored_state_has_current_keys_and_no_history() {
         revision: revision.into(),
         compact_revision: revision.into(),
         keys: 4,
-        lease_chosen: 2 + BUMP,
-        client_chosen: BUMP,
+        lease_chosen: 2 + GAP,
+        client_chosen: GAP,
         rows_hash: view.head().rows_hash,
         ..Head::empty()
     };
@@ -346,7 +346,7 @@ fn a_restore_sets_the_clock_of_the_leases_back_to_zero() {
     let tick =
         crate::api::LeaseTick { deciding_term: super::kit::TERM, time, grants: 1, deadlines };
     lab.apply(Command::LeaseTick(tick)).unwrap();
-    let (_folder, store) = restore(&backup(lab.view()).0, BUMP).unwrap();
+    let (_folder, store) = restore(&backup(lab.view()).0, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
     assert_eq!(view.lease_time(), crate::mvcc::LeaseTime { grants: 1, ..Default::default() });
@@ -354,19 +354,19 @@ fn a_restore_sets_the_clock_of_the_leases_back_to_zero() {
 }
 
 #[test]
-fn restoring_a_backup_twice_with_the_same_revision_bump_gives_the_same_hash() {
-    let hash = |cut: usize, bump: u64| {
+fn restoring_a_backup_twice_with_the_same_revision_gap_gives_the_same_hash() {
+    let hash = |cut: usize, gap: u64| {
         let folder = tempfile::tempdir().unwrap();
-        restore_in(folder.path(), whole(), cut, bump).unwrap().view().unwrap().hash()
+        restore_in(folder.path(), whole(), cut, gap).unwrap().view().unwrap().hash()
     };
-    assert_eq!(hash(100, BUMP), hash(whole().len(), BUMP));
-    assert_ne!(hash(1000, BUMP), hash(1000, BUMP + 1));
+    assert_eq!(hash(100, GAP), hash(whole().len(), GAP));
+    assert_ne!(hash(1000, GAP), hash(1000, GAP + 1));
 }
 
 #[test]
-fn a_restore_refuses_a_revision_bump_of_zero_or_too_close_to_the_maximum() {
-    for bump in [0, 1 << 61, u64::MAX] {
-        let refused = restore(whole(), bump).unwrap_err();
+fn a_restore_refuses_a_revision_gap_of_zero_or_too_close_to_the_maximum() {
+    for gap in [0, 1 << 61, u64::MAX] {
+        let refused = restore(whole(), gap).unwrap_err();
         assert!(matches!(refused.reason(), Reason::BadOption { .. }), "{refused}");
     }
     restore(whole(), 1).unwrap();
@@ -383,7 +383,7 @@ fn apply(store: &Store, index: u64, command: Command) {
 /// the later changes with their previous values.
 #[test]
 fn the_history_of_a_restored_state_begins_with_its_next_write() {
-    let (_folder, store) = restore(whole(), BUMP).unwrap();
+    let (_folder, store) = restore(whole(), GAP).unwrap();
     let base = store.view().unwrap().revision();
     let events = |range: Option<&str>, from: Revision| {
         let view = store.view().unwrap();
@@ -435,18 +435,18 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
 fn backups_of_an_empty_state_and_of_a_restored_state_can_be_restored() {
     let (bytes, info) = backup(Lab::new().view());
     assert_eq!((info.revision, info.keys), (Revision::FIRST, 0));
-    let (_folder, store) = restore(&bytes, BUMP).unwrap();
-    assert_eq!(store.view().unwrap().revision().get(), 1 + BUMP);
+    let (_folder, store) = restore(&bytes, GAP).unwrap();
+    assert_eq!(store.view().unwrap().revision().get(), 1 + GAP);
     let (again, info) = backup(store.view().unwrap());
-    assert_eq!(info.compact_revision.get(), 1 + BUMP);
-    let (_folder, store) = restore(&again, BUMP).unwrap();
+    assert_eq!(info.compact_revision.get(), 1 + GAP);
+    let (_folder, store) = restore(&again, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
-    assert_eq!(view.revision().get(), 1 + 2 * BUMP);
+    assert_eq!(view.revision().get(), 1 + 2 * GAP);
 
-    let (_folder, store) = restore(whole(), BUMP).unwrap();
+    let (_folder, store) = restore(whole(), GAP).unwrap();
     let (again, _) = backup(store.view().unwrap());
-    let (_folder, twice) = restore(&again, BUMP).unwrap();
+    let (_folder, twice) = restore(&again, GAP).unwrap();
     assert_eq!(all_keys(&twice.view().unwrap()), all_keys(&lab().view()));
 }
 
@@ -516,14 +516,14 @@ fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
         assert!(store.close(std::time::Duration::from_secs(10)));
         [image.create_revision.get(), image.modified.revision.get()]
     };
-    // With a bump of 6, the large value of `a` moves to the position of another one.
-    for bump in [1, 6, BUMP] {
+    // With a gap of 6, the large value of `a` moves to the position of another one.
+    for gap in [1, 6, GAP] {
         let data = tempfile::tempdir().unwrap();
         let restoring = RestoreFolder::begin(data.path()).unwrap();
         let folder = restoring.state();
-        let store = restore_in(&folder, &with_tail_after(2), 999, bump).unwrap();
-        assert_eq!(revisions_of_a(store), [2, 2 + bump]);
-        if bump != BUMP {
+        let store = restore_in(&folder, &with_tail_after(2), 999, gap).unwrap();
+        assert_eq!(revisions_of_a(store), [2, 2 + gap]);
+        if gap != GAP {
             continue;
         }
         RestoredState::note_backup(&folder, 9.into()).unwrap();
@@ -532,7 +532,8 @@ fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
         let earlier = state.earlier_revisions().unwrap().unwrap();
         assert_eq!([9, 500, 5000].map(|clock| earlier.first_revision(clock)), [1009, 500, 5000]);
         for first in [500, 495, 5000] {
-            state.begin_at(first).unwrap();
+            let expected = state.outline().unwrap().hash_at(first);
+            assert_eq!(state.begin_at(first).unwrap(), expected);
             assert_eq!(revisions_of_a(Store::open(&folder, MAP_BYTES).unwrap()), [2, first - 7]);
         }
     }

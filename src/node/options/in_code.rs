@@ -1,6 +1,7 @@
 //! The options that only a program can set, because no variable or file can express them.
 
 use crate::anchor::{Anchor, OpenAnchor};
+use crate::member::bootstrap::FirstRevision;
 use crate::raft::config::Retention;
 use crate::raft::group_level::LevelOption;
 use crate::wire::Security;
@@ -22,8 +23,7 @@ pub(crate) struct CodeOptions {
     pub(crate) list_peers: Option<Arc<ListFunction>>,
     /// The TLS settings, from `NodeBuilder::tls` or from the options that name a secret or files.
     pub(crate) encryption: Security,
-    /// Lets a new group begin at the revision of its first state, and not at the clock.
-    pub(crate) ignores_clock: bool,
+    pub(crate) first_revision: FirstRevision,
     /// The option `snapshot_every` overrides a part of this.
     pub(crate) retention: Retention,
     /// The option `hold_format_level` overrides a part of this.
@@ -35,7 +35,7 @@ impl fmt::Debug for CodeOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CodeOptions")
             .field("encryption", &self.encryption)
-            .field("ignores_clock", &self.ignores_clock)
+            .field("first_revision", &self.first_revision)
             .finish_non_exhaustive()
     }
 }

@@ -17,7 +17,7 @@ use crate::api::founding::EarlierRevisions;
 use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
-use crate::member::backup::running_member::{inspect, restore};
+use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::node::{Node, map_size};
 use crate::raft::identity::{random_u128, wall_clock};
 use crate::raft::run_blocking;
@@ -296,10 +296,11 @@ impl Takeover {
             let mut claim = block.link.rules().claim(Instant::now(), &old, claimant);
             claim.record.members = old.record.members;
             if let Some(file) = backup.map(Path::to_owned) {
-                let bump = claim.record.revision - revision_of(&info);
+                let gap = Some(claim.record.revision - revision_of(&info));
+                let options = RestoreOptions { gap, ..Default::default() };
                 let folder = folder.to_owned();
                 let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-                run_blocking(move || restore(&file, &folder, (bump, false), map_bytes, &|| true))
+                run_blocking(move || restore(&file, &folder, options, map_bytes, &|| true))
                     .await??;
             }
             // Replicas of the release before could not restore a backup of a higher level.

@@ -1,9 +1,15 @@
 //! The revision at which a group of `solo` or `form` begins.
 
 use super::*;
+use crate::api::founding::REVISION_GAP as GAP;
+use crate::member::backup::running_member::{RestoreOptions, restore};
+use crate::member::bootstrap::RestoredBase;
+use crate::node::Backup;
 use crate::raft::identity::{Base, BootstrapRecord, Founder, Records, wall_clock};
 use crate::raft::log::LogStore;
 use futures::future::try_join_all;
+
+const MAP_BYTES: usize = 64 << 20;
 
 /// The revision of a put, on which all `nodes` agree.
 async fn put(nodes: &[Node]) -> u64 {
@@ -101,4 +107,120 @@ async fn a_first_founder_that_is_wiped_before_its_record_has_spread_reads_the_cl
     std::fs::remove_dir_all(folder.path().join("0")).unwrap();
     let before = wall_clock();
     assert!(put(&form(folder.path(), &addresses, &[]).await).await > before);
+}
+
+/// Writes a backup with the key `kept`. Returns the file and its revision.
+async fn write_backup(folder: &Path) -> (std::path::PathBuf, u64) {
+    let node = solo(&folder.join("old")).await.unwrap();
+    node.client().put("kept", "value").await.unwrap();
+    let file = folder.join("backup");
+    let info = node.backup(tokio::fs::File::create(&file).await.unwrap()).await.unwrap();
+    node.shutdown().await.unwrap();
+    (file, info.revision.get())
+}
+
+/// A new folder in which three founders have restored `file`.
+async fn restore_three(file: &Path) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for place in 0..3 {
+        Backup::restore(file, folder.path().join(place.to_string())).await.unwrap();
+    }
+    folder
+}
+
+fn restored_on(folder: &Path, place: &str) -> RestoredBase {
+    RestoredBase::read(&folder.join(place), MAP_BYTES, Base { revision: 0, hash: 0 }).unwrap()
+}
+
+/// Founds the restored group, and returns its first revision.
+async fn first_of_restored(folder: &Path, addresses: &[String], without_clock: &[usize]) -> u64 {
+    let nodes = form(folder, addresses, without_clock).await;
+    let revision = put(&nodes).await;
+    for node in &nodes {
+        assert!(node.client().get("kept").await.unwrap().is_some());
+    }
+    try_join_all(nodes.into_iter().map(Node::shutdown)).await.unwrap();
+    revision - 1
+}
+
+#[tokio::test]
+async fn a_restored_group_begins_at_the_clock_unless_its_first_founder_reads_none() {
+    let old = tempfile::tempdir().unwrap();
+    let (file, last) = write_backup(old.path()).await;
+    for without_clock in [&[][..], &[1, 2]] {
+        let (folder, addresses) = (restore_three(&file).await, sorted_addresses());
+        let before = wall_clock();
+        let first = first_of_restored(folder.path(), &addresses, without_clock).await;
+        assert!((before..=wall_clock()).contains(&first), "{first}");
+        assert_eq!(first_of_restored(folder.path(), &addresses, &[]).await, first + 1);
+    }
+    let folder = restore_three(&file).await;
+    assert_eq!(first_of_restored(folder.path(), &sorted_addresses(), &[0]).await, last + GAP);
+}
+
+#[tokio::test]
+async fn a_restored_group_begins_above_its_backup_if_the_clock_is_behind() {
+    let old = tempfile::tempdir().unwrap();
+    let (file, last) = write_backup(old.path()).await;
+    for (clock, first) in [(5000, last + GAP), (last, last + GAP), (last + 1, last + 1)] {
+        let folder = tempfile::tempdir().unwrap();
+        Backup::restore(&file, folder.path()).await.unwrap();
+        let node = Node::builder(folder.path()).revisions_from(clock).solo().await.unwrap();
+        assert_eq!(put(&[node]).await, first + 1);
+    }
+}
+
+/// With `--bump`, 0.1 has written no file `BACKUP_REVISION`.
+#[tokio::test]
+async fn folders_that_were_restored_with_a_bump_begin_at_the_clock_or_at_their_higher_revision() {
+    let old = tempfile::tempdir().unwrap();
+    let (file, last) = write_backup(old.path()).await;
+    for gap in [1, 1 << 50] {
+        let folder = tempfile::tempdir().unwrap();
+        let options = RestoreOptions { gap: Some(gap), ..Default::default() };
+        for place in 0..3 {
+            let data = folder.path().join(place.to_string());
+            restore(&file, &data, options, MAP_BYTES, &|| true).unwrap();
+        }
+        let least = wall_clock().max(last + gap);
+        let first = first_of_restored(folder.path(), &sorted_addresses(), &[]).await;
+        assert!((least..=wall_clock().max(least)).contains(&first), "{first}");
+    }
+}
+
+/// The first founder has stored the record, and the others have neither it nor the first state.
+#[tokio::test]
+async fn an_interrupted_founding_of_a_restored_group_begins_at_the_revision_of_the_record() {
+    let old = tempfile::tempdir().unwrap();
+    let (file, last) = write_backup(old.path()).await;
+    for revision in [last + 7, 1 << 52] {
+        let (folder, addresses) = (restore_three(&file).await, sorted_addresses());
+        let base = restored_on(folder.path(), "0").at_clock(revision);
+        store_record_on_first(folder.path(), &addresses, Some(base)).await;
+        assert_eq!(first_of_restored(folder.path(), &addresses, &[]).await, revision);
+    }
+}
+
+#[tokio::test]
+async fn a_founder_that_has_stopped_before_or_after_it_renumbered_its_state_starts_again() {
+    let old = tempfile::tempdir().unwrap();
+    let (file, last) = write_backup(old.path()).await;
+    let (folder, addresses) = (restore_three(&file).await, sorted_addresses());
+    let revision = last + 7;
+    let base = restored_on(folder.path(), "0").at_clock(revision);
+    for place in ["0", "1"] {
+        restored_on(folder.path(), place).begin_with(base).unwrap();
+    }
+    store_record_on_first(folder.path(), &addresses, Some(base)).await;
+    let mut record = None;
+    for place in ["0", "1", "2"] {
+        let log = LogStore::open(&log_folder(&folder.path().join(place)), 16 << 20).unwrap();
+        let mut records = Records::open(&log).await.unwrap();
+        match record.clone() {
+            Some(record) => records.found(&log, record).await.unwrap(),
+            None => record = records.founding,
+        }
+        assert!(log.close(LONG));
+    }
+    assert_eq!(first_of_restored(folder.path(), &addresses, &[]).await, revision);
 }

@@ -241,7 +241,7 @@ async fn a_restored_or_recovered_group_still_denies_unless_it_is_restored_withou
     std::fs::write(&file, bytes).unwrap();
     it.group.shutdown().await;
     Backup::restore(&file, folder("restored")).await.unwrap();
-    Backup::restore_without_auth(&file, folder("open"), Backup::REVISION_BUMP).await.unwrap();
+    Backup::restore_without_auth(&file, folder("open")).await.unwrap();
     // A refounding of replicas recovers a member's folder in this way.
     let files = ReplicaFiles { data: it.group.data(0), log_dir: None, map_bytes: 64 << 20 };
     let staged = files.stage_member(crate::api::founding::Tail::Keep, None).unwrap();

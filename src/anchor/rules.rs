@@ -30,7 +30,7 @@ use super::joiners::{Joiners, NONCES_KEPT};
 use super::objects::{
     AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
 };
-use crate::api::founding::{EarlierRevisions, Tail};
+use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail};
 use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
 use crate::types::LostWrites;
@@ -610,6 +610,16 @@ pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128
     match reason {
         ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),
         ClaimReason::NeededVoter | ClaimReason::Closed => Tail::Keep,
+    }
+}
+
+/// What a successor does with the deadlines of leases, if [`choose_source`] has accepted its data.
+pub(crate) fn lease_deadlines(reason: ClaimReason, record: &AnchorRecord) -> LeaseDeadlines {
+    match reason {
+        ClaimReason::NeededVoter | ClaimReason::Closed => LeaseDeadlines::Keep,
+        ClaimReason::Expired if record.saved.is_some() => LeaseDeadlines::KeepIfSaved,
+        // The record was deleted, so nothing shows that the data has the latest save.
+        ClaimReason::Expired => LeaseDeadlines::Restart,
     }
 }
 

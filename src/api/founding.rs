@@ -1,6 +1,7 @@
-//! The two rules that all ways to a new group share: its first revision, and what it takes from the
-//! end of an old log. DESIGN.md has a table of those ways.
+//! The rules that all ways to a new group share: its first revision, what it takes from the end of
+//! an old log, and how long its leases last. DESIGN.md has a table of those ways.
 
+use super::level::Level;
 use super::locate::LastEntry;
 use crate::error::{Error, Reason};
 
@@ -68,5 +69,41 @@ impl Tail {
             Self::Keep | Self::Renumber => true,
             Self::DropAfter(saved) => Some(entry) <= saved,
         }
+    }
+}
+
+/// Whether a new group goes on with the logged deadlines of leases. It may only if its data has
+/// each acknowledged renewal that has moved one. Otherwise a lease could expire early.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LeaseDeadlines {
+    /// Each lease gets its full time to live.
+    #[default]
+    Restart,
+    /// For data that has all saved writes.
+    KeepIfSaved,
+    /// For data that has every write.
+    Keep,
+}
+
+impl LeaseDeadlines {
+    /// Whether they stay in a state of `level`.
+    pub(crate) fn are_kept(self, level: Level) -> bool {
+        match self {
+            Self::Restart => false,
+            Self::KeepIfSaved => level >= Level::SAVED_WRITES,
+            Self::Keep => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saved_data_has_all_renewals_only_from_the_level_at_which_they_wait_for_their_save() {
+        let rules = [LeaseDeadlines::Restart, LeaseDeadlines::KeepIfSaved, LeaseDeadlines::Keep];
+        assert_eq!(rules.map(|rule| rule.are_kept(Level::new(5))), [false, false, true]);
+        assert_eq!(rules.map(|rule| rule.are_kept(Level::new(6))), [false, true, true]);
     }
 }

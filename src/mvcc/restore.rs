@@ -34,6 +34,7 @@ use super::tables::{self, Tables};
 use super::tokens::TokenRow;
 use super::verify::VERIFIED_BYTES;
 use crate::api::Position;
+use crate::api::founding::LeaseDeadlines;
 use crate::error::{Fault, Reason};
 use crate::lmdb;
 use crate::types::{BackupInfo, Revision};
@@ -51,6 +52,7 @@ pub(crate) struct Restorer {
     forgotten: u128,
     policy: Option<PolicyRow>,
     disables_auth: bool,
+    deadlines: LeaseDeadlines,
 }
 
 impl std::fmt::Debug for Restorer {
@@ -76,12 +78,26 @@ impl Restorer {
         let env = open_environment(folder, map_bytes, sync)?;
         let tables = Tables::make(&env)?;
         let verifier = BackupVerifier::new();
-        Ok(Self { env, tables, verifier, gap, forgotten: 0, policy: None, disables_auth: false })
+        Ok(Self {
+            env,
+            tables,
+            verifier,
+            gap,
+            forgotten: 0,
+            policy: None,
+            disables_auth: false,
+            deadlines: LeaseDeadlines::Restart,
+        })
     }
 
     /// Sets whether authentication is switched off in the new state. Its users and roles stay.
     pub(crate) fn disabling_auth(self, disables_auth: bool) -> Self {
         Self { disables_auth, ..self }
+    }
+
+    /// Sets whether the leases go on with their logged deadlines.
+    pub(crate) fn with_deadlines(self, deadlines: LeaseDeadlines) -> Self {
+        Self { deadlines, ..self }
     }
 
     /// Parses the next bytes of the backup, and writes the rows that the new state keeps in one transaction.
@@ -109,10 +125,16 @@ impl Restorer {
 
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
-        let Self { env, tables, verifier, gap, forgotten, policy, disables_auth } = self;
+        let Self { env, tables, verifier, gap, forgotten, policy, disables_auth, deadlines } = self;
         let VerifiedBackup { info, head, confirmed, membership } = verifier.finish()?;
         let members = membership.as_ref().map_or(0, MembershipRow::hash);
         let revision = raised(head.revision.get(), gap)?;
+        let lease_time = match deadlines.are_kept(head.level) {
+            true => head.lease_time,
+            // The old group may have renewed a lease after the backup. So the clock begins at zero.
+            // No deadline is below its lease's time to live, and each lease gets all that again.
+            false => LeaseTime { grants: head.lease_time.grants, ..LeaseTime::default() },
+        };
         let mut head = Head {
             applied: None,
             revision: Revision::from(revision),
@@ -122,9 +144,7 @@ impl Restorer {
             client_chosen: raised(head.client_chosen, gap)?,
             rows_hash: head.rows_hash.wrapping_sub(members).wrapping_sub(forgotten),
             level: head.level,
-            // The clock begins at zero. No deadline is below its lease's time to live, so each lease gets all that time
-            // again. The old group may have renewed it after the backup.
-            lease_time: LeaseTime { grants: head.lease_time.grants, ..LeaseTime::default() },
+            lease_time,
             ..Head::empty()
         };
         let mut txn = env.write_txn()?;

@@ -6,6 +6,7 @@ mod alike;
 mod anchor;
 mod config;
 mod cron;
+mod deadlines;
 mod discovery;
 mod draining;
 mod elections;

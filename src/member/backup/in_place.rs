@@ -11,7 +11,7 @@
 use super::for_anchor::last_entry;
 use super::running_member::{RestoreOptions, inspect, restore};
 use super::stopped_member::{StoppedMember, send_backup, voters};
-use crate::api::founding::{EarlierRevisions, Tail, first_revision};
+use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail, first_revision};
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -128,10 +128,16 @@ impl ReplicaFiles {
 
     /// Replaces the member by the data of the backup file, which has the revision `last`. Returns
     /// the new state, which begins at `first`, and the folder in which the member's files are kept.
-    pub(crate) fn replace(&self, last: u64, first: u64) -> Result<(Base, Option<PathBuf>), Error> {
+    pub(crate) fn replace(
+        &self,
+        last: u64,
+        first: u64,
+        deadlines: LeaseDeadlines,
+    ) -> Result<(Base, Option<PathBuf>), Error> {
         let Self { data, map_bytes, .. } = self;
         let path = data.join(BACKUP);
-        let options = RestoreOptions { gap: Some(gap(last, first)?), ..Default::default() };
+        let options =
+            RestoreOptions { gap: Some(gap(last, first)?), disables_auth: false, deadlines };
         // This syncs the folder, and with it the name of the backup, before it moves a file.
         let kept = self.set_aside()?;
         point(Point::RefoundingRetired);

@@ -13,7 +13,7 @@
 //! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
 //! incomplete folder, but the restore can be repeated in it.
 
-use crate::api::founding::REVISION_GAP;
+use crate::api::founding::{LeaseDeadlines, REVISION_GAP};
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::member::local_member::LocalMember;
@@ -110,6 +110,7 @@ pub(crate) struct RestoreOptions {
     /// founders choose that revision later.
     pub(crate) gap: Option<u64>,
     pub(crate) disables_auth: bool,
+    pub(crate) deadlines: LeaseDeadlines,
 }
 
 /// Restores a backup into a folder. Blocks, and ends early when `go_on` returns false.
@@ -126,7 +127,8 @@ pub(crate) fn restore(
     let state = restoring.state();
     let restorer = Restorer::new(&state, map_bytes, options.gap.unwrap_or(REVISION_GAP));
     let loaded = restorer.and_then(|restorer| {
-        let mut restorer = restorer.disabling_auth(options.disables_auth);
+        let mut restorer =
+            restorer.disabling_auth(options.disables_auth).with_deadlines(options.deadlines);
         read(file, path, go_on, |chunk| restorer.push(chunk))?;
         let restored = finish(restorer, &state)?;
         if options.gap.is_none() {

@@ -12,8 +12,10 @@ use super::{AnchorContents, POLL, StoredGroup};
 use crate::anchor::AnchorSlot;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
-use crate::anchor::rules::{ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord};
-use crate::api::founding::EarlierRevisions;
+use crate::anchor::rules::{
+    ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord, lease_deadlines,
+};
+use crate::api::founding::{EarlierRevisions, LeaseDeadlines};
 use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
@@ -255,7 +257,8 @@ impl Takeover {
 
     /// Starts a private node in the new `folder`, with the data of the file `backup`, or with no
     /// data. Its revisions are above all earlier ones. If that data is not the complete
-    /// [present backup](AnchorContents::bytes), the call first waits for the old sessions to end.
+    /// [present backup](AnchorContents::bytes), the call first waits for the old sessions to end,
+    /// and each lease gets its full time to live again.
     ///
     /// # Errors
     ///
@@ -274,7 +277,8 @@ impl Takeover {
             let file = backup.map(Path::to_owned);
             let info =
                 run_blocking(move || file.map(|it| inspect(&it, &|| true)).transpose()).await??;
-            if info != contents.backup || contents.fault.is_some() {
+            let is_present_backup = info == contents.backup && contents.fault.is_none();
+            if !is_present_backup {
                 block.outlast_permit().await?;
             }
             let old = block.read().await?;
@@ -294,10 +298,14 @@ impl Takeover {
                 random: random_u128(),
             };
             let mut claim = block.link.rules().claim(Instant::now(), &old, claimant);
-            claim.record.members = old.record.members;
+            claim.record.members.clone_from(&old.record.members);
             if let Some(file) = backup.map(Path::to_owned) {
                 let gap = Some(claim.record.revision - revision_of(&info));
-                let options = RestoreOptions { gap, ..Default::default() };
+                let deadlines = match is_present_backup {
+                    true => lease_deadlines(block.reason, &old.record),
+                    false => LeaseDeadlines::Restart,
+                };
+                let options = RestoreOptions { gap, disables_auth: false, deadlines };
                 let folder = folder.to_owned();
                 let map_bytes = map_size::to_reserve(map_size::DEFAULT);
                 run_blocking(move || restore(&file, &folder, options, map_bytes, &|| true))

@@ -59,6 +59,7 @@ pub(super) struct LongLeases {
     /// The leases that have a [`LongLease::logged`] deadline, by their time to live.
     logged: BTreeSet<(Duration, LeaseId)>,
     waiting: Vec<WaitingRenewal>,
+    first_tick: Option<Duration>,
     last_tick: Option<Duration>,
     /// The group's count of grants, as of the last grant or end that was noted here.
     pub(super) grants: u64,
@@ -178,7 +179,12 @@ impl LongLeases {
     /// When the clock has to be logged next. `None` if no logged deadline depends on it.
     fn next_reading(&self) -> Option<Duration> {
         let interval = tick_interval(self.logged.first()?.0);
-        Some(self.last_tick.map_or(AT_ONCE, |last| last + interval))
+        let (Some(first), Some(last)) = (self.first_tick, self.last_tick) else {
+            return Some(AT_ONCE);
+        };
+        // The first pauses are short, and double. Otherwise no time would pass for the leases of a
+        // group that always restarts within one interval.
+        Some(last + (last - first).clamp(tick_min(), interval))
     }
 
     /// Returns the tick to propose at `now`, if there is anything to log. Pass its outcome to [`Self::settle`].
@@ -202,6 +208,7 @@ impl LongLeases {
             deadlines.push((id, deadline));
         }
         (is_reading_due || !deadlines.is_empty()).then(|| {
+            self.first_tick.get_or_insert(now);
             self.last_tick = Some(now);
             LeaseTick { deciding_term, time: now, grants: self.grants, deadlines }
         })
@@ -353,8 +360,10 @@ mod tests {
         let (mut leases, days) = (LongLeases::default(), at(2 * 86_400));
         (1..=100_000).for_each(|number| leases.inherit(id(number), days, days, None));
         assert!((0..100).all(|_| log(&mut leases, 0).len() == 1000));
-        assert_eq!(leases.next_tick(), Some(at(60)));
-        assert_eq!(log(&mut leases, 60), []);
+        for second in [1, 2, 4, 8, 16, 32, 64, 124, 184] {
+            assert_eq!(leases.next_tick(), Some(at(second)));
+            assert_eq!(log(&mut leases, second), []);
+        }
     }
 
     #[test]

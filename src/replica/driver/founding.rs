@@ -29,8 +29,8 @@
 use super::{ReplicaDriver, now};
 use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
-use crate::anchor::rules::{ClaimReason, Claimant};
-use crate::api::founding::Tail;
+use crate::anchor::rules::{ClaimReason, Claimant, lease_deadlines};
+use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
 use crate::backoff::random;
 use crate::client::relay::RelayRoute;
@@ -86,6 +86,7 @@ impl ReplicaDriver {
         &mut self,
         group: GroupOrigin,
         state: FirstState,
+        deadlines: LeaseDeadlines,
         reserved: Option<Vec<Founder>>,
     ) -> Result<()> {
         let first = group.revision;
@@ -102,9 +103,12 @@ impl ReplicaDriver {
             FirstState::Empty => {
                 (Base::empty_at(first), run_blocking(move || files.set_aside()).await??)
             }
-            FirstState::OwnCopy(last) => run_blocking(move || files.replace(last, first)).await??,
+            FirstState::OwnCopy(last) => {
+                run_blocking(move || files.replace(last, first, deadlines)).await??
+            }
             FirstState::AnchorBackup(last, data) => {
-                let restore = move || files.stage(&data).and_then(|()| files.replace(last, first));
+                let restore =
+                    move || files.stage(&data).and_then(|()| files.replace(last, first, deadlines));
                 run_blocking(restore).await??
             }
             FirstState::Restored => (run_blocking(move || files.renumber(first)).await??, None),
@@ -178,9 +182,8 @@ impl ReplicaDriver {
         if !self.roster.commit_to(group, founders[0].incarnation) {
             return Ok(());
         }
-        self.found(group, FirstState::of_folder(self.restored.is_some()), Some(founders))
-            .boxed()
-            .await
+        let state = FirstState::of_folder(self.restored.is_some());
+        self.found(group, state, LeaseDeadlines::Restart, Some(founders)).boxed().await
     }
 
     /// Founds the successor of `old` alone, with this replica's copy of the data.
@@ -190,7 +193,9 @@ impl ReplicaDriver {
         let copy = self.read_log(LogRead { tail, saved: None }).await?;
         let group = GroupOrigin { id: old.successor_id(random()), revision };
         self.machine.note_refounding(old);
-        self.found(group, FirstState::OwnCopy(copy.revision), None).boxed().await?;
+        self.found(group, FirstState::OwnCopy(copy.revision), LeaseDeadlines::Restart, None)
+            .boxed()
+            .await?;
         let event = GroupEvent::Refounded { group: group.id };
         tracing::warn!("{event}: the latest writes may be missing");
         Ok(())
@@ -202,6 +207,11 @@ impl ReplicaDriver {
         self.check_room_to_found().await?;
         let had_others = self.member().is_some_and(|member| !member.other_addresses().is_empty());
         let has_lost_replica = had_others && claim.reason != ClaimReason::Closed;
+        let deadlines = match anchor.is_adopting {
+            // The peers may have renewed leases without the anchor.
+            true => LeaseDeadlines::Restart,
+            false => lease_deadlines(claim.reason, &claim.old.record),
+        };
         let outcome = self.win_record(&anchor, claim).await;
         anchor.prompted.notify_one();
         if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
@@ -213,7 +223,7 @@ impl ReplicaDriver {
                 self.roster.note_lost_replica();
                 tracing::warn!(group = self.roster.name, "{}", Alarm::ReplicaLost);
             }
-            self.found(new.into(), state, None).boxed().await?;
+            self.found(new.into(), state, deadlines, None).boxed().await?;
             // A search with the silent members would delay the renewals of this process's sessions.
             self.machine.searched = Some(now());
             return Ok(());

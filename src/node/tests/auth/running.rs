@@ -245,7 +245,7 @@ async fn a_restored_or_recovered_group_still_denies_unless_it_is_restored_withou
     // A refounding of replicas recovers a member's folder in this way.
     let files = ReplicaFiles { data: it.group.data(0), log_dir: None, map_bytes: 64 << 20 };
     let staged = files.stage_member(crate::api::founding::Tail::Keep, None).unwrap();
-    files.replace(staged.revision, staged.revision + 1).unwrap();
+    files.replace(staged.revision, staged.revision + 1, Default::default()).unwrap();
 
     for (data, is_enabled) in
         [(folder("restored"), true), (it.group.data(0), true), (folder("open"), false)]

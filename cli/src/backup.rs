@@ -4,7 +4,7 @@
 //! requested name is always a whole backup.
 
 use crate::anchor::copy::{self, BackupCopy};
-use crate::anchor::locate::required_group;
+use crate::anchor::locate::{anchor_of_member, required_group};
 use crate::anchor::replace::{self, Replacing, RestoreSource};
 use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
@@ -13,9 +13,9 @@ use crate::output::{Output, Table, hex};
 use crate::progress;
 use crate::survey::{Survey, confirm_majority};
 use indicatif::HumanBytes;
-use quorate::admin::{Backup, BackupInfo, Restored};
+use quorate::admin::{AnchorContents, Backup, BackupInfo, Restored};
 use quorate::auth::Permission;
-use quorate::{Client, Reason, Revision};
+use quorate::{Reason, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -28,6 +28,9 @@ pub(crate) struct Save {
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
+    /// Accept a backup that may lack acknowledged writes, as without a majority. It replaces no file
+    #[arg(long)]
+    allow_stale: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -92,69 +95,108 @@ fn refuse_bump(_: &str) -> Result<u64, &'static str> {
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
     check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
     let draft = Draft::create_in(folder_of(&args.file))?;
-    let (info, is_current) = match connection.unserved() {
-        Some(unserved) => fill_from_anchor(&draft, unserved, connection, out).await?,
-        None => fill_from_member(&draft, connection, out).await?,
+    let (info, doubt) = match connection.unserved() {
+        Some(Unserved { group, cause }) => {
+            out.note(format!("{cause}: the command reads the anchor's backup"));
+            let contents = group.contents().await?;
+            copy::require_data(group, &contents)?;
+            (fill_from_anchor(&draft, &contents, connection).await?, doubt_about(&contents))
+        }
+        None => fill_from_member(&draft, &args, connection, out).await?,
     };
-    let name = args.file.display();
-    if !is_current && args.file.exists() {
-        let text = format!("{name} is kept, because it may be newer than this backup");
-        return Err(Failure::new(Exit::Unavailable, text).hint("try again, or name another file"));
+    if let Some(doubt) = &doubt {
+        args.check_stale(doubt)?;
+        out.note(format!("warning: the backup may lack acknowledged writes, because {doubt}"));
     }
+    let name = args.file.display();
     draft.persist(&args.file, args.force)?;
     out.note(format!("the backup is verified, and written to {name}"));
     let mut value = info_json(&info);
-    value["is_current"] = is_current.into();
+    value["is_current"] = doubt.is_none().into();
     if out.is_json() { out.json(&value) } else { info_table(&info).print(out) }
 }
 
-/// Also returns whether the backup certainly has all acknowledged writes.
+impl Save {
+    /// Fails unless a backup may be written that is stale because of `doubt`.
+    fn check_stale(&self, doubt: &str) -> Result<(), Failure> {
+        let name = self.file.display();
+        if !self.allow_stale {
+            let text = format!(
+                "{name} was not written: the backup may lack acknowledged writes, because {doubt}"
+            );
+            let hint = "try again when the group serves, or accept that with --allow-stale";
+            return Err(Failure::new(Exit::Unavailable, text).hint(hint));
+        }
+        if self.file.exists() {
+            let text = format!("{name} is kept, because it may be newer than this backup");
+            return Err(
+                Failure::new(Exit::Unavailable, text).hint("try again, or name another file")
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Also returns why the backup may lack acknowledged writes, if it may.
 async fn fill_from_member(
     draft: &Draft,
+    args: &Save,
     connection: &Connection,
     out: Output,
-) -> Result<(BackupInfo, bool), Failure> {
-    let (client, confirmed) = choose_source(connection, out).await?;
-    let info = draft.fill(async |file| Ok(client.backup(file).await?)).await?;
-    // The client may have changed to a member that lags, after the read.
-    let is_current = confirmed.is_some_and(|revision| info.revision >= revision);
-    if confirmed.is_some() && !is_current {
-        out.note("warning: the backup is from a member that lags, and lacks the latest writes");
+) -> Result<(BackupInfo, Option<String>), Failure> {
+    let spinner = progress::spinner("asking for a majority");
+    let client = connection.connect().await?;
+    let confirmed = confirm_majority(&client).await;
+    drop(spinner);
+    let error = match confirmed {
+        Ok(confirmed) => {
+            let info = draft.fill(async |file| Ok(client.backup(file).await?)).await?;
+            // The client may have changed to a member that lags, after the read.
+            let lags = info.revision < confirmed;
+            return Ok((info, lags.then(|| "it is from a member that lags".to_owned())));
+        }
+        Err(error) if error.is_retryable() => error,
+        Err(error) => return Err(error.into()),
+    };
+    // An anchor that cannot be read leaves the member as the only source.
+    if let Some(group) = anchor_of_member(connection).await
+        && let Ok(contents) = group.contents().await
+        && contents.has_all_writes()
+    {
+        out.note("no majority answers: the command reads the anchor's backup");
+        return Ok((fill_from_anchor(draft, &contents, connection).await?, None));
     }
-    Ok((info, is_current))
+    let doubt = format!("no majority answers ({error})");
+    args.check_stale(&doubt)?;
+    let survey = Survey::take(connection).await?;
+    let newest = survey.answers().max_by_key(|answer| answer.status.applied_index);
+    let client = newest.map_or(client, |answer| answer.client.clone());
+    Ok((draft.fill(async |file| Ok(client.backup(file).await?)).await?, Some(doubt)))
 }
 
 async fn fill_from_anchor(
     draft: &Draft,
-    unserved: &Unserved,
+    contents: &AnchorContents,
     connection: &Connection,
-    out: Output,
-) -> Result<(BackupInfo, bool), Failure> {
-    let (stored, contents) = BackupCopy::to_read(unserved, out).await?;
-    copy::require(&stored.node, connection, Permission::Backup).await?;
-    let written = fs::write(draft.path(), copy::data_of(&contents).unwrap_or_default());
+) -> Result<BackupInfo, Failure> {
+    let data = copy::data_of(contents).unwrap_or_default();
+    copy::require(&BackupCopy::of_bytes(data).await?.node, connection, Permission::Backup).await?;
+    let written = fs::write(draft.path(), data);
     written.and_then(|()| draft.0.as_file().sync_all()).map_err(cannot("write", draft.path()))?;
-    Ok((Backup::inspect(draft.path()).await?, copy::is_current(&contents)))
+    Ok(Backup::inspect(draft.path()).await?)
 }
 
-/// Returns a client, and the revision that a majority has confirmed. Without a majority, the client uses the member
-/// that has applied most.
-async fn choose_source(
-    connection: &Connection,
-    out: Output,
-) -> Result<(Client, Option<Revision>), Failure> {
-    let spinner = progress::spinner("asking for a majority");
-    let client = connection.connect().await?;
-    match confirm_majority(&client).await {
-        Ok(revision) => return Ok((client, Some(revision))),
-        Err(error) if error.is_retryable() => {}
-        Err(error) => return Err(error.into()),
+/// Why the anchor's backup may lack acknowledged writes, if it may.
+fn doubt_about(contents: &AnchorContents) -> Option<String> {
+    if contents.has_all_writes() {
+        return None;
     }
-    let survey = Survey::take(connection).await?;
-    drop(spinner);
-    out.note("warning: no majority answers, so the backup may lack the latest writes");
-    let newest = survey.answers().max_by_key(|answer| answer.status.applied_index);
-    Ok((newest.map_or(client, |answer| answer.client.clone()), None))
+    let has_group = contents.record.as_ref().is_some_and(|record| record.group.is_some());
+    Some(match &contents.fault {
+        Some(fault) => fault.clone(),
+        None if has_group => "the group has the formats of 0.1, and has not ended in order".into(),
+        None => "the anchor has lost its record".into(),
+    })
 }
 
 pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {

@@ -230,7 +230,7 @@ impl Command {
                 Self::Config(args) if args.may_create() => {
                     BackupCopy::to_read_or_empty(unserved, out).await?
                 }
-                _ => BackupCopy::to_read(unserved, out).await?.0,
+                _ => BackupCopy::to_read(unserved, out).await?,
             };
             let connection = connection.to_copy(client_of(&copy.node, &connection).await?);
             Box::pin(self.dispatch(&connection, out)).await

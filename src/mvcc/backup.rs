@@ -40,6 +40,7 @@ use super::store::Store;
 use super::tables;
 use super::tokens::TokenRow;
 use super::view::View;
+use crate::api::level::Level;
 use crate::api::{Position, check_key};
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::error::{Fault, Reason};
@@ -189,6 +190,11 @@ impl BackupVerifier {
     /// Ends the verification. Returns the description of the backup, or an error if it is incomplete or damaged.
     pub(crate) fn info(self) -> Result<BackupInfo, Fault> {
         self.finish().map(|found| found.info)
+    }
+
+    /// Like [`Self::info`], but returns the format level of the state.
+    pub(crate) fn level(self) -> Result<Level, Fault> {
+        self.finish().map(|found| found.head.level)
     }
 
     pub(super) fn finish(self) -> Result<VerifiedBackup, Fault> {

@@ -49,7 +49,7 @@ impl BackupCopy {
     ) -> Result<Self, Failure> {
         match is_empty(&unserved.group.contents().await?) {
             true => Self::empty().await,
-            false => Ok(Self::to_read(unserved, out).await?.0),
+            false => Self::to_read(unserved, out).await,
         }
     }
 
@@ -57,16 +57,14 @@ impl BackupCopy {
     pub(crate) async fn to_read(
         Unserved { group, cause }: &Unserved,
         out: Output,
-    ) -> Result<(Self, AnchorContents), Failure> {
+    ) -> Result<Self, Failure> {
         let contents = group.contents().await?;
-        let Some(data) = data_of(&contents) else {
-            let fault = contents.fault.map(|it| Failure::new(Exit::Failed, it));
-            return Err(fault.unwrap_or_else(|| no_backup(group)));
-        };
-        let doubt = if is_current(&contents) { "" } else { ", which may lack the latest writes" };
+        let data = require_data(group, &contents)?;
+        let doubt =
+            if contents.has_all_writes() { "" } else { ", which may lack the latest writes" };
         out.note(format!("{cause}: the command reads the anchor's backup{doubt}"));
         contents.fault.iter().for_each(|fault| out.note(format!("warning: {fault}")));
-        Ok((Self::of_bytes(data).await?, contents))
+        Self::of_bytes(data).await
     }
 }
 
@@ -75,14 +73,20 @@ pub(crate) fn data_of(contents: &AnchorContents) -> Option<&[u8]> {
     contents.backup.as_ref().and(contents.bytes.as_deref())
 }
 
+/// Fails if the backup is missing or damaged.
+pub(crate) fn require_data<'a>(
+    group: &StoredGroup,
+    contents: &'a AnchorContents,
+) -> Result<&'a [u8], Failure> {
+    data_of(contents).ok_or_else(|| match &contents.fault {
+        Some(fault) => Failure::new(Exit::Failed, fault),
+        None => no_backup(group),
+    })
+}
+
 /// Whether the anchor has no backup, and its record knows of none that is lost.
 pub(super) fn is_empty(contents: &AnchorContents) -> bool {
     contents.bytes.is_none() && contents.fault.is_none()
-}
-
-/// Whether the backup certainly has all writes.
-pub(crate) fn is_current(contents: &AnchorContents) -> bool {
-    contents.fault.is_none() && contents.record.as_ref().is_some_and(|it| it.is_closed)
 }
 
 /// The exit code is not `NotFound`, which a script would take for a missing key.

@@ -93,6 +93,15 @@ pub(crate) async fn locate(
     Ok(connection.without_members(Unserved { group, cause }))
 }
 
+/// The anchor that has led to the member of `connection`, or beside which that member runs.
+pub(crate) async fn anchor_of_member(connection: &Connection) -> Option<StoredGroup> {
+    // Given endpoints can be of another service than the anchor.
+    if connection.has_endpoints() && connection.recorded().is_none() {
+        return None;
+    }
+    stored_group(connection).await.ok()?
+}
+
 /// What a search uses of the record. The notes of waiting replicas are no reason to search again.
 fn contacts(record: &Option<RecordInfo>) -> Option<(Option<u128>, bool, &[String])> {
     record.as_ref().map(|record| (record.group, record.is_closed, &record.members[..]))

@@ -85,7 +85,8 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     run(service.command("put mode 9").env("QUORATE_ANCHOR", copy)).exits(4, "store is a copy");
 
     drop(replica);
-    assert_eq!(service.run("config get mode").exits(0, "may lack the latest").stdout, "2");
+    assert_eq!(service.run("config get mode").exits(0, "the anchor's backup").stdout, "2");
+    assert_eq!(service.run("backup killed --json").ok().json()["is_current"], true);
     service.run("put mode 3").exits(4, "without members");
     service.run("config rollback mode 7").exits(3, "no value of revision 7");
     let undone = service.run(&format!("config rollback mode {good}")).ok();
@@ -105,6 +106,45 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let direct = format!("config set mode 5 --timeout 3s --endpoints {}", service.address);
     service.run(&format!("{direct} --take-over")).exits(2, "remove --endpoints");
     service.run(&direct).exits(12, "in force, but not saved");
+}
+
+#[tokio::test]
+async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs_a_record() {
+    let mut service = Service::new().await;
+    let start_held = || {
+        let replica = Running::start(service.serve().arg("--hold-format-level"));
+        replica.stderr_line("serves requests");
+        replica
+    };
+    let replica = start_held();
+    service.run("config set mode 1").ok();
+    stop(replica);
+    service.run("backup file").ok();
+    let good = std::fs::read(service.folder.path().join("file")).unwrap();
+    let replica = start_held();
+    service.run("config set mode 2").ok();
+    drop(replica);
+    service.run("config get mode").exits(0, "may lack the latest");
+    service.run("backup file --force").exits(4, "has not ended in order");
+    assert_eq!(std::fs::read(service.folder.path().join("file")).unwrap(), good);
+
+    stop(service.start());
+    service.store.execute("DELETE FROM quorate_anchor WHERE slot = 'record'");
+    service.run("backup other").exits(4, "has lost its record");
+    service.store.stop().await;
+}
+
+#[tokio::test]
+async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
+    let mut service = Service::new().await;
+    let _first = service.start();
+    let others = [service.join(), service.join()];
+    wait_for("three voters", || service.run("status").stdout.contains("3 of 3 voters"));
+    service.run("config set mode 1").ok();
+    drop(others);
+    let saved = service.run("backup file --json --timeout 1s").exits(0, "the anchor's backup");
+    assert_eq!(saved.json()["is_current"], true);
+    service.store.stop().await;
 }
 
 #[tokio::test]
@@ -132,6 +172,8 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     run(&mut service.serve()).exits(2, "quorate anchor accept-loss").exits(2, "('shop', 'backup')");
     service.run("anchor show").exits(7, "lacks saved writes");
     as_root("config set mode 3").exits(6, "accept-loss");
+    as_root("backup file").exits(4, "lacks saved writes");
+    assert_eq!(as_root("backup file --allow-stale --json").ok().json()["is_current"], false);
     service.run("anchor accept-loss").exits(6, "log in");
     as_root("anchor accept-loss").exits(0, "old backup is in");
     assert_eq!(as_root("config get mode").ok().stdout, "1");

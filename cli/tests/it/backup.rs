@@ -78,18 +78,24 @@ fn each_restore_of_one_backup_goes_on_above_the_one_before_and_warns_of_nothing(
 }
 
 #[test]
-fn group_without_a_majority_is_backed_up_with_a_warning_and_recovered() {
+fn group_without_a_majority_is_backed_up_only_if_a_stale_file_is_allowed_and_is_recovered() {
     let mut group = Group::start(3);
     group.run(&["put", "a", "kept"]).ok();
     // The linearizable read makes this member apply the write.
     group.run(&["get", "a", "--endpoints", &group.members[0].address]).ok();
     group.kill(1);
     group.kill(2);
-    let online = group.run(&["backup", &group.path("online"), "--json", "--timeout", "3s"]);
+    let backup = |name: &str, flags: &[&str]| {
+        run(group.command(&["backup", &group.path(name), "--timeout", "3s"]).args(flags))
+    };
+    backup("online", &[]).exits(4, "no majority answers").exits(4, "--allow-stale");
+    assert!(!Path::new(&group.path("online")).exists());
+    let online = backup("online", &["--json", "--allow-stale"]);
     let online = online.exits(0, "no majority answers").json();
     assert!(online["keys"] == 1 && online["is_current"] == false, "{online}");
     fs::write(group.path("newer"), "kept").unwrap();
-    group.run(&["backup", &group.path("newer"), "--force", "--timeout", "1s"]).exits(4, "is kept");
+    backup("newer", &["--force"]).exits(4, "was not written");
+    backup("newer", &["--force", "--allow-stale"]).exits(4, "is kept");
     assert_eq!(fs::read(group.path("newer")).unwrap(), b"kept");
 
     let (old, file) = (group.path("member-0"), group.path("recovered"));

@@ -1,6 +1,7 @@
 //! Makes and checks the backups that an anchor keeps.
 
 use crate::anchor::objects::{AnchorError, CopyPosition};
+use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault};
 use crate::member::local_member::LocalMember;
@@ -76,6 +77,13 @@ pub(crate) fn verified(backup: &[u8]) -> Result<BackupInfo, AnchorError> {
              that has written it"
         ))
     })
+}
+
+/// Whether the group of `backup` has answered each write only when its anchor had it.
+pub(crate) fn has_saved_writes(backup: &[u8]) -> bool {
+    let mut verifier = BackupVerifier::new();
+    let level = verifier.inspect(backup).and_then(|()| verifier.level());
+    level.is_ok_and(|level| level >= Level::SAVED_WRITES)
 }
 
 /// Whether a member has `entry`, given the id that it has `in_log` at that index. A purged entry

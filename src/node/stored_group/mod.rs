@@ -13,7 +13,7 @@ use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
 use crate::client::Client;
 use crate::error::{Error, Reason, Result};
-use crate::member::backup::for_anchor::{BackupOrigin, Excerpt, verified};
+use crate::member::backup::for_anchor::{BackupOrigin, Excerpt, has_saved_writes, verified};
 use crate::types::{AnchorUsage, BackupInfo, LostWrites};
 use bytes::Bytes;
 use std::fmt;
@@ -271,6 +271,20 @@ fn info_of(record: AnchorRecord) -> RecordInfo {
         permit: record.permit(),
         lost: record.lost,
         members: record.members,
+    }
+}
+
+impl AnchorContents {
+    /// Whether the backup certainly has all acknowledged writes, apart from those of sessions and of
+    /// [`Client::unsaved`]. That is unknown if the anchor is faulty or has lost its record, and for
+    /// a group of 0.1 that has not ended in order. The call may read all bytes of the backup.
+    #[must_use]
+    pub fn has_all_writes(&self) -> bool {
+        let (Some(record), Some(bytes), None) = (&self.record, &self.bytes, &self.fault) else {
+            return false;
+        };
+        // A record without a group has replaced a deleted one, and knows no save.
+        record.is_closed || (record.group.is_some() && has_saved_writes(bytes))
     }
 }
 

@@ -394,20 +394,18 @@ impl AnchorLink {
         })
     }
 
-    /// Writes the notes of `swap`, unless the record has a new nonce or other notes, and reads the
-    /// record again.
+    /// Writes the notes of `swap`, unless the record has changed, and reads the record again. The
+    /// note of a replica that is cut off is also written into a changed record.
     pub(crate) async fn write_notes(&self, swap: &RecordSwap) -> Result<(), AnchorError> {
-        let old_notes = self.rules().record().map(|record| record.notes.clone());
-        // Saves change only the version and the saved position, and a busy leader makes them
-        // faster than this replica can read and swap.
-        if !self.call_swap(swap).await? {
+        let had_note = self.rules().record().is_some_and(|old| old.notes.has_cut_off_replica);
+        let reports_cut_off = swap.record.notes.has_cut_off_replica && !had_note;
+        // A busy leader writes the record faster than this replica can read and swap it.
+        if !self.call_swap(swap).await? && reports_cut_off {
             self.interrupt().await?;
             let current = self.rules().current().cloned();
-            if let Some(old) = current
-                && old.record.nonce == swap.record.nonce
-                && Some(&old.record.notes) == old_notes.as_ref()
-            {
-                self.call_swap(&old.with_notes(swap.record.notes.clone())).await?;
+            if let Some(mut old) = current {
+                old.record.notes.has_cut_off_replica = true;
+                self.call_swap(&RecordSwap { version: old.version, record: old.record }).await?;
             }
         }
         self.read_record().await

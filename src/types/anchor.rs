@@ -107,7 +107,7 @@ impl fmt::Display for AnchorUsage {
 }
 
 /// The revisions that a recovery has skipped. Any write with such a revision is lost. None of them
-/// was [saved](crate::Client::saved), unless the store has lost it or an operator has replaced it.
+/// has returned `Ok`, unless it was [unsaved](crate::Client::unsaved), or the store has lost it or an operator has replaced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LostWrites {
@@ -133,7 +133,10 @@ impl fmt::Display for AnchorStatus {
 impl fmt::Display for LostWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { after, before } = self;
-        write!(f, "a recovery has lost any writes between the revisions {after} and {before}")
+        write!(
+            f,
+            "a recovery has lost any unsaved writes between the revisions {after} and {before}"
+        )
     }
 }
 

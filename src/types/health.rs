@@ -142,7 +142,8 @@ pub enum Alarm {
     /// This replica cannot read or renew the record of its [anchor](crate::_docs::anchor). If it
     /// leads, the group stops serving when its permit ends. The log has the cause.
     AnchorFails,
-    /// The anchor has no current backup: the store fails, or the data is too large.
+    /// The anchor cannot save, so writes outside sessions fail: the store is away, or the data of an
+    /// earlier version is too large.
     NotSaved,
     /// This member serves no client, because it requires authentication, which is off.
     AuthIsOff,

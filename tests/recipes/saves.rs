@@ -3,7 +3,7 @@
 use crate::anchor::{alarms, serve, start};
 use crate::kit::{SECOND, session};
 use futures::future::{join_all, try_join_all};
-use quorate::admin::Alarm;
+use quorate::admin::{Alarm, StoredGroup};
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
 use quorate::recipes::Schedule;
@@ -64,8 +64,8 @@ async fn each_acknowledged_write_outlives_all_replicas() {
         group.run_for(SECOND * 3).await;
         for process in [0, 1, 2, outside] {
             let write = group.on(process, async |client| {
-                let puts =
-                    (0..20).map(|at| client.put(format!("{process}/{at}"), vec![7; 99]).into_future());
+                let puts = (0..20)
+                    .map(|at| client.put(format!("{process}/{at}"), vec![7; 99]).into_future());
                 try_join_all(puts).await?;
                 client.delete(format!("{process}/0")).await?;
                 client.counter("invoices").add(1).await?;
@@ -366,4 +366,31 @@ async fn the_leader_replaces_a_missing_damaged_or_older_backup_or_raises_an_alar
     anchor.set_fault(Some(AnchorFault::Away));
     group.run_for(SECOND * 27).await;
     assert!(alarms(&group).await.contains(&Alarm::NotSaved));
+}
+
+#[tokio::test]
+async fn other_writers_of_the_record_get_through_beside_a_busy_leader() {
+    let anchor = MemoryAnchor::with_changes(1 << 20);
+    let group = start(3, &anchor).await.unwrap();
+    group.run_for(SECOND * 3).await;
+    anchor.set_fault(Some(AnchorFault::Slow(SECOND / 50)));
+    let leader = group.leader().await;
+    group.isolate((leader + 1) % 3).await;
+    let busy = group.on(leader, async |client| {
+        let write = async {
+            loop {
+                _ = client.put("busy", "").await;
+            }
+        };
+        let others = async {
+            sleep(SECOND * 25).await;
+            assert!(client.status().await?.alarms.contains(&Alarm::ReplicaLost));
+            StoredGroup::new(anchor.clone(), "test").take_over(true).await.map(drop)
+        };
+        tokio::select! {
+            taken = others => taken,
+            never = write => never,
+        }
+    });
+    busy.await.unwrap();
 }

@@ -60,3 +60,27 @@ fn notes_leave_the_sealed_record_unchanged_and_damaged_notes_are_ignored() {
     assert_eq!(AnchorRecord::decode_any(text.as_bytes()), Ok(noted));
     assert_eq!(AnchorRecord::decode_any(text.replace("11000", "31000").as_bytes()), Ok(plain));
 }
+
+#[test]
+fn a_change_keeps_its_byte_encoding_and_any_damage_is_noticed() {
+    let at = |index| CopyPosition {
+        group: RecordedGroup { first_revision: 1, id: 2 },
+        term: 3,
+        leader: 4,
+        index,
+    };
+    let change = AnchorChange { from: at(5), to: at(6), rows: "r".into() };
+    let position = |index: u64| {
+        let numbers = [1, 0, 2, 3, 4, index];
+        numbers.map(u64::to_be_bytes).concat()
+    };
+    let bytes = change.encode();
+    let golden = [&b"QCHG\x01"[..], &position(5), &position(6), b"\0\0\0\x01r"].concat();
+    assert_eq!(bytes[..bytes.len() - 4], golden);
+    assert_eq!(AnchorChange::decode(&bytes), Ok(change));
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 1;
+        assert_eq!(AnchorChange::decode(&damaged), Err(AnchorError::DamagedBackup));
+    }
+}

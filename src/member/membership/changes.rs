@@ -109,6 +109,7 @@ pub(crate) fn admit<'a>(
         let node = match known(settled.membership(), join)? {
             Some(node) => node,
             None => {
+                // A simulated leader of an older version has to reach a newer joiner too.
                 let levels = Levels { highest: Level::NEWEST, ..local.level.accepted() };
                 check_own_address(local, settled.membership())?;
                 let is_free = check_address(local, settled.membership(), join);

@@ -3,6 +3,7 @@
 //! ```text
 //! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
 //!          and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
+//!          and "waiting":[<crc32c of the record and the addresses>,[…]]
 //! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
 //! change   "QCHG" ++ format: u8 ++ position before ++ position after ++ changed rows ++ crc32c
 //! ```
@@ -21,6 +22,12 @@ use std::time::Duration;
 pub(crate) const PERIODS: u32 = 6;
 /// A longer permit is renewed as often as this one.
 pub(crate) const PERMIT_DEFAULT: Duration = Duration::from_secs(30);
+/// Notes and waiting addresses keep the record below this size.
+const RECORD_BYTES_MAX: usize = 2048;
+/// The room that the longest notes take in the record.
+const NOTES_BYTES_MAX: usize = 128;
+/// Each address of a dead replica slows the rounds of the others down.
+const WAITING_MAX: usize = 7;
 const FORMAT: u8 = 1;
 const BACKUP_MAGIC: &[u8; 4] = b"QANC";
 const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
@@ -56,6 +63,11 @@ pub(crate) struct AnchorRecord {
     pub(crate) lost: Option<LostWrites>,
     #[serde(skip)]
     pub(crate) notes: RecordNotes,
+    /// The addresses of replicas that have a copy, have no leader, and are not in `members`. The
+    /// latest comes first. Like notes, they hold only for the nonce. They stand beside the notes,
+    /// because version 0.1.5 would take a new field there for damage, and ignore all notes.
+    #[serde(skip)]
+    pub(crate) waiting: Vec<String>,
 }
 
 /// What version 0.1.4 adds to a record. Notes hold only for the record's nonce, and no guarantee
@@ -138,6 +150,17 @@ struct SealedNotes {
     notes: (u32, RecordNotes),
 }
 
+#[derive(Deserialize)]
+struct SealedWaiting {
+    waiting: (u32, Vec<String>),
+}
+
+/// The JSON of `addresses`, and its checksum.
+fn seal_waiting(addresses: &[String], of_record: u32) -> (u32, String) {
+    let json = serde_json::to_string(addresses).expect("a list has no map");
+    (crc32c::crc32c_append(of_record, json.as_bytes()), json)
+}
+
 impl RecordNotes {
     fn json(&self) -> String {
         serde_json::to_string(self).expect("the notes have no map")
@@ -155,6 +178,26 @@ impl AnchorRecord {
 
     pub(crate) fn is_open_for(&self, group: u128) -> bool {
         self.names(group) && self.phase != RecordPhase::Closed
+    }
+
+    /// The addresses at which replicas with a copy may answer.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.members.iter().chain(&self.waiting)
+    }
+
+    /// This record with `address` among the waiting ones, in place of the oldest if there is no
+    /// room. `None` if the address does not fit even alone.
+    pub(crate) fn with_waiting(&self, address: &str) -> Option<Self> {
+        let mut record = Self { notes: RecordNotes::default(), ..self.clone() };
+        record.waiting.insert(0, address.to_owned());
+        record.waiting.truncate(WAITING_MAX);
+        while record.encode().len() + NOTES_BYTES_MAX >= RECORD_BYTES_MAX {
+            record.waiting.pop()?;
+        }
+        if record.waiting.is_empty() {
+            return None;
+        }
+        Some(Self { notes: self.notes, ..record })
     }
 
     /// The last saved entry, if it is in the log of `group`.
@@ -189,6 +232,10 @@ impl AnchorRecord {
             notes =
                 format!(r#","notes":[{},{}]"#, self.notes.checksum(checksum), self.notes.json());
         }
+        if !self.waiting.is_empty() {
+            let (checksum, addresses) = seal_waiting(&self.waiting, checksum);
+            notes += &format!(r#","waiting":[{checksum},{addresses}]"#);
+        }
         format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}{notes}}}"#)
             .into_bytes()
     }
@@ -211,6 +258,11 @@ impl AnchorRecord {
             && notes.checksum(checksum) == expected
         {
             record.notes = notes;
+        }
+        if let Ok(SealedWaiting { waiting: (expected, addresses) }) = serde_json::from_slice(bytes)
+            && seal_waiting(&addresses, checksum).0 == expected
+        {
+            record.waiting = addresses;
         }
         Ok(record)
     }

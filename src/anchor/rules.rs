@@ -20,6 +20,7 @@
 //! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |
 //! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
 //! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
+//! | 15 | A replica with a copy notes its address if the record lacks it. A claimant asks there first |
 //!
 //! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`.
 //!
@@ -100,7 +101,7 @@ pub(crate) struct SeenRecord {
     /// The sum of the times between two successful reads of this nonce. An outage of the store does
     /// not count, or replicas would replace a healthy group when the store returns.
     watched: Duration,
-    /// When the replica has last reached a newer copy than its own.
+    /// When the replica has last reached a newer copy than its own, or voters that can resume.
     outranked: Option<Instant>,
     /// When the replica's leader has first reported a later permit than this record covers.
     surpassed: Option<Instant>,
@@ -180,6 +181,12 @@ impl SeenRecord {
     pub(crate) fn with_notes(&self, notes: RecordNotes) -> RecordSwap {
         let record = AnchorRecord { notes, ..self.record.clone() };
         RecordSwap { version: self.version.clone(), record }
+    }
+
+    /// Rule 15: the write that only adds `address` to the waiting ones, if the record has room.
+    pub(crate) fn with_waiting(&self, address: &str) -> Option<RecordSwap> {
+        let record = self.record.with_waiting(address)?;
+        Some(RecordSwap { version: self.version.clone(), record })
     }
 
     /// Other replicas may have watched at the same time as this one, so the times are not added.
@@ -400,6 +407,7 @@ impl AnchorRules {
             permit_ms: last.permit_ms.max(self.permit.as_millis() as u32),
             saved: None,
             notes: self.own_notes(last.permit().max(self.permit)),
+            waiting: Vec::new(),
             ..last
         };
         RecordSwap { version: None, record }
@@ -423,6 +431,7 @@ impl AnchorRules {
         let permit_ms = permit.as_millis() as u32;
         let notes = self.own_notes(permit);
         let mut record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
+        record.waiting.clear();
         if bug(Bug::SwapKeepsNonce) {
             record.nonce = old.record.nonce;
         }

@@ -1,6 +1,7 @@
 //! The lookup of a replica's peers.
 
 use crate::anchor::link::AnchorLink;
+use crate::anchor::objects::AnchorRecord;
 use crate::api::address::{self, Host};
 use crate::erased::join_all;
 use crate::node::{ListFunction, NodeOptions};
@@ -19,7 +20,7 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
 pub(super) enum Peers {
     Names(String),
     Function(Arc<ListFunction>),
-    /// The members in the anchor's record.
+    /// The members and the waiting replicas in the anchor's record.
     Recorded(Arc<AnchorLink>),
 }
 
@@ -56,8 +57,9 @@ impl Peers {
             let parts = async {
                 match self {
                     Self::Recorded(anchor) => {
-                        let record = anchor.rules().record().cloned();
-                        Vec::from_iter(record.map(|record| Ok(record.members)))
+                        let addresses =
+                            |record: &AnchorRecord| record.addresses().cloned().collect();
+                        Vec::from_iter(anchor.rules().record().map(addresses).map(Ok))
                     }
                     Self::Function(list) => vec![list().await.and_then(|found| parse(&found))],
                     Self::Names(names) => {

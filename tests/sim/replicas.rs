@@ -15,6 +15,7 @@ mod anchored_work;
 mod fleet;
 mod healing;
 mod lasting;
+mod moved;
 mod operator;
 mod process;
 mod saves;

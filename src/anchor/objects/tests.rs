@@ -84,3 +84,36 @@ fn a_change_keeps_its_byte_encoding_and_any_damage_is_noticed() {
         assert_eq!(AnchorChange::decode(&damaged), Err(AnchorError::DamagedBackup));
     }
 }
+
+#[test]
+fn waiting_addresses_follow_the_unchanged_notes_and_are_ignored_if_damaged() {
+    let notes = RecordNotes { watched_ms: 11_000, ..RecordNotes::default() };
+    let noted = AnchorRecord { notes, ..AnchorRecord::decode_any(sealed().as_bytes()).unwrap() };
+    let waiting = noted.with_waiting("b:1").unwrap().with_waiting("c:1").unwrap();
+    let [before, text] = [&noted, &waiting].map(|it| String::from_utf8(it.encode()).unwrap());
+    let checksum = crc32c::crc32c(format!(r#"{RECORD}["c:1","b:1"]"#).as_bytes());
+    let before = before.strip_suffix('}').unwrap();
+    assert_eq!(text, format!(r#"{before},"waiting":[{checksum},["c:1","b:1"]]}}"#));
+    assert_eq!(AnchorRecord::decode_any(text.as_bytes()), Ok(waiting));
+    assert_eq!(AnchorRecord::decode_any(text.replace("c:1", "d:1").as_bytes()), Ok(noted));
+}
+
+#[test]
+fn the_oldest_waiting_addresses_make_room_and_the_record_stays_below_2_kib() {
+    let longest_notes =
+        RecordNotes { period_ms: Some(u32::MAX), watched_ms: u32::MAX, ..RecordNotes::default() };
+    for (length, kept) in [(20, 7), (150, 3), (300, 1)] {
+        let mut record = AnchorRecord::decode_any(sealed().as_bytes()).unwrap();
+        record.members = vec!["m".repeat(250); 4];
+        for number in 0..20 {
+            let address = format!("{number:length$}");
+            record = record.with_waiting(&address).unwrap();
+            assert_eq!(record.waiting[0], address);
+        }
+        assert_eq!(record.waiting.len(), kept);
+        record.notes = longest_notes;
+        assert!(record.encode().len() < 2048);
+        record.name = "n".repeat(300);
+        assert_eq!(record.with_waiting(&"a".repeat(300)), None);
+    }
+}

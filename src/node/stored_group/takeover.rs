@@ -168,6 +168,8 @@ impl StoredGroup {
                         link.rules().swap_over(Instant::now(), &old, random(), record.phase);
                     swap.record.notes.period_ms = record.notes.period_ms;
                     swap.record.notes.is_wait_ended = true;
+                    // The first claim follows at once, and has to find the newest copy.
+                    swap.record.waiting.clone_from(&record.waiting);
                     if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
                         return Ok(true);
                     }

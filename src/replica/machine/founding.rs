@@ -26,7 +26,7 @@
 //!
 //! Rules 4 and 6 do not apply while replicas without the anchor [may be
 //! serving](may_serve_without_permit). A claim fails if its data lacks a write that the record
-//! counts as saved.
+//! counts as saved. Rule 4 waits longer while a newer copy answers, or a majority of the voters.
 
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
@@ -38,7 +38,7 @@ use crate::anchor::rules::{
     AnchorRules, ClaimReason, ClaimSource, ClaimedCopy, choose_source, is_needed, tail,
 };
 use crate::api::founding::{EarlierRevisions, Tail, first_revision};
-use crate::api::locate::{LastEntry, Presence};
+use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::backup::for_anchor::verified;
@@ -176,6 +176,7 @@ fn may_serve_without_permit(seen: &Observed<'_>) -> bool {
 /// Makes the wait of rule 4 longer if the round shows a reason for that.
 pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     let Some(record) = rules.record() else { return };
+    let record_group = record.group.map(GroupOrigin::from);
     let leads = seen.own.leads() && is_named(record, seen.own.group);
     let usable = CopyPosition::of(&seen.own).max(record.saved);
     let is_newer = |node: &Presence| CopyPosition::of(node) > usable && !is_foreign(node, rules);
@@ -183,15 +184,30 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     if seen.round.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
         rules.note_newer_copy(seen.now);
     }
+    // The old group has every committed write, and a successor only those that its founder knows
+    // to be committed.
+    if is_about_to_elect(seen, record_group) {
+        rules.note_newer_copy(seen.now);
+    }
     if may_serve_without_permit(seen) || (leads && rules.missing_data.is_none()) {
         rules.restart_watch();
     }
 }
 
-/// The claim that the replica may make now. `failure` is that of its latest claim.
+/// Whether a majority of the voters of `group` answers, and has no leader yet.
+fn is_about_to_elect(seen: &Observed<'_>, group: Option<GroupOrigin>) -> bool {
+    let Some(group) = group else { return false };
+    let known = seen.with_own();
+    let has_leader = known.nodes().any(|node| node.is_in(group.id) && node.leader().is_some());
+    !has_leader && known.lost_majority(group).is_none()
+}
+
+/// The claim that the replica may make now. `listed` has the addresses of its latest search, and
+/// `failure` is that of its latest claim.
 pub(super) fn claim(
     seen: &Observed<'_>,
     rules: &AnchorRules,
+    listed: &[String],
     failure: Option<&AnchorFailure>,
 ) -> Option<Claim> {
     let old = rules.current()?;
@@ -217,6 +233,12 @@ pub(super) fn claim(
     } else {
         return None;
     };
+    // Rule 15: a replica with a newer copy may have noted its address since the search began.
+    let is_asked = |address: &String| *address == seen.own.address || listed.contains(address);
+    let has_asked_waiting = old.record.waiting.iter().all(is_asked);
+    if reason == ClaimReason::Expired && !seen.has_list && !has_asked_waiting {
+        return None;
+    }
     if reason != ClaimReason::NeededVoter && may_serve_without_permit(seen) {
         return None;
     }

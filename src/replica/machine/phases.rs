@@ -195,6 +195,7 @@ pub(super) struct Unserved {
     /// The earliest times for the next steps that call the store.
     pub(super) next_following: Instant,
     pub(super) next_notes: Instant,
+    pub(super) next_address: Instant,
     pub(super) next_release: Instant,
 }
 
@@ -208,6 +209,7 @@ impl Unserved {
             followed: None,
             next_following: now + period,
             next_notes: now,
+            next_address: now,
             next_release: now,
         }
     }

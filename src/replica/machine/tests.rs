@@ -3,6 +3,7 @@
 
 mod anchored;
 mod copies;
+mod moved;
 mod phases;
 mod rig;
 mod versions;

@@ -9,10 +9,12 @@ use super::observed::{Observed, has_permit, is_named, leads_with_same_store};
 use super::phases::{ReplicaPhase, Unserved, take_turn};
 use super::steps::{Awaiting, Conclusion, Departure, FoundingReason, ReplicaStep};
 use super::{ReplicaMachine, folder, founding, readiness};
-use crate::anchor::objects::{AnchorError, AnchorRecord, PERIODS, RecordNotes};
+use crate::anchor::objects::{
+    AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase,
+};
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
-use crate::replica::round::Round;
+use crate::replica::round::{Answer, Round};
 
 impl ReplicaMachine {
     pub(super) fn next_with_anchor(
@@ -34,7 +36,7 @@ impl ReplicaMachine {
         let trusted = Observed { round: &trusted, ..seen.clone() };
         take_leaders_permit(&trusted, rules);
         founding::delay_claim(seen, rules);
-        match founding::claim(seen, rules, self.claim_failure.as_ref()) {
+        match founding::claim(seen, rules, &self.listed, self.claim_failure.as_ref()) {
             Some(_) if is_foreign => vec![ReplicaStep::LeaveGroup(Departure::Foreign)],
             Some(claim) => vec![ReplicaStep::Found(FoundingReason::Claim(Box::new(claim)))],
             None => self.follow_or_wait(seen, &trusted, rules),
@@ -105,7 +107,7 @@ impl ReplicaMachine {
 }
 
 /// Besides its readiness, an unserved replica keeps the service's configurations current, and
-/// leaves notes in the record: how long it has waited, and that it is cut off.
+/// leaves notes in the record: its address, how long it has waited, and that it is cut off.
 fn while_unserved(
     unserved: &mut Unserved,
     seen: &Observed<'_>,
@@ -118,7 +120,8 @@ fn while_unserved(
     let record = &read.record;
     let period = rules.period();
     let leads = |node: &Presence| node.leads() && is_named(record, node.group);
-    unserved.note(seen, rules, has_leader || seen.others().any(leads));
+    let hears_leader = has_leader || seen.others().any(leads);
+    unserved.note(seen, rules, hears_leader);
     let mut steps = Vec::new();
     let has_new_backup = !has_leader && record.saved != unserved.followed;
     if has_new_backup && take_turn(&mut unserved.next_following, seen.now, period / 2) {
@@ -126,7 +129,15 @@ fn while_unserved(
         steps.push(ReplicaStep::FollowBackup);
     }
     let rollout = readiness::by_record(unserved, seen, rules);
-    if unserved.is_abandoned {
+    // A group that renews the record would drop the address with each of its writes.
+    let may_be_stopped = !hears_leader && (unserved.is_abandoned || !unserved.is_renewed);
+    if may_be_stopped
+        && is_copy_hidden(seen, record, rules)
+        && let Some(swap) = read.with_waiting(&seen.own.address)
+        && take_turn(&mut unserved.next_address, seen.now, period / 5)
+    {
+        steps.push(ReplicaStep::WriteNotes(swap.into()));
+    } else if unserved.is_abandoned {
         if let Some(swap) = rules.watch_to_note()
             && take_turn(&mut unserved.next_notes, seen.now, period / 2)
         {
@@ -142,6 +153,27 @@ fn while_unserved(
     }
     steps.extend(rollout);
     steps
+}
+
+/// Rule 15: whether the record leads neither to this replica's copy, nor to one that is as new.
+fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
+    let Some(own) = CopyPosition::of(&seen.own) else { return false };
+    let is_recorded = |address: &String| record.addresses().any(|known| known == address);
+    if seen.own.address.is_empty() || is_recorded(&seen.own.address) {
+        return false;
+    }
+    // A round ends early if an answer leads to a leader. A closed group has no unsaved writes.
+    if !seen.round.has_asked_all || record.phase == RecordPhase::Closed {
+        return false;
+    }
+    // That replica has learned this one's address from the request, and tells it to other members.
+    // So one note is enough for a group of any size.
+    let stands_in = |answer: &Answer| {
+        let node = &answer.located.callee;
+        let is_as_new = CopyPosition::of(node) >= Some(own) && !folder::is_foreign(node, rules);
+        is_as_new && node.process != seen.own.process && is_recorded(&answer.address)
+    };
+    !seen.round.answers.values().any(stands_in)
 }
 
 /// What is wrong with the store, or with the settings of this replica.

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The shortest permit: 30 heartbeats.
 pub(super) const PERMIT: Duration = Duration::from_secs(6);
 
-const PLOTS: [(&str, Plot); 20] = [
+const PLOTS: [(&str, Plot); 21] = [
     ("random faults", Run::any_faults),
     ("a hidden group", Run::hidden_group),
     ("random faults", Run::any_faults),
@@ -49,6 +49,7 @@ const PLOTS: [(&str, Plot); 20] = [
     ("all replicas vanish", Run::vanishing),
     ("an upgrade", Run::upgrade),
     ("a leader that pauses in a save", Run::paused_saver),
+    ("new addresses", Run::all_move),
 ];
 
 pub fn run(seed: u64, root: &Path, book: &Book) -> Report {

@@ -78,6 +78,7 @@ pub(super) fn record(nonce: u64) -> AnchorRecord {
         phase: RecordPhase::Serving,
         group: Some(GROUP.into()),
         permit_ms: 30_000,
+        members: Vec::from_iter((1..=3).map(|id| format!("h{id}:1"))),
         saved: Some(CopyPosition::new(GROUP, ENTRY)),
         ..Default::default()
     }
@@ -134,6 +135,12 @@ impl Described {
 
     pub(super) fn without_address(mut self) -> Self {
         self.answer.callee.address.clear();
+        self
+    }
+
+    /// The same replica at the address `moved<process>:1`, which the record lacks.
+    pub(super) fn moved(mut self) -> Self {
+        self.answer.callee.address = format!("moved{}:1", self.answer.callee.process);
         self
     }
 
@@ -255,7 +262,7 @@ impl Transcript {
         assert_eq!(show_all(&steps), text);
     }
 
-    fn next(&mut self, second: u32, others: Vec<Described>) -> Vec<ReplicaStep> {
+    pub(super) fn next(&mut self, second: u32, others: Vec<Described>) -> Vec<ReplicaStep> {
         if let (Some(rules), Some(record)) = (&mut self.rules, &self.record) {
             for second in (self.now - self.began).as_secs() as u32..=second {
                 rules.note_record(self.began + SECOND * second, record.clone(), Some("v".into()));

@@ -91,6 +91,8 @@ spec:
               value: counter-peers:7401
             - name: QUORATE_EXPECT
               value: "3"
+            # A rollout stops at old pods that crash or lack quorate. To replace them, and to give up
+            # any data that they have, set QUORATE_ACCEPT_DATA_LOSS to "true" for that rollout.
             - name: QUORATE_GROUP_NAME
               value: counter
             - name: QUORATE_ZONE # empty, and so not set, unless the cluster copies this label from the host to the pod
@@ -129,7 +131,7 @@ spec:
             failureThreshold: 3
           readinessProbe:
             httpGet:
-              path: /rolloutz # with /readyz, a new pod would wait for ever for old pods that run no member
+              path: /rolloutz # with /readyz, a lost majority would take all pods out of the load balancer
               port: http
             periodSeconds: 2
             timeoutSeconds: 2

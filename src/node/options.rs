@@ -113,6 +113,9 @@ pub struct NodeOptions {
     /// Declares that the folder of this replica outlives its process:
     /// [`Autopilot::durable_folder`](crate::Autopilot::durable_folder).
     pub durable_folder: bool,
+    /// Lets a rolling update replace processes that this replica finds no group in:
+    /// [`Autopilot::accept_data_loss`](crate::Autopilot::accept_data_loss).
+    pub accept_data_loss: bool,
     /// How long a replica that shuts down may take to leave:
     /// [`Autopilot::leave_within`](crate::Autopilot::leave_within).
     pub leave_within: Option<Duration>,

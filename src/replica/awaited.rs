@@ -6,7 +6,8 @@ use super::machine::observed::Observed;
 use super::peers::is_ipv4;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::RecordPhase;
-use crate::types::Problem;
+use crate::node::NodeOptions;
+use crate::types::{AnchorUsage, Problem};
 
 const END_WAIT: &str = "If you know that no group runs, `quorate anchor end-wait` ends this wait";
 
@@ -90,4 +91,20 @@ pub(super) fn of_peers(seen: &Observed<'_>, machine: &ReplicaMachine, listen: &s
     } else {
         what
     }
+}
+
+/// What an operator can do for a rollout beside addresses that do not answer.
+pub(super) fn way_out(options: &NodeOptions) -> String {
+    format!(
+        ". If the old processes work, correct the port or the network. If they crash or lack \
+         quorate, {} for one rollout, which then deletes any data that they have",
+        options.accepting_data_loss()
+    )
+}
+
+pub(super) fn of_excess(usage: &AnchorUsage) -> String {
+    format!(
+        "the group's data to fit into its anchor, which saves no write until then: {usage}. Delete \
+         keys, and the rollout goes on by itself"
+    )
 }

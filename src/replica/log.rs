@@ -3,8 +3,8 @@
 use super::awaited;
 use super::machine::ReplicaMachine;
 use super::machine::observed::Observed;
+use super::machine::readiness;
 use super::machine::steps::{Awaiting, Conclusion, Departure};
-use super::round::Round;
 use super::shared::ReplicaShared;
 use crate::anchor::objects::AnchorRecord;
 use crate::error::{Error, Reason, Result};
@@ -13,7 +13,7 @@ use crate::member::autopilot::manager::is_last;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
 use crate::node::NodeOptions;
-use crate::types::{Alarm, GroupEvent, Problem};
+use crate::types::{Alarm, AnchorUsage, GroupEvent, Problem};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,6 +40,7 @@ struct ReplicaConditions {
     cut_off: LoggedCondition,
     stores_differ: LoggedCondition,
     no_copy: LoggedCondition,
+    too_large: LoggedCondition,
 }
 
 impl ReplicaLog {
@@ -72,7 +73,7 @@ impl ReplicaLog {
         }
     }
 
-    pub(super) fn concluded(&mut self, conclusion: &Conclusion, round: &Round) {
+    pub(super) fn concluded(&mut self, conclusion: &Conclusion) {
         match conclusion {
             Conclusion::Leader(_) => {
                 self.logged.majority_lost.ends();
@@ -86,13 +87,6 @@ impl ReplicaLog {
                     obstacle.as_ref().map(|why| format!(". No refounding is possible now: {why}"));
                 tracing::error!(group = self.roster.name, "{problem}{}", but.unwrap_or_default());
             }
-            Conclusion::PortsRefuse => tracing::warn!(
-                addresses = round.unanswered.join(", "),
-                "the replica lets a rollout go on without a group, because these addresses have \
-                 refused connections. If members have crashed there, use another port, or run \
-                 behind a firewall that rejects this replica, their data is lost when the rollout \
-                 deletes their folders"
-            ),
             _ => {}
         }
     }
@@ -127,6 +121,9 @@ impl ReplicaLog {
             }
             Awaiting::Sessions { left } => return self.waits_for_sessions(left),
         };
+        if matches!(what, Awaiting::Peers | Awaiting::Anchor) && readiness::needs_consent(seen) {
+            text += &awaited::way_out(&self.options);
+        }
         if let Some(fault) = &*self.shared.disk_fault.borrow() {
             text += &format!(". The replica cannot use its disk: {fault}");
         }
@@ -147,6 +144,15 @@ impl ReplicaLog {
     pub(super) fn lacks_store(&self, seen: &Observed<'_>, machine: &ReplicaMachine) {
         if let Some(anchor) = &self.roster.anchor {
             self.shared.awaited.set(awaited::of_anchor(seen, machine, anchor));
+        }
+    }
+
+    /// `None` if the data fits into the anchor.
+    pub(super) fn too_large(&mut self, excess: Option<&AnchorUsage>) {
+        let is_due = self.logged.too_large.is_due(excess.is_some());
+        if is_due && let Some(usage) = excess {
+            let awaited = awaited::of_excess(usage);
+            tracing::error!(group = self.roster.name, "the rollout waits for {awaited}");
         }
     }
 

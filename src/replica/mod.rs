@@ -367,12 +367,13 @@ impl Replica {
     /// What a rolling update has to wait for before it stops another replica, or `None` if it may
     /// go on. Use it for the readiness probe, from [`NodeBuilder::open_replica`] on. Never waits.
     ///
-    /// - The update waits while a group may be working that this replica has not joined.
-    /// - It goes on when the other addresses have shown for five seconds that no member runs there.
-    ///   So it can replace processes that crash or lack quorate. **Their data is then lost.**
+    /// - The update waits until this replica has joined a group, or restarts as a voter of one.
+    /// - With [`accept_data_loss`](Autopilot::accept_data_loss), it also goes on when the other
+    ///   addresses have shown for five seconds that no member runs there.
     /// - With an anchor, it goes on when the record has missed a renewal, and no leader answers.
-    /// - After the replica has joined a group, the result is `None` until the replica fails. So a
-    ///   lost majority does not take the service out of its load balancer.
+    ///   It waits while the group that this replica has joined is too large for the anchor.
+    /// - After that, the result is `None` until the replica fails. So a lost majority does not
+    ///   take the service out of its load balancer.
     ///
     /// ```
     /// fn readiness_probe(replica: &quorate::Replica) -> (u16, String) {
@@ -386,6 +387,9 @@ impl Replica {
     pub fn rollout_waits_for(&self) -> Option<String> {
         if let RelayRoute::Ended(cause) = self.route() {
             return Some(format!("a restart of this process: {cause}"));
+        }
+        if let Some(usage) = &*self.0.shared.excess.borrow() {
+            return Some(awaited::of_excess(usage));
         }
         self.0.shared.holds_rollout().then(|| self.0.shared.awaited.get())
     }

@@ -114,6 +114,15 @@ impl Autopilot {
         self
     }
 
+    /// Makes a replica without a group ready if the other addresses refuse connections, or run no
+    /// member. A [rolling update](crate::_docs::replicas#rolling-updates) can then replace
+    /// processes that crash or lack quorate. **If they have data, that update deletes it,** so
+    /// remove the option afterwards. A replica that has only an anchor refuses it.
+    pub fn accept_data_loss(mut self) -> Self {
+        self.0.accept_data_loss = true;
+        self
+    }
+
     /// How long a shutdown waits for another replica to take over the data and the vote: 20 s by default. The last
     /// replica can wait that long. Choose a time in which a new replica can start and copy the data, and let the
     /// supervisor wait longer before it kills the process.
@@ -136,6 +145,7 @@ impl Autopilot {
         options.zone = self.0.zone;
         options.host_id = self.0.host_id;
         options.durable_folder = self.0.durable_folder;
+        options.accept_data_loss = self.0.accept_data_loss;
         options.leave_within = self.0.leave_within;
         options
     }

@@ -10,6 +10,7 @@ use crate::logging::Awaited;
 use crate::member::context::MemberContext;
 use crate::member::observation::event_log::EventLog;
 use crate::node::Authenticator;
+use crate::types::AnchorUsage;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
@@ -33,6 +34,8 @@ pub(super) struct ReplicaShared {
     pub(super) awaited: Awaited,
     /// Each notification gives a start that waits for a group its whole `patience` again.
     pub(super) patience_renewed: watch::Sender<()>,
+    /// Set while the group that the replica has joined is too large for its anchor.
+    pub(super) excess: watch::Sender<Option<AnchorUsage>>,
     rollout: watch::Sender<RolloutState>,
     has_passed_probe: AtomicBool,
 }
@@ -44,6 +47,11 @@ impl ReplicaShared {
 
     pub(super) fn set_rollout(&self, state: RolloutState) {
         self.rollout.send_replace(state);
+    }
+
+    /// Whether a group has served the replica, and no rollout waits for it any more.
+    pub(super) fn has_settled(&self) -> bool {
+        self.rollout() == RolloutState::Joined && self.excess.borrow().is_none()
     }
 
     /// Answers a readiness probe: whether the rollout has to wait.

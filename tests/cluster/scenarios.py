@@ -30,6 +30,7 @@ TIMED = "rollout"
 ROLLOUT_SECONDS_MAX = 25
 MISSING_IMAGE = "localhost:5000/missing:1"
 MEMBERS = "manifests"
+CONSENT = "QUORATE_ACCEPT_DATA_LOSS=true"
 SCENARIOS = {}
 
 
@@ -62,6 +63,28 @@ def start(trial):
         trial.notes["advice"] = "yes" if has_advice() else "no"
 
 
+def accept_data_loss(trial):
+    """Without an anchor, a rollout replaces pods that run no member only with this consent."""
+    if not trial.has_anchor and not trial.has_lease:
+        trial.kubectl("set", "env", trial.workload, CONSENT)
+    trial.wait_for_rollout()
+
+
+def follow_advice(trial):
+    """Checks that the first new pod stops the rollout and names the way out, and takes that way."""
+
+    def has_advice():
+        return any(CONSENT in pod.readyz()[1] for pod in trial.pods() if pod.is_running)
+
+    if not trial.has_anchor and not trial.has_lease and "noprobe" not in trial.variants:
+        was_ready = set(trial.observer.ever_ready)
+        trial.wait(has_advice, "no probe has named the way out")
+        time.sleep(DNS_CACHE_SECONDS + 10)
+        if trial.observer.ever_ready - was_ready:
+            raise Failure("a pod without a group became ready")
+    accept_data_loss(trial)
+
+
 def wait_for_addresses(trial, count):
     trial.wait(lambda: sum(bool(pod.address) for pod in trial.pods()) == count, "no addresses")
 
@@ -82,7 +105,7 @@ def wrong_tag(trial):
     trial.apply(manifest)
     wait_for_addresses(trial, manifest.workload["replicas"])
     trial.apply()
-    trial.wait_for_rollout()
+    follow_advice(trial)
 
 
 @scenario()
@@ -92,7 +115,7 @@ def adopt(trial):
     trial.apply(manifest)
     trial.wait_for_rollout()
     trial.apply()
-    trial.wait_for_rollout()
+    follow_advice(trial)
 
 
 # Operations.
@@ -307,7 +330,8 @@ def crash_later(trial):
     release_behind(trial, ["timeout", "--foreground", "--signal=KILL", "60"])
     trial.wait_for_rollout()
     trial.wait(lambda: crash_loops(trial) >= 2, "no two pods were down at once", factor=4)
-    trial.undo()
+    trial.kubectl("rollout", "undo", trial.workload)
+    accept_data_loss(trial)
 
 
 @scenario(keeps_data=False)
@@ -323,7 +347,8 @@ def crash_all(trial):
         (pod.data_folder() / "crash").touch()
         os.kill(pod.process(program), signal.SIGKILL)
     trial.wait(lambda: crash_loops(trial) == len(pods), "no crash loop")
-    trial.undo()
+    trial.kubectl("rollout", "undo", trial.workload)
+    follow_advice(trial)
 
 
 # Runs the service, and kills it as soon as its own member has the harmful value.

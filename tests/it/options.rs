@@ -54,7 +54,7 @@ fn every_option() -> [Value; 6] {
         json!({
             "data_dir": "data", "peers": ["jobs:7401"], "expect": 3, "voters": 5, "learners": 2, "zone": "north",
             "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
-            "durable_folder": true, "leave_within": "5s",
+            "durable_folder": true, "accept_data_loss": true, "leave_within": "5s",
         }),
         json!({ "secret": "0123", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
         json!({ "secret_file": "secret", "require_auth": true }),

@@ -1,5 +1,6 @@
 //! Identical replicas in this process, which find each other through a shared list.
 
+mod anchored;
 mod healing;
 mod lists;
 mod rollouts;

@@ -342,6 +342,7 @@ async fn wrong_options_of_an_anchor_are_named_without_its_password() {
         (("QUORATE_SOLO", "true"), "QUORATE_ANCHOR is set, but they exclude"),
         (("QUORATE_PERMIT", "1s"), "choose from 6s"),
         (("QUORATE_DURABLE_FOLDER", "true"), "so unset it"),
+        (("QUORATE_ACCEPT_DATA_LOSS", "true"), "the anchor keeps the data"),
         (("QUORATE_ANCHOR", "'postgres://ann:hunter2@host"), "begins or ends with a quote"),
     ] {
         let start = async {

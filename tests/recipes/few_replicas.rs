@@ -106,6 +106,7 @@ async fn a_process_that_has_passed_its_probe_outlasts_its_patience() {
     let peers = quorate_test_kit::free_addresses(3);
     let variables = [
         ("QUORATE_PEERS", &*peers.join(",")),
+        ("QUORATE_ACCEPT_DATA_LOSS", "true"),
         ("QUORATE_LISTEN", &peers[0]),
         ("QUORATE_HEARTBEAT", "20ms"),
         ("QUORATE_PATIENCE", "5s"),

@@ -49,6 +49,7 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("zone", "NAME", "The zone of this replica"),
         ("host_id", "NAME", "The machine on which this replica runs"),
         ("durable_folder", SWITCH, "The data folder outlives this process"),
+        ("accept_data_loss", SWITCH, "Let a rollout replace processes that do not answer, with their data"),
         ("leave_within", "TIME", "How long a replica that stops may take to leave"),
     ]),
     ("Tuning", &[

@@ -16,8 +16,17 @@ const EXCLUSIVE: [&[&str]; 3] = [
 /// The options that ask for a member in this process.
 const OF_MEMBERS: [&str; 6] = ["solo", "anchor", "peers", "form", "join", "data_dir"];
 /// The options that only a replica uses.
-const OF_REPLICAS: [&str; 8] =
-    ["expect", "voters", "learners", "zone", "host_id", "durable_folder", "leave_within", "permit"];
+const OF_REPLICAS: [&str; 9] = [
+    "expect",
+    "voters",
+    "learners",
+    "zone",
+    "host_id",
+    "durable_folder",
+    "accept_data_loss",
+    "leave_within",
+    "permit",
+];
 /// The options that ask for TLS.
 const OF_TLS: [&str; 8] = [
     "secret",
@@ -177,6 +186,10 @@ impl NodeOptions {
         if has_anchor && self.durable_folder {
             let why = "an anchor decides by itself when a group is lost, so unset it";
             return Err(self.refuse("durable_folder", why));
+        }
+        if self.accept_data_loss && !self.has_list() {
+            let why = "the anchor keeps the data, so a rolling update goes on without it: unset it";
+            return Err(self.refuse("accept_data_loss", why));
         }
         let Some(permit) = self.permit else { return Ok(()) };
         if !has_anchor {

@@ -49,6 +49,14 @@ impl NodeOptions {
         Reason::BadAddress { detail }.into()
     }
 
+    /// How the user of these options sets `accept_data_loss`.
+    pub(crate) fn accepting_data_loss(&self) -> String {
+        match &self.naming.0 {
+            Some(_) => format!("set {}=true", self.naming.of("accept_data_loss")),
+            None => "set the option `accept_data_loss`".to_owned(),
+        }
+    }
+
     pub(crate) fn security(&self) -> Security {
         let encryption = self.code.encryption.clone();
         if self.plaintext { encryption.and(Security::Plaintext) } else { encryption }

@@ -61,6 +61,7 @@ fields! {
     zone: text, write_text;
     host_id: text, write_text;
     durable_folder: switch, write_flag;
+    accept_data_loss: switch, write_flag;
     leave_within: duration, write_duration;
     anchor: hidden, write_hidden;
     permit: duration, write_duration;

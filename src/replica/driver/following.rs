@@ -2,15 +2,15 @@
 
 use super::ReplicaDriver;
 use crate::api::locate::GroupOrigin;
-use crate::api::{Call, Query, Request};
+use crate::api::{Call, Query, Request, Response};
 use crate::client::relay::{RelayRoute, retryable_if};
 use crate::client::{Lookup, connect_router};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::member::requests::gateway::Gateway;
 use crate::node::Entrance;
 use crate::raft::folders::retire::Disposal;
 use crate::replica::machine::observed::RolloutState;
-use crate::replica::machine::readiness::{self, MemberReadiness};
+use crate::replica::machine::readiness::{self, DataSize, MemberReadiness};
 use crate::replica::machine::steps::{Departure, Following};
 use crate::replica::round::{Answer, Round};
 use crate::types::{Consistency, TxnOp};
@@ -63,7 +63,7 @@ impl ReplicaDriver {
     }
 
     /// Sends the client's calls to remote members. Fails unless they serve a linearizable read.
-    async fn connect(&self, leader: &Answer) -> Result<()> {
+    async fn connect(&mut self, leader: &Answer) -> Result<()> {
         let own = self.presence().member_id();
         let others = leader.located.members.iter().filter(|(id, _)| Some(*id) != own);
         let others = others.map(|(_, address)| address);
@@ -77,6 +77,7 @@ impl ReplicaDriver {
         let consistency = Consistency::Linearizable;
         let read = Query { txn: TxnOp::default(), consistency, revision_min: None };
         members.clone().oneshot(Call { request: Request::Query(read), timeout }).await?;
+        self.check_size(members.clone()).await?;
         self.set_route(RelayRoute::Remote(members));
         self.shared.set_rollout(RolloutState::Joined);
         self.shared.has_started.send_replace(true);
@@ -99,17 +100,57 @@ impl ReplicaDriver {
         })
     }
 
-    pub(super) fn serve_if_caught_up(&self, round: &Round) {
-        let Some(member) = self.member() else { return };
+    pub(super) async fn serve_if_caught_up(&mut self, round: &Round) {
+        let Some(member) = self.member() else {
+            let RelayRoute::Remote(members) = self.shared.route.borrow().clone() else { return };
+            // After a failure, the earlier result holds until the next round.
+            _ = self.check_size(members).await;
+            return;
+        };
         let problems = member.health().problems;
         match self.consult(round, |_, seen, rules| readiness::of_member(seen, rules, &problems)) {
             MemberReadiness::Unusable => return,
             MemberReadiness::LacksStore => {
                 self.log.lacks_store(&self.observe(round), &self.machine)
             }
-            MemberReadiness::Ready => self.shared.set_rollout(RolloutState::Joined),
+            MemberReadiness::Ready => {
+                if let Err(error) = self.check_size(Service::new(Gateway::new(member))).await {
+                    return self.shared.awaited.set(format!("an answer of its leader: {error}"));
+                }
+                self.shared.set_rollout(RolloutState::Joined);
+            }
         }
         self.serve_by_member();
+    }
+
+    /// Asks the leader through `members` whether the data fits into the anchor, until it has once.
+    /// Fails if a replica that has not joined has to ask again first.
+    async fn check_size(&mut self, members: Service) -> Result<()> {
+        if self.anchor().is_none() || self.shared.has_settled() {
+            return Ok(());
+        }
+        let request = Request::Anchor { save: None, forwarded: false };
+        let call = Call { request, timeout: self.options.timing().patience() };
+        let size = match members.oneshot(call).await {
+            Ok(Response::Anchor(status)) => Ok(readiness::of_size(status.as_deref())),
+            Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+            // Another request would get the same answer.
+            _ => Ok(DataSize::NoObstacle),
+        };
+        let excess = match size {
+            Ok(DataSize::NoObstacle) => None,
+            Ok(DataSize::TooLarge(usage)) => Some(usage),
+            // A change of the leader must not end the wait for a group that was too large.
+            _ if self.shared.excess.borrow().is_some() => return Ok(()),
+            Ok(DataSize::Unknown) => {
+                let text = "the leader has not measured the data for the anchor yet";
+                return Err(Error::from(Reason::Starting).worded(text.to_owned()));
+            }
+            Err(error) => return Err(error),
+        };
+        self.log.too_large(excess.as_ref());
+        self.shared.excess.send_replace(excess);
+        Ok(())
     }
 
     /// Sends the client's calls to the own member. The client retries them after a fault of its

@@ -176,7 +176,7 @@ impl ReplicaDriver {
         self.outlast_disk_fault(taken).await?;
         if let Some(member) = self.member()
             && member.anchor().is_some()
-            && self.shared.rollout() == RolloutState::Joined
+            && self.shared.has_settled()
         {
             self.note.update(member.identity.incarnation, &self.clients);
         }
@@ -206,6 +206,7 @@ impl ReplicaDriver {
             has_list: self.options.has_list(),
             list_name: self.peers.source(),
             is_folder_durable: self.options.durable_folder,
+            accepts_data_loss: self.options.accept_data_loss,
             own: self.presence(),
             state,
             revision: member.map_or(0, |member| member.progress().revision.get()),
@@ -276,14 +277,14 @@ impl ReplicaDriver {
             (ReplicaStep::Follow(leader, following), _) => self.follow(&leader, following).await?,
             (ReplicaStep::LeaveGroup(why), _) => self.leave_group(why).boxed().await?,
             (ReplicaStep::ServeWithoutLeader, _) => self.serve_by_member(),
-            (ReplicaStep::ServeIfCaughtUp, _) => self.serve_if_caught_up(round),
+            (ReplicaStep::ServeIfCaughtUp, _) => self.serve_if_caught_up(round).await,
             (ReplicaStep::SetRollout(state), _) => self.shared.set_rollout(state),
             (ReplicaStep::GiveUpCopy(why), _) => self.give_up_bad_disk(why).await,
             (ReplicaStep::Wait(awaiting), _) => {
                 self.log.waits(awaiting, &self.observe(round), &self.machine);
             }
             (ReplicaStep::RenewPatience, _) => self.shared.patience_renewed.send_replace(()),
-            (ReplicaStep::Report(conclusion), _) => self.report(conclusion, round),
+            (ReplicaStep::Report(conclusion), _) => self.report(conclusion),
             (ReplicaStep::Fail(error), _) => return Err(error),
             // The remaining steps use the anchor.
             (_, None) => {}
@@ -303,8 +304,8 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    fn report(&mut self, conclusion: Conclusion, round: &Round) {
-        self.log.concluded(&conclusion, round);
+    fn report(&mut self, conclusion: Conclusion) {
+        self.log.concluded(&conclusion);
         match conclusion {
             Conclusion::Leader(details) => self.roster.note_leader(details.as_ref()),
             Conclusion::NoLeader => self.roster.set_leaderless(true),
@@ -315,7 +316,6 @@ impl ReplicaDriver {
                 self.roster.set_lost_majority(Some(LostMajority { copies, obstacle }));
             }
             Conclusion::Deleted(addresses) => self.roster.own().deleted = addresses,
-            Conclusion::PortsRefuse => {}
         }
     }
 

@@ -29,6 +29,7 @@ pub(crate) struct Observed<'a> {
     /// The name of that list, for messages.
     pub(crate) list_name: String,
     pub(crate) is_folder_durable: bool,
+    pub(crate) accepts_data_loss: bool,
     /// What this replica answers to the others.
     pub(crate) own: Presence,
     pub(crate) state: OwnState,

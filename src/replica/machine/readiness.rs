@@ -6,7 +6,8 @@
 //!   └─────────▶ Joined ◀────────────────┘   for the rest of the process
 //! ```
 //!
-//! - The readiness probe fails in [`Holds`], and after the replica has ended.
+//! - The readiness probe fails in [`Holds`], and after the replica has ended. It also fails from
+//!   the join on, until the group's data [fits into its anchor](of_size).
 //! - The call that starts the replica returns when a member serves the client: at [`Joined`], while
 //!   it [lacks its store](MemberReadiness::LacksStore), or [without a
 //!   leader](serves_without_leader). It also returns if the replica has a member when its patience
@@ -21,7 +22,7 @@
 //! | `Released` | without a list: the record has missed a renewal, no leader answers, and the backup has all saved writes | [`by_record`] |
 //! | `Released` | without a list: this process has never read the record, and its member serves the client and has used this store before | [`by_record`] |
 //! | `Holds` | without a list: a group renews the record | [`by_record`] |
-//! | `Released` | with a list: for 25 heartbeats, the list has had this replica and at least `expect` addresses. Each other one has answered without a member of a working group, refuses connections, or is silent after a replica has seen it refuse | [`PortChecks`] |
+//! | `Released` | with a list, if the replica [may go without a group](may_release): for 25 heartbeats, the list has had this replica and at least `expect` addresses. Each other one has answered without a member of a working group, refuses connections, or is silent after a replica has seen it refuse | [`PortChecks`] |
 //! | `Holds` | with a list: for 25 heartbeats, a group has had a leader | [`PortChecks`] |
 //!
 //! Invariant: no rule for founding tells `Released` from `Holds`. A firewall can make the port of a
@@ -35,7 +36,7 @@ use super::steps::{Conclusion, ReplicaStep};
 use crate::anchor::objects::{CopyPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, CopyOrigin};
 use crate::api::locate::{Instruction, Presence};
-use crate::types::Problem;
+use crate::types::{AnchorStatus, AnchorUsage, Problem};
 use crate::vec_map::VecMap;
 use crate::wire::PortState;
 use std::time::Duration;
@@ -128,7 +129,52 @@ pub(super) fn by_record(
     (unserved.is_renewed && seen.rollout == Released).then_some(ReplicaStep::SetRollout(Holds))
 }
 
-/// The rule for a replica with a list. An address that refuses connections has no member.
+/// Whether a replica with a list may let a rollout go on although no group serves it. A refused
+/// connection does not show that an address has no data: its process may have crashed, may use
+/// another port, or may run behind a firewall.
+fn may_release(seen: &Observed<'_>) -> bool {
+    if seen.accepts_data_loss {
+        return true;
+    }
+    let Some(member) = &seen.own.member else { return false };
+    // A voter has the data itself, and durable folders outlast the rollout.
+    let is_voter = member.voters.iter().flatten().any(|id| *id == member.id);
+    seen.is_folder_durable || (is_voter && !member.is_blank)
+}
+
+/// Whether `accept_data_loss` could end the wait of a replica that has no leader.
+pub(crate) fn needs_consent(seen: &Observed<'_>) -> bool {
+    let round = seen.round;
+    // A process of another version runs, and may have the group.
+    let shows_member =
+        seen.others().any(|node| node.member.is_some()) || round.other_version.is_some();
+    seen.has_list && !may_release(seen) && !shows_member && !round.unanswered.is_empty()
+}
+
+/// What the leader's report on the anchor means for a replica that joins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DataSize {
+    /// The leader has yet to measure the data.
+    Unknown,
+    NoObstacle,
+    TooLarge(AnchorUsage),
+}
+
+/// Version 0.1.5 acknowledges writes above the anchor's size, and saves none of them. This version
+/// could not save such a group either, so its rollout has to stop while the old replicas run.
+pub(crate) fn of_size(status: Option<&AnchorStatus>) -> DataSize {
+    let Some(status) = status else { return DataSize::NoObstacle };
+    match &status.usage {
+        Some(usage) if !usage.fits() => DataSize::TooLarge(usage.clone()),
+        Some(_) => DataSize::NoObstacle,
+        // A leader measures only with a permit, and an outage of the store must hold no rollout.
+        None if status.permit_left.is_zero() || status.error.is_some() => DataSize::NoObstacle,
+        None if status.backup_age.is_some() => DataSize::NoObstacle,
+        None => DataSize::Unknown,
+    }
+}
+
+/// The rule for a replica with a list. An address that refuses connections runs no member there.
 ///
 /// A silent address changes nothing. It may have a working group, so it cannot release the rollout.
 /// It may also be the cached address of the pod that the rollout has just ended, so it must not
@@ -158,7 +204,8 @@ impl PortChecks {
             node.member.is_some() && !(has_lost_majority && node.group == seen.own.group)
         };
         let are_gaps_silent = round.gaps.len() == round.unanswered.len();
-        !seen.has_joined() && are_gaps_silent && !round.nodes().any(is_awaited)
+        let is_open = !seen.has_joined() && may_release(seen);
+        is_open && are_gaps_silent && !round.nodes().any(is_awaited)
     }
 
     /// The steps after a round. `ports` has the result of each connection, if they were needed.
@@ -206,9 +253,6 @@ impl PortChecks {
         note_condition(&mut self.contradicted_since, shown != seen.rollout, seen.now);
         if self.contradicted_since.take_if(|since| seen.now - *since >= seen.settled()).is_some() {
             steps.push(ReplicaStep::SetRollout(shown));
-            if shown == Released && !round.unanswered.is_empty() {
-                steps.push(ReplicaStep::Report(Conclusion::PortsRefuse));
-            }
         }
         steps
     }

@@ -114,6 +114,4 @@ pub(crate) enum Conclusion {
     },
     /// See [`ReplicaDetails::deleted`].
     Deleted(Option<Vec<String>>),
-    /// The rollout goes on because the addresses without an answer refuse connections.
-    PortsRefuse,
 }

@@ -30,8 +30,77 @@ async fn assert_holds(
 }
 
 #[tokio::test]
-async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_after_the_last() {
+async fn a_release_that_changes_the_port_is_not_ready_and_names_the_way_out() {
     let service = Service::new(|it| it);
+    let old = service.start(3).await;
+    old[0].replica.client().put("key/1", "").await.unwrap();
+    // The release looks for the old processes at a port that they do not use.
+    let release = Service::new(|it| it);
+    let _old_at_new_port = [(); 3].map(|()| release.place());
+    let (builder, address, folder) = release.place();
+    let pod = release.open((builder.patience(HEARTBEAT * 75), address, folder)).await;
+    let error = pod.replica.started().await.unwrap_err().to_string();
+    for answer in [error, pod.replica.rollout_waits_for().unwrap()] {
+        assert!(answer.contains("set the option `accept_data_loss` for one rollout"), "{answer}");
+    }
+    assert_eq!(count(&old[0].replica.client()).await, 1);
+}
+
+#[tokio::test]
+async fn replicas_that_start_one_after_the_other_become_ready_with_their_first_group() {
+    let service = Service::new(|it| it);
+    let [first, second, third] = [(); 3].map(|()| service.place());
+    let mut pods = vec![service.open(first).await, service.open(second).await];
+    until_it_waits_for(&pods[0].replica, "accept_data_loss").await;
+    pods.push(service.open(third).await);
+    join_all(pods.iter().map(until_released)).await;
+    assert!(pods.iter().all(|pod| pod.replica.member_id().is_some()));
+}
+
+#[tokio::test]
+async fn the_repair_of_a_release_that_crashes_goes_on_only_if_the_data_may_go() {
+    let mut service = Service::new(|it| it);
+    let crashing = service.start(3).await;
+    crashing[0].replica.client().put("key/1", "").await.unwrap();
+    crashing.into_iter().for_each(|pod| pod.replica.crash());
+    assert_holds(&service, service.place()).await;
+
+    service.adjust = Autopilot::accept_data_loss;
+    let mut pods = Vec::new();
+    for _ in 0..3 {
+        let pod = service.open(service.place()).await;
+        until_released(&pod).await;
+        service.list.lock().unwrap().remove(0);
+        pods.push(pod);
+    }
+    pods[0].replica.started().await.unwrap();
+    assert_eq!(count(&pods[0].replica.client()).await, 0);
+}
+
+#[tokio::test]
+async fn the_repair_of_a_release_that_crashes_needs_no_consent_on_volumes() {
+    let service = Service::new(Autopilot::durable_folder);
+    let mut crashing = service.start(3).await;
+    crashing.extend(service.start(1).await);
+    crashing[3].replica.client().put("key/1", "").await.unwrap();
+    let mut places = Vec::new();
+    for pod in crashing {
+        pod.replica.crash();
+        places.push((pod.folder, pod.address));
+    }
+    // The learner comes first, as the last pod of a StatefulSet does.
+    let mut pods = Vec::new();
+    for (folder, address) in places.into_iter().rev() {
+        let pod = service.open(service.place_in(folder, address)).await;
+        until_released(&pod).await;
+        pods.push(pod);
+    }
+    assert_eq!(count(&pods[3].replica.client()).await, 1);
+}
+
+#[tokio::test]
+async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_after_the_last() {
+    let service = Service::new(Autopilot::accept_data_loss);
     let old = service.place().1;
     let pods = join_all((0..3).map(|_| service.open(service.place()))).await;
     let client = pods[0].replica.client();
@@ -48,7 +117,7 @@ async fn a_rollout_replaces_processes_without_a_member_and_the_group_is_founded_
 
 #[tokio::test]
 async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     let _old = [(); 2].map(|()| service.place().1);
     let released = service.open(service.place()).await;
     until_released(&released).await;
@@ -61,7 +130,7 @@ async fn a_silent_address_holds_a_new_replica_and_leaves_a_released_one_ready() 
 
 #[tokio::test]
 async fn a_list_that_lacks_the_new_replica_holds_the_rollout() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     let place = service.place();
     *service.list.lock().unwrap() = vec![free_address(), free_address(), free_address()];
     assert_holds(&service, place).await;
@@ -84,13 +153,13 @@ async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protec
 
 #[tokio::test]
 async fn a_list_with_only_the_new_replica_holds_the_rollout() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     assert_holds(&service, service.place()).await;
 }
 
 #[tokio::test]
 async fn the_patience_of_a_start_begins_again_with_each_step_of_a_rollout() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     let [(builder, address, folder), second, _] = [(); 3].map(|()| service.place());
     let patience = HEARTBEAT * 60;
     let first = service.open((builder.patience(patience), address, folder)).await;
@@ -106,7 +175,7 @@ async fn the_patience_of_a_start_begins_again_with_each_step_of_a_rollout() {
 
 #[tokio::test]
 async fn the_second_step_of_a_rollout_does_not_wait_for_the_list_to_change() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     let [deleted, _] = [(); 2].map(|()| service.place().1);
     let first = service.open(service.place()).await;
     until_released(&first).await;
@@ -118,7 +187,7 @@ async fn the_second_step_of_a_rollout_does_not_wait_for_the_list_to_change() {
 
 #[tokio::test]
 async fn a_port_that_has_opened_again_holds_the_second_step_of_a_rollout() {
-    let service = Service::new(|it| it);
+    let service = Service::new(Autopilot::accept_data_loss);
     let [restarted, _] = [(); 2].map(|()| service.place().1);
     let first = service.open(service.place()).await;
     until_released(&first).await;

@@ -40,7 +40,15 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
     let (mut old, mut new): (Vec<_>, Vec<_>) =
         ((0..3).map(pod).collect(), (3..6).map(pod).collect());
     old[0].start().await;
-    old[0].logs("lets a rollout go on without a group").await;
+    eventually("the probe names the way out", async || {
+        let answer = http_get(old[0].address("http"), "/rolloutz").await?;
+        let names_it = answer.code == 503 && answer.body.contains("QUORATE_ACCEPT_DATA_LOSS=true");
+        names_it.then_some(()).ok_or(answer.body)
+    })
+    .await;
+    old[0].terminate().await;
+    old[0].set("QUORATE_ACCEPT_DATA_LOSS", "true");
+    old[0].start().await;
     old[0].becomes_ready().await;
     for pod in &mut old[1..] {
         pod.start().await;

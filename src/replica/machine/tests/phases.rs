@@ -9,10 +9,10 @@ use crate::api::locate::Instruction::{Leave, Wait};
 use crate::replica::machine::asking::RoundPlan;
 use crate::replica::machine::observed::RolloutState::{Holds, Joined, Released};
 use crate::replica::machine::observed::{Observed, ServedBy};
-use crate::replica::machine::readiness::{MemberReadiness, of_member};
+use crate::replica::machine::readiness::{DataSize, MemberReadiness, of_member, of_size};
 use crate::replica::peers::Listed;
 use crate::replica::round::Round;
-use crate::types::Problem;
+use crate::types::{AnchorStatus, AnchorUsage, Problem};
 use crate::wire::PortState::{Accepts, Refuses, Silent};
 
 const NO_LEADER: &str = "no leader, wait for Peers";
@@ -141,12 +141,13 @@ fn a_member_whose_store_is_away_is_ready_only_if_it_has_used_that_store_before()
 }
 
 #[test]
-fn only_refused_connections_release_a_rollout_and_a_leader_holds_it_again() {
+fn with_consent_only_refused_connections_release_a_rollout_and_a_leader_holds_it_again() {
     let mut replica = Transcript::of(vacant(1));
+    replica.accepts_data_loss = true;
     replica.probes(0, vacant(3), Silent, "no proof");
     replica.probes(10, vacant(3), Accepts, "no proof");
     replica.probes(20, vacant(3), Refuses, "no proof");
-    replica.probes(25, vacant(3), Refuses, "no proof, Released, warn");
+    replica.probes(25, vacant(3), Refuses, "no proof, Released");
     replica.probes(26, vacant(3), Refuses, "deleted []");
     replica.probes(27, vacant(3), Silent, "deleted [h2:1]");
     replica.probes(86, vacant(3), Silent, "no proof");
@@ -154,6 +155,41 @@ fn only_refused_connections_release_a_rollout_and_a_leader_holds_it_again() {
     assert_eq!(replica.rollout, Released);
     replica.probes(92, leader(3).of(GROUP), Refuses, "no proof, Holds");
     assert_eq!(replica.rollout, Holds);
+}
+
+#[test]
+fn without_consent_refused_connections_release_no_rollout() {
+    let mut replica = Transcript::of(vacant(1));
+    replica.probes(0, vacant(3), Refuses, "no proof");
+    replica.probes(600, vacant(3), Refuses, "no proof");
+    // Only the folders of a group that has had this replica are known to be durable.
+    replica.is_folder_durable = true;
+    replica.probes(1200, vacant(3), Refuses, "no proof");
+    assert_eq!(replica.rollout, Holds);
+}
+
+#[test]
+fn a_joiner_waits_for_the_size_of_the_data_only_while_its_leader_can_measure_it() {
+    let usage = |bytes| AnchorUsage { bytes, bytes_max: 100, largest: Vec::new() };
+    let size = |change: &dyn Fn(&mut AnchorStatus)| {
+        let mut status = AnchorStatus {
+            permit: SECOND * 30,
+            permit_left: SECOND * 20,
+            backup_age: None,
+            lost: None,
+            error: None,
+            usage: None,
+            location: None,
+        };
+        change(&mut status);
+        of_size(Some(&status))
+    };
+    assert_eq!(size(&|_| {}), DataSize::Unknown);
+    assert_eq!(size(&|status| status.usage = Some(usage(100))), DataSize::NoObstacle);
+    assert_eq!(size(&|status| status.usage = Some(usage(101))), DataSize::TooLarge(usage(101)));
+    assert_eq!(size(&|status| status.permit_left = SECOND * 0), DataSize::NoObstacle);
+    assert_eq!(size(&|status| status.error = Some("away".into())), DataSize::NoObstacle);
+    assert_eq!(of_size(None), DataSize::NoObstacle);
 }
 
 #[test]

@@ -174,6 +174,8 @@ pub(super) struct Transcript {
     pub(super) rollout: RolloutState,
     pub(super) served_by: Option<ServedBy>,
     pub(super) knows_store: bool,
+    pub(super) accepts_data_loss: bool,
+    pub(super) is_folder_durable: bool,
     pub(super) has_asked_all: bool,
     pub(super) is_last: bool,
     pub(super) rules: Option<AnchorRules>,
@@ -196,6 +198,8 @@ impl Transcript {
             rollout: RolloutState::Holds,
             served_by: None,
             knows_store: false,
+            accepts_data_loss: false,
+            is_folder_durable: false,
             has_asked_all: true,
             is_last: false,
             rules: None,
@@ -335,7 +339,8 @@ impl Transcript {
             options: options(),
             has_list: self.has_list,
             list_name: "peers".into(),
-            is_folder_durable: false,
+            is_folder_durable: self.is_folder_durable,
+            accepts_data_loss: self.accepts_data_loss,
             own,
             state,
             revision: self.revision,
@@ -409,7 +414,6 @@ fn show(step: &ReplicaStep) -> String {
         ReplicaStep::Report(Conclusion::Deleted(Some(addresses))) => {
             format!("deleted [{}]", addresses.join(" "))
         }
-        ReplicaStep::Report(Conclusion::PortsRefuse) => "warn".into(),
         ReplicaStep::Fail(error) => format!("fail: {}", head(&error.to_string())),
     }
 }

@@ -1,0 +1,213 @@
+//! Replicas with an anchor that return at new addresses, and that join a group which is too large.
+
+use super::*;
+use quorate::KeyRange;
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
+use quorate::testing::{AnchorFault, MemoryAnchor};
+use std::fs::File;
+use tokio::time::{Instant, sleep};
+
+const SHORT_PERMIT: Duration = Duration::from_secs(6);
+const SLOTS: [AnchorSlot; 2] = [AnchorSlot::Record, AnchorSlot::Backup];
+
+/// A store that keeps only whole states, of at most `bytes_max`.
+#[derive(Clone)]
+struct Store {
+    objects: MemoryAnchor,
+    bytes_max: usize,
+}
+
+impl Anchor for Store {
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
+        self.objects.read(slot)
+    }
+
+    fn swap(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        self.objects.swap(slot, old, new)
+    }
+
+    fn backup_bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+}
+
+/// A service whose processes get a new address at each start.
+struct Anchored {
+    folder: TempDir,
+    store: Store,
+    permit: Duration,
+}
+
+impl Anchored {
+    fn new() -> Self {
+        let store = Store { objects: MemoryAnchor::default(), bytes_max: 500_000 };
+        Self { folder: tempfile::tempdir().unwrap(), store, permit: SHORT_PERMIT }
+    }
+
+    async fn open(&self, folder: usize) -> Replica {
+        let builder = Node::builder(self.folder.path().join(folder.to_string()));
+        let builder = builder.listen(free_address()).group_name("jobs").heartbeat(HEARTBEAT);
+        let autopilot = Autopilot::anchor(self.store.clone()).permit(self.permit).learners(0);
+        builder.open_replica(autopilot).await.unwrap()
+    }
+
+    /// Starts three voters on the folders 0 to 2.
+    async fn start(&self) -> Vec<Replica> {
+        let replicas = join_all((0..3).map(|folder| self.open(folder))).await;
+        try_join_all(replicas.iter().map(Replica::ready)).await.unwrap();
+        eventually("three voters", async || {
+            replicas.iter().all(|it| it.status().is_some_and(|status| status.voters.len() == 3))
+        })
+        .await;
+        let is_noted = |folder| self.folder.path().join(format!("{folder}/PROCESS")).exists();
+        eventually("the notes in the folders", async || (0..3).all(is_noted)).await;
+        replicas
+    }
+
+    /// Kills the replica on folder 0, writes `key/1` to `key/3`, and kills the other two. The store
+    /// loses these writes, so that only the folders 1 and 2 have them. Returns the id of the group.
+    async fn crash_with_unsaved_writes(&self) -> u128 {
+        let mut replicas = self.start().await;
+        let client = replicas[1].client();
+        client.saved(client.put("key/0", "").await.unwrap()).await.unwrap();
+        let saved = SLOTS.map(|slot| (slot, self.store.objects.get(slot).unwrap()));
+        replicas.remove(0).crash();
+        for key in ["key/1", "key/2", "key/3", "later", "later", "later"] {
+            client.put(key, "").await.unwrap();
+        }
+        assert_eq!(count(&replicas[1].client()).await, 4);
+        let group = client.status().await.unwrap().group;
+        self.store.objects.set_fault(Some(AnchorFault::Away));
+        replicas.into_iter().for_each(Replica::crash);
+        join_all((0..3).map(|folder| self.until_ended(folder))).await;
+        saved.into_iter().for_each(|(slot, bytes)| self.store.objects.put(slot, bytes));
+        self.store.objects.set_fault(None);
+        group
+    }
+
+    /// The tasks of a replica end a moment after its crash, and release the file `PROCESS` then.
+    async fn until_ended(&self, folder: usize) {
+        let path = self.folder.path().join(format!("{folder}/PROCESS"));
+        let is_unlocked = || File::open(&path).unwrap().try_lock().is_ok();
+        eventually("the end of a replica", async || is_unlocked()).await;
+    }
+
+    fn has_noted(&self, replica: &Replica) -> bool {
+        let record = self.store.objects.get(AnchorSlot::Record).unwrap();
+        String::from_utf8(record).unwrap().contains(&replica.address().unwrap())
+    }
+}
+
+async fn until_ready(replica: &Replica) {
+    eventually("the rollout goes on", async || replica.rollout_waits_for().map_or(Ok(()), Err))
+        .await;
+}
+
+async fn until_served(replica: &Replica) -> Client {
+    eventually("a group serves", async || replica.health().is_ready).await;
+    replica.client()
+}
+
+#[tokio::test]
+async fn replicas_that_return_in_turn_at_new_addresses_resume_their_group() {
+    let service = Anchored::new();
+    let group = service.crash_with_unsaved_writes().await;
+    let empty = join_all((3..9).map(|folder| service.open(folder))).await;
+    let stale = service.open(0).await;
+    eventually("the note", async || service.has_noted(&stale)).await;
+    let _newer = service.open(1).await;
+    let client = until_served(&stale).await;
+    let last = service.open(2).await;
+    assert_eq!(client.status().await.unwrap().group, group);
+    assert_eq!(client.anchor_status().await.unwrap().unwrap().lost, None);
+    for replica in empty.iter().chain([&stale, &last]) {
+        assert_eq!(count(&until_served(replica).await).await, 4);
+    }
+}
+
+#[tokio::test]
+async fn the_only_copy_that_returns_at_a_new_address_wins_the_claim_against_empty_replicas() {
+    let service = Anchored::new();
+    let group = service.crash_with_unsaved_writes().await;
+    // These have waited longer, so each of them could claim first.
+    let empty = join_all((3..9).map(|folder| service.open(folder))).await;
+    sleep(SHORT_PERMIT / 6).await;
+    let _newest = service.open(2).await;
+    let client = until_served(&empty[0]).await;
+    assert_ne!(client.status().await.unwrap().group, group);
+    assert_eq!(count(&client).await, 4);
+}
+
+/// Checks the probe for some rounds of the replica.
+async fn assert_names_excess(replica: &Replica) {
+    until_it_waits_for(replica, "to fit into its anchor").await;
+    let began = Instant::now();
+    while began.elapsed() < HEARTBEAT * 15 {
+        let answer = replica.rollout_waits_for().unwrap();
+        assert!(answer.contains("\"large/\"") && answer.contains("Delete keys"), "{answer}");
+        sleep(HEARTBEAT / 10).await;
+    }
+}
+
+#[tokio::test]
+async fn replicas_that_join_a_group_above_its_anchors_size_are_ready_only_when_it_fits() {
+    let mut service = Anchored::new();
+    let replicas = service.start().await;
+    let client = replicas[0].client();
+    client.put("key/1", "").await.unwrap();
+    for key in ["large/1", "large/2"] {
+        client.put(key, vec![7; 60_000]).await.unwrap();
+    }
+    replicas.into_iter().for_each(Replica::crash);
+    join_all((0..3).map(|folder| service.until_ended(folder))).await;
+    service.store.bytes_max = 100_000;
+    let voters = join_all((0..3).map(|folder| service.open(folder))).await;
+    let client = until_served(&voters[0]).await;
+    eventually("the leader measures the data", async || {
+        client.anchor_status().await.unwrap().unwrap().usage.is_some()
+    })
+    .await;
+
+    let without_copy = service.open(3).await;
+    assert_names_excess(&without_copy).await;
+    assert_eq!(without_copy.member_id(), None);
+    let mut voters = voters.into_iter();
+    let (_first, _second) = (voters.next(), voters.next());
+    voters.next().unwrap().shutdown().await.unwrap();
+    eventually("a new member", async || without_copy.member_id().is_some()).await;
+    assert_names_excess(&without_copy).await;
+
+    client.delete(KeyRange::prefix("large/")).await.unwrap();
+    until_ready(&without_copy).await;
+    assert_eq!(count(&without_copy.client()).await, 1);
+}
+
+#[tokio::test]
+async fn a_nearly_full_anchor_and_an_outage_of_its_store_hold_no_rollout() {
+    let mut service = Anchored::new();
+    let replicas = service.start().await;
+    let client = replicas[0].client();
+    client.saved(client.put("large/1", vec![7; 100_000]).await.unwrap()).await.unwrap();
+    replicas.into_iter().for_each(Replica::crash);
+    join_all((0..3).map(|folder| service.until_ended(folder))).await;
+    service.store.bytes_max = 101_500;
+    let mut voters = join_all((0..3).map(|folder| service.open(folder))).await;
+    let client = until_served(&voters[0]).await;
+    let new = service.open(3).await;
+    until_served(&new).await;
+    until_ready(&new).await;
+    let usage = client.anchor_status().await.unwrap().unwrap().usage.unwrap();
+    assert!(usage.bytes * 100 > usage.bytes_max * 98, "{usage}");
+    join_all(voters.iter().map(until_ready)).await;
+
+    service.store.objects.set_fault(Some(AnchorFault::Away));
+    voters.remove(2).crash();
+    service.until_ended(2).await;
+    until_ready(&service.open(2).await).await;
+    assert_eq!(new.rollout_waits_for(), None);
+}

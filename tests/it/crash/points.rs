@@ -32,7 +32,7 @@ const BOOTSTRAP_POINTS: [Point; 3] =
 /// first.
 const LEADER_POINT: Point = Point::LevelRaised;
 /// Only replicas and the tools for their anchor reach these points, and this test runs neither.
-const OF_REPLICAS: [Point; 13] = [
+const OF_REPLICAS: [Point; 14] = [
     Point::FoundingReserved,
     Point::FoundingChecked,
     Point::FoundingStored,

@@ -126,6 +126,7 @@ named! {
         VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved, WatchesAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
+        MovedCopyStaysHidden,
         JointStepIsSkipped,
         // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,

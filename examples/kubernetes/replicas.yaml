@@ -91,7 +91,7 @@ spec:
               value: counter-peers:7401
             - name: QUORATE_EXPECT
               value: "3"
-            # A rollout stops at old pods that crash or lack quorate. To replace them, and to give up
+            # A rollout stops at old pods that crash or lack quorate. To replace them, and give up
             # any data that they have, set QUORATE_ACCEPT_DATA_LOSS to "true" for that rollout.
             - name: QUORATE_GROUP_NAME
               value: counter
@@ -131,7 +131,7 @@ spec:
             failureThreshold: 3
           readinessProbe:
             httpGet:
-              path: /rolloutz # with /readyz, a lost majority would take all pods out of the load balancer
+              path: /rolloutz # /readyz would fail in all pods when the majority is lost
               port: http
             periodSeconds: 2
             timeoutSeconds: 2

@@ -20,7 +20,7 @@
 //! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |
 //! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
 //! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
-//! | 15 | A replica with a copy notes its address if the record lacks it. A claimant asks there first |
+//! | 15 | A copy's replica notes its address if the record lacks it. A claimant asks there |
 //!
 //! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`.
 //!

@@ -235,6 +235,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::WholeSaveNeedsNoRecord
         | Bug::ChangesAreDroppedFirst
         | Bug::BackupIsReadFirst
+        | Bug::MovedCopyStaysHidden
         | Bug::JobStartIsNotSaved => "anchor",
         Bug::BackupIsNotChecked
         | Bug::TooLargeIsOk

@@ -14,6 +14,7 @@ use crate::anchor::objects::{
 };
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
+use crate::fault::{Bug, bug};
 use crate::replica::round::{Answer, Round};
 
 impl ReplicaMachine {
@@ -157,6 +158,9 @@ fn while_unserved(
 
 /// Rule 15: whether the record leads neither to this replica's copy, nor to one that is as new.
 fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
+    if bug(Bug::MovedCopyStaysHidden) {
+        return false;
+    }
     let Some(own) = CopyPosition::of(&seen.own) else { return false };
     let is_recorded = |address: &String| record.addresses().any(|known| known == address);
     if seen.own.address.is_empty() || is_recorded(&seen.own.address) {

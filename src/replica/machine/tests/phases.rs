@@ -14,6 +14,7 @@ use crate::replica::peers::Listed;
 use crate::replica::round::Round;
 use crate::types::{AnchorStatus, AnchorUsage, Problem};
 use crate::wire::PortState::{Accepts, Refuses, Silent};
+use std::time::Duration;
 
 const NO_LEADER: &str = "no leader, wait for Peers";
 
@@ -187,7 +188,7 @@ fn a_joiner_waits_for_the_size_of_the_data_only_while_its_leader_can_measure_it(
     assert_eq!(size(&|_| {}), DataSize::Unknown);
     assert_eq!(size(&|status| status.usage = Some(usage(100))), DataSize::NoObstacle);
     assert_eq!(size(&|status| status.usage = Some(usage(101))), DataSize::TooLarge(usage(101)));
-    assert_eq!(size(&|status| status.permit_left = SECOND * 0), DataSize::NoObstacle);
+    assert_eq!(size(&|status| status.permit_left = Duration::ZERO), DataSize::NoObstacle);
     assert_eq!(size(&|status| status.error = Some("away".into())), DataSize::NoObstacle);
     assert_eq!(of_size(None), DataSize::NoObstacle);
 }

@@ -103,10 +103,12 @@ impl GroupLevel {
     /// group has that level already, if a member holds the level, or if one of the `others` has not answered in the
     /// last `fresh`. A silent member may have been restarted with another version.
     pub(crate) fn next(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
-        // Each member that can connect supports this level, so no member is asked or can hold it.
-        if !self.is_served() {
-            return Some(self.own.lowest);
-        }
+        // Each member that can connect supports the lowest level, so none has to answer for it.
+        let lowest = (!self.is_served()).then_some(self.own.lowest);
+        self.agreed(others, fresh).or(lowest)
+    }
+
+    fn agreed(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
         if self.own.is_held {
             return None;
         }

@@ -161,14 +161,13 @@ async fn anchored_replica(values: &Values, folder: &std::path::Path) {
     let replica = builder.group_name("tested").heartbeat(HEARTBEAT).autopilot(autopilot);
     let replica = replica.await.unwrap();
     let id = replica.member_id().unwrap();
-    let revision = replica.client().put("saved", "").await.unwrap();
-    replica.client().saved(revision).await.unwrap();
+    replica.client().put("saved", "").await.unwrap();
     values.becomes(id, "anchor_limit_bytes", 512 << 10).await;
     values.reaches(id, "anchor_used_bytes", 5).await;
     values.becomes(id, "anchor_permit_seconds", 3).await;
     values.reaches(id, "anchor_permit_left_seconds", 2).await;
     anchor.set_fault(Some(AnchorFault::Away));
-    replica.client().put("not saved", "").await.unwrap();
+    replica.client().unsaved().put("not saved", "").await.unwrap();
     values.reaches(id, "anchor_backup_age_seconds", 1).await;
     values.becomes(id, "anchor_permit_left_seconds", 0).await;
     replica.crash();

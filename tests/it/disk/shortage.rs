@@ -133,7 +133,11 @@ async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_sna
     let data = group.data(2);
     // Without descriptors the follower would wait at the entry that raises the level, which needs a new file.
     wait_for("the format level has risen", || {
-        data.join("raft/log-00000002").exists().then_some(())
+        let mut heads =
+            ["2", "3"].iter().map(|it| fs::read(data.join(format!("raft/log-0000000{it}"))));
+        heads
+            .any(|head| head.is_ok_and(|bytes| bytes.get(5) == Some(&NEWEST_LOG_FORMAT)))
+            .then_some(())
     });
     let changed = || fs::metadata(&data).unwrap().modified().unwrap();
     let before = changed();
@@ -156,6 +160,9 @@ async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_sna
     group.settle();
     group.shutdown(2);
 }
+
+/// The sixth byte of a log file of a group at the newest level.
+const NEWEST_LOG_FORMAT: u8 = 7;
 
 fn states(data: &Path) -> usize {
     let names = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().file_name());

@@ -14,7 +14,7 @@ use super::value::{Codec, wrong_type};
 use super::{Client, Watch};
 use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
-use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
+use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -277,7 +277,16 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
             let written = match (&found, &new) {
-                (None, None) => true,
+                // The key may be absent through a delete that the anchor lacks. Only the answer to
+                // a write waits for that save.
+                (None, None) => {
+                    let delete = self
+                        .client
+                        .txn()
+                        .when(Compare::absent(&key[..]))
+                        .then(Op::delete(&key[..]));
+                    delete.timeout(left()).await.map_err(of_all)?.succeeded
+                }
                 (None, Some(new)) => {
                     let put = self.client.put_if_absent(&key, self.codec.encode_readable(new)?);
                     put.timeout(left()).await.map_err(of_all)?.is_some()

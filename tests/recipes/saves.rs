@@ -113,6 +113,20 @@ async fn an_answer_that_shows_an_unsaved_write_waits_for_its_save() {
 }
 
 #[tokio::test]
+async fn an_update_that_finds_its_key_deleted_waits_for_the_save_of_that_delete() {
+    let group = start(1, &MemoryAnchor::default()).await.unwrap();
+    let revoke = group.on(0, async |client| {
+        client.map::<u8>("keys/").put("old", &1).await?;
+        client.unsaved().delete("keys/old").await?;
+        client.map::<u8>("keys/").update("old", |_| None).await
+    });
+    assert_eq!(revoke.await.unwrap(), None);
+    group.kill(0).await;
+    let next = group.add_replica(serve).await.unwrap();
+    assert!(!has_key(&group, next, "keys/old").await);
+}
+
+#[tokio::test]
 async fn with_changes_the_cost_of_a_save_follows_the_write_and_not_the_state() {
     let anchor = MemoryAnchor::with_changes(100 * 1024);
     let group = start(1, &anchor).await.unwrap();

@@ -44,6 +44,8 @@ async fn a_group_with_a_slow_store_keeps_its_permit_and_admits_replicas() {
 #[tokio::test]
 async fn writes_that_a_slow_store_has_saved_outlive_all_replicas() {
     let group = start(2).await;
+    // The first save of a leader takes five steps, and waits for renewals.
+    group.run_for(STEP * 10).await;
     for key in ["first", "second", "third"] {
         let save = group.on(0, async |client| client.put(key, "").timeout(STEP * 8).await);
         save.await.unwrap();

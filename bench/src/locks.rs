@@ -4,9 +4,9 @@
 //! each round, each kind of lock gets the same load in turn. All callers are in one process.
 
 use crate::child::{Child, answer_parent};
+use crate::orders::{key, value};
 use crate::pair::quartiles;
 use crate::proc::tcp_packets;
-use crate::puts::{key, value};
 use crate::store::Result;
 use crate::table::digits;
 use clap::Args;

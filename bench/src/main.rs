@@ -24,6 +24,7 @@ mod limit;
 mod locks;
 mod measure;
 mod meter;
+mod orders;
 mod ours;
 mod pair;
 mod plan;

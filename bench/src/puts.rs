@@ -12,6 +12,7 @@ use crate::etcd::server as etcd;
 use crate::group::{self, Column, Group, Settings, Side};
 use crate::job::{Act, Job, Load};
 use crate::locks::{AppFigures, AppLoad, Caller, REPLICAS, Replicas, connect, measure};
+use crate::orders::{PREFIX, VALUE_BYTES, key, value};
 use crate::pair::quartiles;
 use crate::store::Result;
 use crate::table::digits;
@@ -22,10 +23,8 @@ use quorate::{Client, KeyRange, Op};
 use quorate_test_kit::Postgres;
 use std::path::{Path, PathBuf};
 
-const VALUE_BYTES: usize = 300;
 /// What a key takes in the saved state, with its name and its revisions.
-const KEY_BYTES: usize = VALUE_BYTES + 40;
-const PREFIX: &str = "order/";
+const KEY_BYTES: usize = VALUE_BYTES + 125;
 const MANY_CALLERS: i64 = 64;
 const FOLLOWER: usize = 0;
 const LEADER: usize = REPLICAS - 1;
@@ -49,17 +48,6 @@ pub(crate) struct Options {
     /// Another build of `quorate-bench`. Its replicas, with an anchor, are then the second group.
     #[arg(long, conflicts_with = "anchor")]
     other: Option<PathBuf>,
-}
-
-pub(crate) fn key(index: i64) -> String {
-    format!("{PREFIX}{index:06}")
-}
-
-/// Random bytes, because PostgreSQL compresses large values.
-pub(crate) fn value() -> Vec<u8> {
-    let mut value = vec![0; VALUE_BYTES];
-    fastrand::fill(&mut value);
-    value
 }
 
 /// All that takes part in the rounds.

@@ -27,8 +27,9 @@
 //! - After an `Err(Fault)` the changes of the failed call never become visible to readers and are never flushed.
 
 use super::auth::{AuthState, PolicyRecord};
+use super::batch::Batch;
 use super::dedup::{Clients, Outcome};
-use super::head::{Head, LeaseTime};
+use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
 use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
 use super::policy::PolicyState;
@@ -50,7 +51,7 @@ use crate::lmdb::ReadTxn;
 use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,53 +78,6 @@ pub(crate) enum EntryBody {
     Command(EncodedProposal),
     /// The members of the group, encoded by the consensus layer.
     Membership(Bytes),
-}
-
-/// The result of one call of [`Core::apply`].
-#[derive(Debug)]
-pub(crate) struct Batch {
-    /// One outcome for each entry. `None` if the entry has no command.
-    pub(crate) outcomes: Vec<Option<Outcome>>,
-    /// The newest revision.
-    pub(crate) revision: Revision,
-    /// The memtable that holds this batch's key changes, and the index range of those changes in the memtable.
-    changes: (Arc<Memtable>, Range<u32>),
-    /// The leases that were granted or ended, in log order. The leader needs them to track lease deadlines.
-    pub(crate) leases: Vec<LeaseChange>,
-    /// The logged clock of the leases after the last entry.
-    pub(crate) lease_time: LeaseTime,
-    /// The new compact revision, if the entries changed it.
-    pub(crate) compacted: Option<Revision>,
-    /// The hash of the state after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
-    pub(crate) checkpoints: Vec<HashCheckpoint>,
-    /// The changes of the policy, in log order.
-    pub(crate) policy_changes: Vec<PolicyRecord>,
-    /// The policy before and after the entries, if they have changed it.
-    pub(super) policy: Option<[Arc<PolicyState>; 2]>,
-    /// The rows of leases that were written or deleted, in log order.
-    pub(super) lease_rows: Vec<(LeaseId, Option<LeaseRow>)>,
-    /// Whether a tick has replaced the logged deadline of a lease.
-    pub(crate) postpones_deadline: bool,
-    pub(super) head: Head,
-    /// Whether the level or the clock of the leases has changed.
-    pub(super) is_head_needed: bool,
-}
-
-impl Batch {
-    pub(crate) fn applied(&self) -> Option<LogPosition> {
-        self.head.applied
-    }
-
-    pub(super) fn key_changes(&self) -> impl Iterator<Item = (&Bytes, &MemtableChange)> {
-        let (memtable, numbers) = &self.changes;
-        let entries = numbers.clone().filter_map(|number| memtable.changes.entry(number));
-        entries.map(|entry| (&entry.key, &entry.value))
-    }
-
-    /// Every changed key, in order. The watches of these keys are woken.
-    pub(crate) fn touched(&self) -> impl Iterator<Item = (Revision, &Bytes)> {
-        self.key_changes().map(|(key, change)| (change.at.revision, key))
-    }
 }
 
 /// The number of log entries between two hash checkpoints. Members compare their checkpoints to detect divergence. A

@@ -45,7 +45,7 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `apply`, `plan`, `lease`, `compact`, `dedup` | the rules for commands |
+//! | `apply`, `batch`, `plan`, `lease`, `compact`, `dedup` | the rules for commands |
 //! | `auth`, `policy`, `policy_changes`, `rights`, `tokens` | users, roles and tokens, and the right that each operation needs |
 //! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
@@ -57,6 +57,7 @@
 mod apply;
 mod auth;
 mod backup;
+mod batch;
 mod compact;
 mod dedup;
 mod events;
@@ -90,10 +91,11 @@ mod versioned_map;
 mod view;
 
 pub(crate) use apply::{
-    Batch, CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
+    CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
 };
 pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
+pub(crate) use batch::Batch;
 pub(crate) use events::Events;
 pub(crate) use excerpt::{
     ChangedRows, Excerpt, ExcerptOptions, LEASE_BYTES, TxnReach, keys_of_backup, merge_changes,

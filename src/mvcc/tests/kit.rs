@@ -3,7 +3,7 @@
 use crate::api::{Applied, Command, Cursor, Position};
 use crate::error::Reason;
 use crate::lmdb;
-use crate::mvcc::apply::Batch;
+use crate::mvcc::Batch;
 use crate::mvcc::dedup::Outcome;
 pub(super) use crate::mvcc::fuzz::tape::TERM;
 use crate::mvcc::records::Table;

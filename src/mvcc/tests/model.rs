@@ -481,7 +481,7 @@ impl Pair {
         let entries: Vec<_> = std::iter::once(blank).chain(entries).collect();
         let batch = self.lab.store().apply(&entries).unwrap();
         let lazy = self.lazy.core.apply(&entries).unwrap();
-        let shown = |it: &super::super::apply::Batch| {
+        let shown = |it: &super::super::Batch| {
             let touched: Vec<_> = it.touched().collect();
             format!("{:?}", (&it.outcomes, touched, &it.leases, it.compacted, &it.checkpoints))
         };

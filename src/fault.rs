@@ -132,7 +132,7 @@ named! {
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
         // Writes that wait for the anchor, and its changes.
         WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,
-        ChangesAreDroppedFirst, BackupIsReadFirst,
+        ChangesAreDroppedFirst, BackupIsReadFirst, LaggingSaverDropsChanges, AppendFollowsAnySave,
         // Faults that last.
         LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.

@@ -235,6 +235,8 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::WholeSaveNeedsNoRecord
         | Bug::ChangesAreDroppedFirst
         | Bug::BackupIsReadFirst
+        | Bug::LaggingSaverDropsChanges
+        | Bug::AppendFollowsAnySave
         | Bug::MovedCopyStaysHidden
         | Bug::JobStartIsNotSaved => "anchor",
         Bug::BackupIsNotChecked

@@ -46,13 +46,19 @@ impl RecordedSave {
         if !record.is_open_for(self.position.group.id) {
             return away("the anchor's record does not name this group now");
         }
-        match self.after {
-            // The number of the change may be in use.
-            Some(after) if record.saved != Some(after) => away("another replica has saved since"),
+        let Some(after) = self.after else {
+            if bug(Bug::LaggingSaverDropsChanges) {
+                return Ok(());
+            }
             // Only the changes have the later writes, so they must not be dropped.
-            None if record.saved > Some(self.position) => away("another replica has saved more"),
-            _ => Ok(()),
+            let is_behind = record.saved > Some(self.position);
+            return if is_behind { away("another replica has saved more") } else { Ok(()) };
+        };
+        if bug(Bug::AppendFollowsAnySave) {
+            return Ok(());
         }
+        // After the save of another replica, the number of the change may be in use.
+        if record.saved == Some(after) { Ok(()) } else { away("another replica has saved since") }
     }
 }
 

@@ -199,7 +199,8 @@ impl Run {
     fn paused_saver(&mut self) {
         self.found(3);
         for _ in 0..3 {
-            self.fleet.traps.arm(Point::BackupStored, Effect::Pause);
+            let point = *self.dice.pick(&[Point::BackupStored, Point::SaveRecorded]);
+            self.fleet.traps.arm(point, Effect::Pause);
             self.wait(15, 25);
         }
     }

@@ -27,7 +27,7 @@
 //! - After an `Err(Fault)` the changes of the failed call never become visible to readers and are never flushed.
 
 use super::auth::{AuthState, PolicyRecord};
-use super::batch::Batch;
+use super::batch::{Batch, HashCheckpoint, LeaseChange};
 use super::dedup::{Clients, Outcome};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
@@ -43,7 +43,6 @@ use super::tables::{self, Tables};
 use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
-use crate::codec::layout::layout;
 use crate::erased::Gather;
 use crate::error::{Fault, PolicyRefusal, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -53,7 +52,6 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A committed entry of the log.
 #[derive(Clone, Debug)]
@@ -83,21 +81,6 @@ pub(crate) enum EntryBody {
 /// The number of log entries between two hash checkpoints. Members compare their checkpoints to detect divergence. A
 /// checkpoint is cheap, because it hashes only about 100 bytes.
 pub(crate) const HASH_CHECKPOINT_INTERVAL: u64 = 16;
-
-/// The hash of the state after the log entry at `index`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HashCheckpoint {
-    pub(crate) index: u64,
-    pub(crate) hash: u128,
-}
-layout!(struct HashCheckpoint { index, hash });
-
-/// The grant or the end (revocation or expiry) of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseChange {
-    Granted { id: LeaseId, ttl: Duration },
-    Ended { id: LeaseId },
-}
 
 /// The state machine: the flushed tables plus the newer changes in memory. The thread that applies entries owns it.
 pub(crate) struct Core {

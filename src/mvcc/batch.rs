@@ -1,16 +1,17 @@
 //! What the state machine tells its caller about the entries that it has applied.
 
-use super::apply::{HashCheckpoint, LeaseChange};
 use super::auth::PolicyRecord;
 use super::dedup::Outcome;
 use super::head::{Head, LeaseTime};
 use super::memtable::{Memtable, MemtableChange};
 use super::policy::PolicyState;
 use super::records::{LeaseRow, LogPosition};
+use crate::codec::layout::layout;
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The result of one call of [`Core::apply`](super::Core::apply).
 #[derive(Debug)]
@@ -57,4 +58,19 @@ impl Batch {
     pub(crate) fn touched(&self) -> impl Iterator<Item = (Revision, &Bytes)> {
         self.key_changes().map(|(key, change)| (change.at.revision, key))
     }
+}
+
+/// The hash of the state after the log entry at `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HashCheckpoint {
+    pub(crate) index: u64,
+    pub(crate) hash: u128,
+}
+layout!(struct HashCheckpoint { index, hash });
+
+/// The grant or the end (revocation or expiry) of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseChange {
+    Granted { id: LeaseId, ttl: Duration },
+    Ended { id: LeaseId },
 }

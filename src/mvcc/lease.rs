@@ -18,7 +18,8 @@
 //! - An expiry or a tick is valid only in the term of the leader that proposed it. Otherwise a deposed leader could
 //!   end a lease that its successor has renewed.
 
-use super::apply::{LeaseChange, Writer};
+use super::apply::Writer;
+use super::batch::LeaseChange;
 use super::read::OpError;
 use super::records::{LeaseRow, Table};
 use super::tables;

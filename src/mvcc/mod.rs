@@ -90,12 +90,10 @@ mod verify;
 mod versioned_map;
 mod view;
 
-pub(crate) use apply::{
-    CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
-};
+pub(crate) use apply::{CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL};
 pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
-pub(crate) use batch::Batch;
+pub(crate) use batch::{Batch, HashCheckpoint, LeaseChange};
 pub(crate) use events::Events;
 pub(crate) use excerpt::{
     ChangedRows, Excerpt, ExcerptOptions, LEASE_BYTES, TxnReach, keys_of_backup, merge_changes,

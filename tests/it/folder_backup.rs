@@ -183,6 +183,8 @@ async fn a_folder_backup_is_refused_if_entries_between_the_state_and_the_log_are
     start().await.unwrap().shutdown().await.unwrap();
     let tables = fs::read(state_file(folder.path())).unwrap();
     let node = start().await.unwrap();
+    // The file begins when the level rises, which a write waits for.
+    node.client().put("key", "").await.unwrap();
     let started = tokio::time::Instant::now();
     while log_file(folder.path()).exists() {
         assert!(started.elapsed() < crate::kit::PATIENCE, "the log is not purged");

@@ -221,7 +221,12 @@ impl<'a> Saver<'a> {
         let number = old.number + 1;
         let save = RecordedSave { position, after: Some(old.position), number, change };
         let appended = AppendedChanges { position, number, bytes, since: old.since };
-        (bytes <= self.anchor.changes_bytes_max).then_some((save, appended))
+        if bytes > self.anchor.changes_bytes_max {
+            // The store has just taken as many bytes of changes, so a pause would spare it little.
+            self.next_whole_save = Instant::now();
+            return None;
+        }
+        Some((save, appended))
     }
 
     /// `appended` is what the next append would follow.

@@ -4,8 +4,10 @@ DO $$
 DECLARE
     place text := coalesce(nullif(convert_from(decode(':schema', 'hex'), 'UTF8'), ''), current_schema());
     target text := quote_ident(place) || '.quorate_anchor';
+    -- Writes would wait while the server tries to compress a whole save.
     definition text := 'CREATE TABLE ' || target || ' (name text, slot text, '
-        'version uuid NOT NULL, content bytea NOT NULL, PRIMARY KEY (name, slot))';
+        'version uuid NOT NULL, content bytea NOT NULL, PRIMARY KEY (name, slot)); '
+        'ALTER TABLE ' || target || ' ALTER content SET STORAGE EXTERNAL';
     other text;
 BEGIN
     -- The number spells "quorate".

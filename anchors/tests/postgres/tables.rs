@@ -80,6 +80,9 @@ async fn a_new_table_joins_no_publication_and_gets_no_default_grants() {
 
     server.execute("DROP PUBLICATION reports; DROP TABLE quorate_anchor");
     assert!(create(&server.url(), "a").await.unwrap());
+    let storage = "SELECT attstorage FROM pg_attribute
+        WHERE attrelid = 'quorate_anchor'::regclass AND attname = 'content'";
+    assert_eq!(server.value(storage), "e", "the server would compress whole saves");
     let has_any = "SELECT has_table_privilege('anon', 'quorate_anchor', 'SELECT, UPDATE, DELETE')";
     assert_eq!(server.value(has_any), "f");
     server.stop().await;

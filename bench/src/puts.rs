@@ -5,7 +5,7 @@
 //! fills the anchor. In each round, each row gets its load in turn. A ratio is that of a row to the
 //! first row of its section, in the same round.
 //!
-//! A second group has no anchor. It shows whether the saves slow locks down.
+//! A second group has no anchor. It shows Raft's share of a put, and whether saves slow locks.
 
 use crate::child::Child;
 use crate::etcd::server as etcd;
@@ -83,7 +83,7 @@ impl Rows {
         for rows in self.0.chunk_by(|one, next| one.section == next.section) {
             let has_many = rows[0].section == MANY;
             let what = if has_many { "rate" } else { "mean time" };
-            println!("{:<38}      /s  p50 ms  p99 ms  ratio of the {what}", rows[0].section);
+            println!("{:<40}      /s  p50 ms  p99 ms  ratio of the {what}", rows[0].section);
             for row in rows {
                 let median = |figure: fn(&AppFigures) -> f64| {
                     let median = quartiles(row.rounds.iter().map(figure).collect())[1];
@@ -97,7 +97,7 @@ impl Rows {
                     if has_many { of_rates } else { 1.0 / of_rates }
                 });
                 let [low, ratio, high] = quartiles(ratios.collect());
-                println!("  {:<36}{cells}  {ratio:.2}x ({low:.2} - {high:.2})", row.name);
+                println!("  {:<38}{cells}  {ratio:.2}x ({low:.2} - {high:.2})", row.name);
             }
         }
     }
@@ -105,6 +105,7 @@ impl Rows {
 
 const ONE: &str = "one caller";
 const MANY: &str = "64 callers, spread over the members";
+const UNANCHORED: &str = "without an anchor";
 const LOCK: &str = "a lock and its release";
 const BUSY_LOCK: &str = "the same beside a busy writer";
 
@@ -116,6 +117,10 @@ impl Sides {
         }
         rows.add(ONE, "a put at the Raft leader", self.anchored.children[LEADER].ask(put).await?);
         rows.add(ONE, "a put at a follower", self.anchored.children[FOLLOWER].ask(put).await?);
+        if self.second_name == UNANCHORED {
+            let figures = self.second.children[LEADER].ask(put).await?;
+            rows.add(ONE, "without an anchor, at the Raft leader", figures);
+        }
 
         if let Some(etcd) = &mut self.etcd {
             let usual = group::load(Act::Put, MANY_CALLERS as usize);
@@ -244,7 +249,7 @@ pub(crate) async fn puts(options: Options) -> Result {
 
     // The other build gets a server of its own, so that the first one has only this build's WAL.
     let mut other_store = None;
-    let mut second_name = "without an anchor";
+    let mut second_name = UNANCHORED;
     if options.other.is_some() {
         other_store = Some(Postgres::durable_in(&options.data).await);
         second_name = "the other build";

@@ -220,9 +220,14 @@ impl Replicas {
                     .env("QUORATE_DATA_DIR", folder.join(format!("replica-{index}")))
             })
         };
+        let mut children = (0..REPLICAS).map(spawn).collect::<Result<Vec<_>>>()?;
+        let warm_up = AppLoad { callers: 1, names: 1, run_ms: 500, puts: false };
+        // Raft's leader can change while the group forms, so only the second pass tells the roles.
+        for replica in &mut children {
+            replica.ask::<AppFigures>(warm_up).await?;
+        }
         let mut replicas = Vec::new();
-        for mut replica in (0..REPLICAS).map(spawn).collect::<Result<Vec<_>>>()? {
-            let warm_up = AppLoad { callers: 1, names: 1, run_ms: 500, puts: false };
+        for mut replica in children {
             replicas.push((replica.ask::<AppFigures>(warm_up).await?.is_at_leader, replica));
         }
         replicas.sort_by_key(|(leads, _)| *leads);

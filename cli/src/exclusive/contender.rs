@@ -123,8 +123,8 @@ impl<'a> Contender<'a> {
             if !std::mem::replace(&mut has_noted, true) {
                 self.out.note(format!("waiting for the group: {failure}"));
             }
-            let wait = self.args.wait.unwrap_or(Duration::MAX);
-            if tokio::time::timeout(Duration::from_secs(1), self.passed(wait)).await.is_ok() {
+            sleep(self.wait_left().min(Duration::from_secs(1))).await;
+            if self.wait_left().is_zero() {
                 return Err(self.gave_up().hint(failure));
             }
         }
@@ -137,17 +137,20 @@ impl<'a> Contender<'a> {
         if !self.may_wait() {
             return self.attempt(&builder, &mut None).await.map_err(not_started)?;
         }
-        let wait = self.args.wait.unwrap_or(Duration::MAX);
         let group = format!("the group at {}", endpoints.join(", "));
         tokio::select! {
             held = self.attempts(&builder, &group) => held,
             never = self.note_silence(&group) => match never {},
-            () = self.passed(wait) => Err(self.gave_up().hint(match &*self.obstacle.borrow() {
+            () = self.passed(self.wait_left()) => Err(self.gave_up().hint(match &*self.obstacle.borrow() {
                 Obstacle::Silence => format!("{group} has not answered"),
                 Obstacle::Outage(failure) => failure.to_string(),
                 Obstacle::Rival(text) => text.clone(),
             })),
         }
+    }
+
+    fn wait_left(&self) -> Duration {
+        self.args.wait.unwrap_or(Duration::MAX).saturating_sub(self.began.elapsed())
     }
 
     async fn passed(&self, wait: Duration) {

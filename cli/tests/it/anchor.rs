@@ -65,6 +65,14 @@ fn stop(replica: Running) {
 }
 
 #[tokio::test]
+async fn a_lock_gives_up_in_time_without_members_and_without_the_store() {
+    let mut service = Service::new().await;
+    service.run("lock report --wait 2s -- true").exits(124, "has no record");
+    service.store.stop().await;
+    service.run("elect sweeper --wait 2s -- true").exits(124, "is not reached");
+}
+
+#[tokio::test]
 async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let mut service = Service::new().await;
     service.run("config set mode 1").exits(4, "check QUORATE_ANCHOR");

@@ -28,7 +28,7 @@ pub(crate) struct Save {
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
-    /// Accept a backup that may lack acknowledged writes, as without a majority. It replaces no file
+    /// Accept a backup that may lack acknowledged writes, as without a majority. Such a one replaces no file
     #[arg(long)]
     allow_stale: bool,
 }

@@ -246,8 +246,8 @@ pub(super) async fn search(
     let cause = format!("no member serves this command{details}");
     match is_running {
         true => Err(Failure::new(Exit::Unavailable, cause).hint(
-            "a member runs, and can replace the group within a permit: try again then. To change \
-             the backup and lose that member's unsaved writes, add --take-over",
+            "a member runs, and can replace the group within a permit: try again then. With \
+             --take-over, `config` and `restore` change the backup, and lose unsaved writes",
         )),
         false => Ok(Err(cause)),
     }

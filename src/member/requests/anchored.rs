@@ -166,11 +166,8 @@ impl Gateway {
             return Ok(());
         }
         let wanted = self.context.state.journal.postponed().map(|it| self.context.position_of(it));
-        match self.await_save(anchor, wanted, before_timeout(deadline), true).await {
-            Ok(()) => Ok(()),
-            Err(NoSave::LeadershipEnded) => Err(Reason::NoLeader.into()),
-            Err(_) => Err(Reason::AnchorAway { cause: cause_of_failure(anchor) }.into()),
-        }
+        let saved = self.await_save(anchor, wanted, before_timeout(deadline), true);
+        saved.await.map_err(|cause| cause.refusal(anchor))
     }
 
     /// Adapts the answers to writes that this leader has applied.
@@ -223,6 +220,14 @@ impl NoSave {
             Self::Store => false,
         };
         Reason::NotSaved { revision, is_too_large, cause: cause_of_failure(anchor) }.into()
+    }
+
+    /// The error for a request that has changed no data.
+    pub(super) fn refusal(self, anchor: &AnchorLink) -> Error {
+        match self {
+            Self::LeadershipEnded => Reason::NoLeader.into(),
+            _ => Reason::AnchorAway { cause: cause_of_failure(anchor) }.into(),
+        }
     }
 }
 

@@ -6,8 +6,8 @@
 //!   └ it puts, and saves fail ───▶ `AnchorAway`
 //! ```
 //!
-//! A failed comparison, an empty delete and a repeated answer wait too, because their callers act
-//! on them. Writes that concern only sessions never wait.
+//! A failed comparison, an empty delete, a "not found" and a repeated answer wait too, because
+//! their callers act on them. Writes that concern only sessions never wait.
 //!
 //! Invariant: once a save has failed, no write waits here. The client repeats it instead, so that
 //! waiting writes take no capacity from locks.
@@ -20,7 +20,7 @@ use crate::anchor::link::AnchorLink;
 use crate::api::auth::PolicyChange;
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal};
-use crate::error::{Error, Reason};
+use crate::error::{Error, ErrorKind, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{LEASE_BYTES, TxnReach};
 use crate::raft::Payload;
@@ -40,6 +40,8 @@ const MARGIN_PART: u64 = 128;
 struct SaveNeed {
     /// Whether the answer depends on data outside sessions.
     waits: bool,
+    /// Whether the answer waits if the write turns out to have changed such data.
+    waits_for_change: bool,
     /// Whether the write adds or replaces such data.
     puts: bool,
     growth: i64,
@@ -118,7 +120,7 @@ impl Gateway {
                 // It is applied also while saves fail, because it may take a right away.
                 Ok(Command::Policy(change)) => {
                     let growth = if may_grow(change) { proposal.bytes().len() as i64 } else { 0 };
-                    need = SaveNeed { waits: true, puts: false, growth, may_use_reserve: true };
+                    need = SaveNeed { waits: true, growth, may_use_reserve: true, ..need };
                 }
                 _ => {}
             }
@@ -128,6 +130,7 @@ impl Gateway {
                 return Ok(SaveNeed { waits, ..SaveNeed::default() });
             }
             need.waits &= !flags.is_unsaved;
+            need.waits_for_change = !flags.is_unsaved;
             Ok(need)
         };
         batch.iter().map(need_of).collect()
@@ -183,12 +186,16 @@ impl Gateway {
         let journal = &self.context.state.journal;
         let mut waiting = Vec::new();
         for (need, answer) in needs.iter().zip(answers) {
-            let Attempt::Answered(outcome @ Ok(_)) = answer else { continue };
-            let is_of_sessions = match outcome {
-                Ok(Applied::Txn(txn)) => has_changed(txn) && journal.is_of_sessions(txn.revision),
-                _ => false,
+            let Attempt::Answered(outcome) = answer else { continue };
+            let waits = match outcome {
+                // `need.waits` is from another state, above all if this is a repeated answer.
+                Ok(applied) if has_changed_keys(applied) => {
+                    need.waits_for_change && !journal.is_of_sessions(applied.revision())
+                }
+                Ok(_) => need.waits,
+                Err(error) => need.waits && shows_data(error),
             };
-            if need.waits && !is_of_sessions {
+            if waits {
                 waiting.push(outcome);
             }
         }
@@ -204,16 +211,30 @@ impl Gateway {
             return;
         };
         for outcome in waiting {
-            if let Ok(applied) = outcome {
-                *outcome = Err(cause.error(anchor, applied.revision()).unknown_outcome());
-            }
+            *outcome = Err(match outcome {
+                Ok(applied) => cause.error(anchor, applied.revision()).unknown_outcome(),
+                Err(_) => cause.refusal(anchor),
+            });
         }
     }
+}
+
+/// Whether the state machine has refused a write because something exists, or does not.
+fn shows_data(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Conflict)
+        && !error.reason().is_of_clients()
 }
 
 fn may_grow(change: &PolicyChange) -> bool {
     use PolicyChange::{Disable, RemoveRole, RemoveUser, Revoke, RevokeRole};
     !matches!(change, Disable | RemoveUser(_) | RemoveRole(_) | Revoke { .. } | RevokeRole { .. })
+}
+
+fn has_changed_keys(applied: &Applied) -> bool {
+    match applied {
+        Applied::Txn(txn) => has_changed(txn),
+        other => matches!(other, Applied::Put { .. }),
+    }
 }
 
 /// Whether the transaction has made its revision.

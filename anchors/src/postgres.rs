@@ -55,6 +55,9 @@ const READ_CHANGES: &str = "SELECT pg_is_in_recovery(), content
     FROM (SELECT) one LEFT JOIN :table ON starts_with(slot, $2) AND octet_length(content) > 0
         AND name = coalesce(nullif($1, ''),
             (SELECT min(name) FROM :table HAVING min(name) = max(name)), '')";
+/// Like `READ_CHANGES`. It reads no content, because a stored value knows its length.
+const COUNT_CHANGES: &str = "SELECT pg_is_in_recovery(), count(*)
+    FROM :table WHERE name = $1 AND starts_with(slot, $2) AND octet_length(content) > 0";
 const INSERT: &str =
     "INSERT INTO :table VALUES ($1, $2, gen_random_uuid(), $3) ON CONFLICT DO NOTHING";
 const UPDATE: &str = "UPDATE :table SET version = gen_random_uuid(), content = $3
@@ -370,6 +373,19 @@ impl Anchor for Postgres {
             }
             loan.give_back(connection);
             Ok(changes)
+        })
+    }
+
+    fn count_changes(&self) -> AnchorFuture<'_, usize> {
+        Box::pin(async move {
+            let connection = self.connection(AnchorSlot::Backup).await?;
+            let loan = self.pool.begin_loan();
+            let count = match self.query(&connection, COUNT_CHANGES, CHANGE_PREFIX, &[]).await? {
+                Some(rows) => row_of_primary(rows)?.try_get::<_, i64>(1).map_err(convert)?,
+                None => connection.check_primary().await.map(|()| 0)?,
+            };
+            loan.give_back(connection);
+            usize::try_from(count).map_err(io::Error::other)
         })
     }
 

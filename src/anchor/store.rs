@@ -75,6 +75,14 @@ pub trait Anchor: Send + Sync + 'static {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// How many changes are not empty. The leader asks at least three times in a permit, to notice
+    /// a lost one. By default this reads them all.
+    fn count_changes(&self) -> AnchorFuture<'_, usize> {
+        Box::pin(async {
+            Ok(self.read_changes().await?.iter().filter(|change| !change.is_empty()).count())
+        })
+    }
+
     /// Gives the record a new version, whichever it has, and returns it with its unchanged bytes.
     ///
     /// Beside a leader that appends all the time, no other swap would find the version that it has
@@ -165,6 +173,10 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
 
     fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
         (**self).read_changes()
+    }
+
+    fn count_changes(&self) -> AnchorFuture<'_, usize> {
+        (**self).count_changes()
     }
 
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {

@@ -10,7 +10,7 @@
 //! the group's level has no changes, and if the changes are too many or too old.
 //!
 //! The task also checks that the store still has the backup, at least three times in a permit. A
-//! check asks only for the version of the backup, and reads the backup if that has changed.
+//! check counts the changes, asks for the version of the backup, and reads that if it has changed.
 
 use crate::anchor::SwapOutcome;
 use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, RecordedSave, SaveProgress};
@@ -264,7 +264,7 @@ impl<'a> Saver<'a> {
                 }
             })?;
         journal.note_measured(last.index, excerpt.usage.bytes);
-        self.note_usage(excerpt.usage.clone());
+        self.note_usage(&excerpt.usage);
         let position = CopyPosition::new(self.leader.origin(), last);
         let bytes = excerpt.bytes.as_ref().map_or(self.anchor.bytes_max, |bytes| bytes.len());
         let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
@@ -331,7 +331,7 @@ impl<'a> Saver<'a> {
         journal.begin_measuring();
         if let Ok((last, usage)) = self.leader.usage(self.anchor.bytes_max).await {
             journal.note_measured(last.index, usage.bytes);
-            self.note_usage(usage);
+            self.note_usage(&usage);
         }
     }
 
@@ -371,12 +371,17 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Whether the store has the backup that this task has written, or a later one.
+    /// Whether the store has the backup that this task has written, or a later one, and the changes.
     async fn has_backup(&mut self) -> Result<bool, AnchorError> {
         if bug(Bug::BackupIsNotChecked) {
             return Ok(true);
         }
         let Some(written) = self.written else { return Ok(true) };
+        // After a gap, a reader could use none of the later changes either.
+        let appended = self.appended.map_or(0, |changes| changes.number as usize);
+        if appended > 0 && self.anchor.count_changes().await? < appended {
+            return Ok(false);
+        }
         if let Some(known) = &self.verified
             && known.read_at.elapsed() < TRUSTED_FOR
             && self.anchor.backup_version().await?.as_ref() == Some(&known.version)
@@ -395,7 +400,7 @@ impl<'a> Saver<'a> {
         Ok(true)
     }
 
-    fn note_usage(&mut self, usage: AnchorUsage) {
+    fn note_usage(&mut self, usage: &AnchorUsage) {
         let is_nearly_full = self.anchor.troubles().backup.note_usage(usage.clone());
         if self.logged.nearly_full.is_due(is_nearly_full) {
             tracing::warn!("{usage}: delete keys, because a full anchor refuses writes that grow");

@@ -53,8 +53,8 @@ impl MemoryStore {
         self.objects.insert(slot, StoredObject { bytes, version: self.writes.to_string() });
     }
 
-    fn swap(&mut self, slot: AnchorSlot, old: Option<String>, new: Vec<u8>) -> SwapOutcome {
-        if self.objects.get(&slot).map(|object| &object.version) != old.as_ref() {
+    fn swap(&mut self, slot: AnchorSlot, old: Option<&str>, new: Vec<u8>) -> SwapOutcome {
+        if self.objects.get(&slot).map(|object| &*object.version) != old {
             return SwapOutcome::Refused;
         }
         self.put(slot, new);
@@ -103,6 +103,11 @@ impl MemoryAnchor {
         self.store().objects.remove(&slot);
     }
 
+    /// Deletes the change with this number, as an operator could.
+    pub fn delete_change(&self, number: u32) {
+        self.store().changes.remove(&number);
+    }
+
     /// The size of all writes so far.
     #[must_use]
     pub fn bytes_written(&self) -> usize {
@@ -149,7 +154,7 @@ impl Anchor for MemoryAnchor {
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(self.call(move |store| {
-            let outcome = store.swap(slot, old, new);
+            let outcome = store.swap(slot, old.as_deref(), new);
             store.answer(outcome)
         }))
     }
@@ -166,7 +171,7 @@ impl Anchor for MemoryAnchor {
         change: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(self.call(move |store| {
-            let outcome = store.swap(AnchorSlot::Record, Some(old), record);
+            let outcome = store.swap(AnchorSlot::Record, Some(&old), record);
             if outcome.is_written() {
                 store.changes.retain(|_, _| number > 0);
                 store.bytes_written += change.len();
@@ -181,6 +186,10 @@ impl Anchor for MemoryAnchor {
             store.bytes_read += store.changes.values().map(Vec::len).sum::<usize>();
             Ok(store.changes.values().cloned().collect())
         }))
+    }
+
+    fn count_changes(&self) -> AnchorFuture<'_, usize> {
+        Box::pin(self.call(|store| Ok(store.changes.values().filter(|it| !it.is_empty()).count())))
     }
 
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {

@@ -127,6 +127,54 @@ async fn an_update_that_finds_its_key_deleted_waits_for_the_save_of_that_delete(
 }
 
 #[tokio::test]
+async fn in_an_outage_no_answer_shows_an_unsaved_removal() {
+    let anchor = MemoryAnchor::default();
+    let group = start(1, &anchor).await.unwrap();
+    let session = session(&group, 0, SECOND * 10).await;
+    let calls = group.on(0, async |client| {
+        client.put("plain", "").await?;
+        client.auth().add_user(User::new("eve")).await?;
+        let lease = client.lease_grant(SECOND * 100).await?.id;
+        anchor.set_fault(Some(AnchorFault::Away));
+        let replaced = client.put("plain", "").lease(session.lease_id()).timeout(SECOND).await;
+        assert_not_saved(&replaced.unwrap_err(), "not reached");
+        client.put("new", "").lease(session.lease_id()).await?;
+        let remove = async || {
+            let revoked = client.lease_revoke(lease).timeout(SECOND).await.unwrap_err();
+            [revoked, client.auth().remove_user("eve").await.unwrap_err()]
+        };
+        for error in remove().await {
+            assert_not_saved(&error, "not reached");
+        }
+        for error in remove().await {
+            let is_away = matches!(error.reason(), Reason::AnchorAway { .. });
+            assert!(is_away && !error.may_have_applied(), "{error:?}");
+        }
+        anchor.set_fault(None);
+        sleep(SECOND * 3).await;
+        Result::<_>::Ok(remove().await.map(|error| error.kind()))
+    });
+    assert_eq!(calls.await.unwrap(), [ErrorKind::NotFound; 2]);
+}
+
+#[tokio::test]
+async fn the_leader_notices_a_change_that_the_store_has_lost() {
+    let anchor = MemoryAnchor::with_changes(1 << 20);
+    let group = start(1, &anchor).await.unwrap();
+    group.run_for(SECOND * 6).await;
+    let put = async |key: &str| group.on(0, async |it| it.put(key, "").await).await.unwrap();
+    put("before").await;
+    group.run_for(SECOND * 12).await;
+    assert!(!has(&anchor, "before"), "a check of an intact store causes no whole save");
+    anchor.delete_change(1);
+    put("after").await;
+    group.run_for(SECOND * 12).await;
+    group.kill(0).await;
+    let next = group.add_replica(serve).await.unwrap();
+    assert!(has_key(&group, next, "before").await && has_key(&group, next, "after").await);
+}
+
+#[tokio::test]
 async fn with_changes_the_cost_of_a_save_follows_the_write_and_not_the_state() {
     let anchor = MemoryAnchor::with_changes(100 * 1024);
     let group = start(1, &anchor).await.unwrap();

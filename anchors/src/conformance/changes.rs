@@ -69,7 +69,9 @@ async fn sorted_changes(record: &Object<'_>) -> io::Result<Vec<Vec<u8>>> {
 async fn holds(record: &Object<'_>, expected: &[Vec<u8>], rule: &str) -> io::Result<()> {
     let mut expected = expected.to_vec();
     expected.sort();
-    record.ensure(sorted_changes(record).await? == expected, rule)
+    record.ensure(sorted_changes(record).await? == expected, rule)?;
+    let count = record.anchor.count_changes().await?;
+    record.ensure(count == expected.len(), "the count is that of the changes that are not empty")
 }
 
 /// Returns the record's new version.

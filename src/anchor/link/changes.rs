@@ -128,6 +128,10 @@ impl AnchorLink {
         })
     }
 
+    pub(crate) async fn count_changes(&self) -> Result<usize, AnchorError> {
+        self.call(self.store.count_changes()).await
+    }
+
     async fn read_changes(&self) -> Result<Vec<AnchorChange>, AnchorError> {
         if self.changes_bytes_max == 0 {
             return Ok(Vec::new());

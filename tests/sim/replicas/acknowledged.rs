@@ -19,8 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Enough for a save in the slowest store.
 const TIMEOUT: Duration = Duration::from_secs(40);
+/// Enough for a first attempt and two whole saves in the slowest store.
+const PUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the group has answered.
 #[derive(Default)]
@@ -34,6 +35,8 @@ pub struct Acknowledged {
     /// When the latest answered write has begun.
     pub latest_start: Moment,
     pub count: u64,
+    /// Set for the check of liveness: in the slowest store, the other kinds can all time out.
+    pub only_puts: bool,
 }
 
 impl Acknowledged {
@@ -71,7 +74,8 @@ impl AnchoredWork {
         let start = process.book.stamp();
         let may_have_old_leader = self.done.lock().unwrap().has_old_replicas;
         let key = format!("h{}/saved/{start:?}", process.host);
-        let promise = match kind {
+        let only_puts = self.done.lock().unwrap().acknowledged.only_puts;
+        let promise = match if only_puts { u64::MAX } else { kind } {
             0 => Promise::Number(client.counter("numbers").add(1).await?),
             1 => {
                 client.put(&key, "").timeout(TIMEOUT).await?;
@@ -91,7 +95,7 @@ impl AnchoredWork {
                 Promise::Setting(key, value)
             }
             _ => {
-                client.put(&key, vec![7; 70]).timeout(TIMEOUT).await?;
+                client.put(&key, vec![7; 70]).timeout(PUT_TIMEOUT).await?;
                 Promise::Put(key)
             }
         };

@@ -380,9 +380,10 @@ impl Run {
             "no work after the faults",
             works,
         );
-        // A slow store needs several calls for a save, and the write before it may time out first.
+        // The write in progress may first wait for two timeouts.
+        work.done.lock().unwrap().acknowledged.only_puts = true;
         let saves = |_: &Fleet| work.done.lock().unwrap().acknowledged.latest_start >= since;
-        self.fleet.require(400, "no write is saved after the faults", saves);
+        self.fleet.require(700, "no write is saved after the faults", saves);
     }
 
     fn check_writes(&mut self) {

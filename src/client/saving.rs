@@ -100,7 +100,7 @@ impl Client {
     ///     for row in 0..1000 {
     ///         fast.put(format!("rows/{row}"), "").await?;
     ///     }
-    ///     quorate::Result::Ok(())
+    ///     Ok::<_, quorate::Error>(())
     /// };
     /// client.saving(import).await?;
     /// # Ok(()) }

@@ -371,7 +371,7 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Whether the store has the backup that this task has written, or a later one, and the changes.
+    /// Whether the store has this task's changes, and its backup or a later one.
     async fn has_backup(&mut self) -> Result<bool, AnchorError> {
         if bug(Bug::BackupIsNotChecked) {
             return Ok(true);

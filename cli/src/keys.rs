@@ -6,7 +6,7 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::ids::TypedLease;
 use crate::output::{Output, Table, counted, or_dash, rounded};
-use crate::{escape, hook, progress, typed};
+use crate::{escape, histories, hook, progress, typed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -434,6 +434,9 @@ pub(crate) async fn delete(
         (_, Some(OpResult::Deleted { count, .. })) => count,
         _ => 0,
     };
+    if args.extent.end.is_none() && !args.extent.from_key {
+        histories::delete(&client, &key, args.extent.prefix, out).await?;
+    }
     out.either(format!("deleted {}", counted(deleted, "key")), &json!({ "deleted": deleted }))
 }
 

@@ -18,6 +18,7 @@ mod exclusive;
 mod export;
 mod failure;
 mod help;
+mod histories;
 mod holders;
 mod hook;
 mod ids;

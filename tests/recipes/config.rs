@@ -426,3 +426,23 @@ async fn a_remote_client_reports_revision_staleness_and_refusals_without_the_key
     drop(config);
     assert_eq!(series.of_workers()[1], 0);
 }
+
+#[tokio::test]
+async fn a_deletion_of_the_key_deletes_its_history() {
+    alone(async |client| {
+        let config = open(&client).await;
+        config.set(&8).await.unwrap();
+        assert_eq!(copies(&client).await, ["4", "8"]);
+        // This value still waits for its copy when the key is deleted.
+        client.put(KEY, "9").await.unwrap();
+        client.delete(KEY).await.unwrap();
+        sleep(COPY_TIME).await;
+        assert_eq!((*config.get(), copies(&client).await), (DEFAULT, Vec::new()));
+
+        config.set(&10).await.unwrap();
+        drop(config);
+        client.delete(KEY).await.unwrap();
+        assert_eq!(values(&open(&client).await).await, [DEFAULT]);
+    })
+    .await;
+}

@@ -186,3 +186,20 @@ fn health_is_degraded_while_a_configuration_keeps_a_process_from_working() {
     group.run(&["config", "set", "limit", "5"]).ok();
     wait_for("good health", || group.run(&["health"]).stdout.starts_with("healthy"));
 }
+
+#[test]
+fn deleting_a_setting_deletes_its_history_although_no_process_runs() {
+    let group = Group::start(1);
+    for key in ["api/key", "api/keys", "mail/key"] {
+        group.run(&["config", "set", key, "1"]).ok();
+        let copy = format!("quorate/config/{}/{:020}", key.replace('/', "%2F"), 1);
+        group.run(&["put", &copy, "1"]).ok();
+    }
+    let copies = || group.run(&["get", "quorate/config/", "--prefix", "--count"]).ok().stdout;
+    group.run(&["delete", "api/key", "--if-value", "2"]).exits(11, "nothing was changed");
+    assert_eq!(copies(), "3\n");
+    group.run(&["delete", "api/key"]).exits(0, "history is deleted too");
+    assert_eq!(copies(), "2\n");
+    group.run(&["delete", "api/", "--prefix"]).ok();
+    assert_eq!(copies(), "1\n");
+}

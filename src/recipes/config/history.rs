@@ -17,6 +17,8 @@
 //!   the writer has listed them, so concurrent writers cannot exceed the limit.
 //! - A value gets no copy if the copy before it has the same bytes. The key with `+` then
 //!   has the revision of that *rewrite*, so that a rollback finds it after a compaction.
+//! - A deletion of the key deletes the copies, because they may have a secret. No copy is added
+//!   for a value from before that deletion.
 //! - A failure to write a copy fails no call, and delays no change of the value.
 
 use super::open_configs::SavedKeys;
@@ -74,6 +76,8 @@ pub(super) struct ValueHistory {
     kept: usize,
     /// The newest values that this process has accepted, and whose copies may be missing.
     uncopied: Mutex<Values>,
+    /// A revision at which the key did not exist, while the copies before it may be left.
+    deleted_at: Mutex<Option<Revision>>,
     accepted: Notify,
     /// Only a service records the writes that it has seen, and looks for gaps.
     is_of_service: bool,
@@ -89,6 +93,7 @@ impl ValueHistory {
             prefix: recipe_prefix("config", key),
             kept,
             uncopied: Mutex::default(),
+            deleted_at: Mutex::default(),
             accepted: Notify::new(),
             is_of_service,
             seen: Mutex::default(),
@@ -131,6 +136,15 @@ impl ValueHistory {
             uncopied.pop_first();
         }
         self.accepted.notify_one();
+    }
+
+    /// Notes that the key did not exist at `revision`, so that the earlier copies are deleted.
+    pub(super) fn note_deletion(&self, revision: Revision) {
+        if self.kept > 0 {
+            *self.deleted_at.lock().ignore_poison() = Some(revision);
+            self.seen.lock().ignore_poison().take_if(|seen| seen.last <= revision);
+            self.accepted.notify_one();
+        }
     }
 
     /// Notes that this process has accepted or refused a write. Call `remember` for a good one
@@ -192,7 +206,8 @@ impl ValueHistory {
             let seen = *self.seen.lock().ignore_poison();
             // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
             let values = self.uncopied.lock().ignore_poison().clone();
-            if values.is_empty() && seen.is_none() {
+            let deleted_at = self.deleted_at.lock().ignore_poison().take();
+            if values.is_empty() && seen.is_none() && deleted_at.is_none() {
                 continue;
             }
             // The backup of an anchor has no other history, and its replicas are few.
@@ -201,7 +216,9 @@ impl ValueHistory {
             }
             let mut pauses = Backoff::outage();
             let copied = loop {
-                match self.copy_missing(&values).and_then(|()| self.record_seen(seen)).await {
+                let updated =
+                    self.delete_copies(deleted_at).and_then(|()| self.copy_missing(&values));
+                match updated.and_then(|()| self.record_seen(seen)).await {
                     Err(error) if error.is_retryable() => {
                         report_retry(&self.client, &error);
                         self.client.sleep(pauses.next()).await;
@@ -225,11 +242,30 @@ impl ValueHistory {
         self.uncopied.lock().ignore_poison().retain(|revision, _| !values.contains_key(revision));
     }
 
+    /// Deletes the copies up to `revision`, and the whole history if the key is still missing.
+    async fn delete_copies(&self, revision: Option<Revision>) -> Result<()> {
+        let Some(revision) = revision else { return Ok(()) };
+        let (copies, _) = self.revisions(Consistency::Linearizable).await?;
+        if copies.first().is_none_or(|oldest| *oldest > revision) {
+            return Ok(());
+        }
+        let earlier = self.prefix.clone()..self.key_of(revision.next());
+        let txn = self.client.txn().when(Compare::create_revision(&self.key).equals(0));
+        txn.then(Op::delete(self.all_keys())).otherwise(Op::delete(earlier)).await.map(drop)
+    }
+
     async fn copy_missing(&self, values: &Values) -> Result<()> {
         let mut left: BTreeSet<Revision> = values.keys().copied().collect();
         while !left.is_empty() {
             // The list may be stale. The comparison below then fails, and the next list is newer.
             let (mut copies, listed_at) = self.revisions(Consistency::Serializable).await?;
+            // The key was deleted and created again while no process ran.
+            if let Some(AcceptedValue { created, .. }) = values.values().next_back()
+                && copies.first().is_some_and(|oldest| oldest < created)
+            {
+                self.client.delete(self.prefix.clone()..self.key_of(*created)).await?;
+                copies.retain(|copy| copy >= created);
+            }
             left.retain(|revision| {
                 !copies.contains(revision) && copies.range(revision..).count() < self.kept
             });
@@ -250,11 +286,19 @@ impl ValueHistory {
             if let Some(&oldest) = copies.iter().nth_back(self.kept - 1) {
                 txn = txn.then(Op::delete(self.prefix.clone()..self.key_of(oldest)));
             }
-            if txn.await?.succeeded {
+            let creation = || Compare::create_revision(&self.key);
+            let txn = txn.when(creation().above(0)).when(creation().below(revision.next()));
+            if txn.await?.succeeded || self.is_deleted_since(revision).await? {
                 left.remove(&revision);
             }
         }
         Ok(())
+    }
+
+    async fn is_deleted_since(&self, revision: Revision) -> Result<bool> {
+        let (entries, _) =
+            self.client.range(KeyRange::key(&self.key)).keys_only().read_all().await?;
+        Ok(entries.first().is_none_or(|entry| entry.create_revision > revision))
     }
 
     async fn record_seen(&self, own: Option<SeenWrites>) -> Result<()> {

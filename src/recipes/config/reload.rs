@@ -129,6 +129,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
                 }
             }
             None => {
+                history.note_deletion(read_at);
                 updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
                 unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
             }
@@ -352,6 +353,10 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
                 Err(error) => return error,
             };
             let Some(last) = writes.last() else { continue };
+            if writes.iter().any(Option::is_none) {
+                let before_creation = last.as_ref().map(|entry| entry.create_revision.get() - 1);
+                self.history.note_deletion(before_creation.map_or(known_at, Revision::from));
+            }
             // A read after a compaction can return the same value again, whose refusal must not count twice.
             let written = last.as_ref().map(|entry| entry.mod_revision);
             if std::mem::replace(&mut seen, written) == written && updater.is_refusing() {

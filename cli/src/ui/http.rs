@@ -8,7 +8,6 @@
 
 use super::browse::answer;
 use super::monitor::Feed;
-use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::hex;
 use axum::extract::{RawQuery, Request, State};
@@ -17,7 +16,7 @@ use axum::http::{StatusCode, uri::Authority};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Json, Router};
+use axum::{Json, Router};
 use serde_json::json;
 use std::net::IpAddr;
 
@@ -47,93 +46,52 @@ const HEADERS: [(&str, &str); 5] = [
 const NEEDS_SECRET: (StatusCode, &str) =
     (StatusCode::FORBIDDEN, "open the address that `quorate ui` has printed at its start\n");
 
-/// Which requests need a secret as the first part of their path.
+/// The random first part of each path. Other users of the machine can reach the port, and would
+/// otherwise read what the command may read.
 #[derive(Clone)]
-pub(super) enum Gate {
-    /// None. The command has no identity, so it shows only what every local user can ask the group for.
-    Open,
-    /// The command has only a certificate. Keys always need the secret. The state needs it only while authentication is on.
-    WithAuthentication(String),
-    /// All. The command has a password or a token.
-    Always(String),
-}
-
-/// Whether the gate lets a request see every state.
-#[derive(Clone, Copy)]
-struct IsAdmitted(bool);
+pub(super) struct Gate(String);
 
 impl Gate {
-    pub(super) fn new(connection: &Connection) -> Result<Self, Failure> {
-        let secret = || {
-            let mut bytes = [0; 16];
-            let filled = getrandom::fill(&mut bytes).map(|()| hex(u128::from_be_bytes(bytes)));
-            filled.map_err(|it| Failure::new(Exit::Failed, format!("cannot make a secret: {it}")))
-        };
-        Ok(match connection.login().credentials()? {
-            Some(_) => Self::Always(secret()?),
-            None if connection.secret().is_some() => Self::Always(secret()?),
-            None if connection.has_certificate() => Self::WithAuthentication(secret()?),
-            None => Self::Open,
-        })
+    pub(super) fn new() -> Result<Self, Failure> {
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes)
+            .map_err(|it| Failure::new(Exit::Failed, format!("cannot make a secret: {it}")))?;
+        Ok(Self(hex(u128::from_be_bytes(bytes))))
     }
 
     /// What the paths of the page begin with.
     pub(super) fn prefix(&self) -> String {
-        self.secret().map(|secret| format!("/{secret}")).unwrap_or_default()
-    }
-
-    fn secret(&self) -> Option<&str> {
-        match self {
-            Self::Open => None,
-            Self::WithAuthentication(secret) | Self::Always(secret) => Some(secret),
-        }
+        format!("/{}", self.0)
     }
 
     fn admits(&self, path: &str) -> bool {
-        let Some(secret) = self.secret() else { return true };
         let shown = path.split('/').nth(1).unwrap_or_default();
         // Compare all bytes, so that the time of the answer does not tell how many are right.
-        let difference = secret.bytes().zip(shown.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
-        shown.len() == secret.len() && difference == 0
+        let difference = self.0.bytes().zip(shown.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+        shown.len() == self.0.len() && difference == 0
     }
 }
 
 pub(super) fn router(feed: Feed, gate: Gate) -> Router {
-    let mut router = Router::new();
     // The routes take any secret, and only the gate compares it.
-    for prefix in gate.secret().map(|_| "/{secret}").into_iter().chain([""]) {
-        router = router.route(&format!("{prefix}/state.json"), get(state));
-        router = router.route(&format!("{prefix}/keys.json"), get(read_keys));
-        for (path, kind, text) in FILES {
-            let file = async move || ([(header::CONTENT_TYPE, kind)], text);
-            router = router.route(&format!("{prefix}{path}"), get(file));
-        }
+    let mut router = Router::new()
+        .route("/{secret}/state.json", get(state))
+        .route("/{secret}/keys.json", get(read_keys));
+    for (path, kind, text) in FILES {
+        let file = async move || ([(header::CONTENT_TYPE, kind)], text);
+        router = router.route(&format!("/{{secret}}{path}"), get(file));
     }
     router.layer(middleware::from_fn_with_state(gate, guard)).with_state(feed)
 }
 
-async fn state(
-    State(feed): State<Feed>,
-    Extension(IsAdmitted(is_admitted)): Extension<IsAdmitted>,
-) -> Response {
+async fn state(State(feed): State<Feed>) -> Response {
     match feed.current().await {
-        Some(view) if is_admitted || view.is_protected == Some(false) => {
-            ([(header::CONTENT_TYPE, "application/json")], view.json).into_response()
-        }
-        Some(view) if view.is_protected == Some(true) => NEEDS_SECRET.into_response(),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "there is no current state\n").into_response(),
+        Some(view) => ([(header::CONTENT_TYPE, "application/json")], view.json).into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "there is no current state\n").into_response(),
     }
 }
 
-async fn read_keys(
-    State(feed): State<Feed>,
-    Extension(IsAdmitted(is_admitted)): Extension<IsAdmitted>,
-    RawQuery(query): RawQuery,
-) -> Response {
-    // Even without authentication, the group gives its keys only to the holder of a certificate.
-    if !is_admitted {
-        return NEEDS_SECRET.into_response();
-    }
+async fn read_keys(State(feed): State<Feed>, RawQuery(query): RawQuery) -> Response {
     let Some(client) = feed.current().await.and_then(|view| view.client) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "no member answers\n").into_response();
     };
@@ -146,12 +104,10 @@ async fn read_keys(
     }
 }
 
-async fn guard(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
-    let is_admitted = gate.admits(request.uri().path());
-    request.extensions_mut().insert(IsAdmitted(is_admitted));
+async fn guard(State(gate): State<Gate>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let mut response = match host.is_some_and(is_loopback) {
-        true if !is_admitted && matches!(gate, Gate::Always(_)) => NEEDS_SECRET.into_response(),
+        true if !gate.admits(request.uri().path()) => NEEDS_SECRET.into_response(),
         true => next.run(request).await,
         false => {
             (StatusCode::FORBIDDEN, "open this page as localhost or 127.0.0.1\n").into_response()

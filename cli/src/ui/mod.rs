@@ -43,7 +43,7 @@ pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failu
         let advice = "choose another address with --listen";
         io::Error::new(error.kind(), format!("cannot listen on {}: {error}: {advice}", args.listen))
     })?;
-    let gate = http::Gate::new(connection)?;
+    let gate = http::Gate::new()?;
     let checked = check(builder.clone().endpoints(&endpoints));
     let (monitor, feed) = monitor::Monitor::new(builder, endpoints);
     let served = async {

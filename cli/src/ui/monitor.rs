@@ -41,8 +41,6 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub(super) struct View {
     pub(super) json: Bytes,
-    /// Whether the view is of a group with authentication. `None` if the group has not told that yet.
-    pub(super) is_protected: Option<bool>,
     /// The client of the member that the lists are read from.
     pub(super) client: Option<Client>,
     at: Instant,
@@ -167,15 +165,9 @@ impl Monitor {
         self.survey.sample_rate(now);
         let view =
             view::view(&self.survey, &self.history, &self.queues, &self.leases, &self.work, now);
-        let is_protected = if self.group().is_some() { self.survey.has_auth } else { Some(false) };
         let client =
             self.survey.source().and_then(|(address, _)| self.clients.get(address)).cloned();
-        self.view.send_replace(Some(View {
-            json: view.to_string().into(),
-            is_protected,
-            client,
-            at: now,
-        }));
+        self.view.send_replace(Some(View { json: view.to_string().into(), client, at: now }));
         sleep_until(began + ROUND).await;
     }
 

@@ -258,17 +258,11 @@ fn the_page_of_a_user_needs_its_secret_and_says_when_monitor_is_revoked() {
 }
 
 #[test]
-fn the_page_with_a_certificate_needs_its_secret_once_authentication_is_on() {
-    let group = Group::start_with(1, true, |_| {});
+fn the_page_needs_its_secret_also_without_tls_and_authentication() {
+    let group = Group::start(1);
     let ui = Ui::start(&group);
     ui.state_with("the switch", |state| state["has_auth"] == false);
-    assert!(ui.get("/state.json").starts_with("HTTP/1.1 200"));
-    ask(&group, "user add root --role root --no-password").ok();
-    // The common name of the certificate is `client`.
-    ask(&group, "user add client --role root --no-password").ok();
-    ask(&group, "auth enable").ok();
-    ui.state_with("the switch", |state| state["has_auth"] == true);
-    for path in ["/state.json", "/guess/state.json"] {
+    for path in ["/", "/state.json", "/keys.json?prefix=", "/guess/state.json"] {
         assert!(ui.get(path).starts_with("HTTP/1.1 403"), "{path}");
     }
 }

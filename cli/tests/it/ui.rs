@@ -20,7 +20,7 @@ const TTL: Duration = Duration::from_secs(600);
 pub struct Ui {
     process: Running,
     address: String,
-    /// The secret with a slash, or nothing.
+    /// The secret with a slash.
     prefix: String,
 }
 
@@ -130,7 +130,8 @@ fn only_reads_with_a_loopback_host_are_answered() {
     let group = Group::start_with(1, true, |_| {});
     let ui = Ui::start(&group);
     ui.verdict("its only member is ready");
-    for path in ["/", "/page.js", "/page.css", "/icon.svg", "/state.json"] {
+    for file in ["", "page.js", "page.css", "icon.svg", "state.json"] {
+        let path = format!("/{}{file}", ui.prefix);
         let answer = ui.send(&format!("GET {path}"), "localhost:9");
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert!(answer.contains("content-security-policy: default-src 'none';"), "{answer}");
@@ -140,7 +141,7 @@ fn only_reads_with_a_loopback_host_are_answered() {
         let write = ui.send(&format!("POST {path}"), &ui.address);
         assert!(write.starts_with("HTTP/1.1 405"), "{write}");
     }
-    assert!(ui.send("GET /other", &ui.address).starts_with("HTTP/1.1 404"));
+    assert!(ui.get(&format!("/{}other", ui.prefix)).starts_with("HTTP/1.1 404"));
 }
 
 #[test]
@@ -325,7 +326,8 @@ fn an_open_page_shows_a_killed_leader_and_says_when_its_data_is_old() {
     browser.wait_for_text("#verdict", "The data below is old");
     browser.wait_for_text("main.old #members", &group.members[killed].address);
     let _ui = Ui::start_with(&group, &endpoints, &listen);
-    browser.wait_for_text("main:not(.old) #members", "leader");
+    // The new process has another secret.
+    browser.wait_for_text("#verdict", "Open the address that quorate ui has printed");
 
     assert_eq!(browser.evaluate("window.wasNotReloaded"), true);
     assert_eq!(browser.events("Runtime.exceptionThrown"), [] as [&Value; 0]);

@@ -139,7 +139,7 @@ sim.seeds.run = $(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 # 20 to 100 seeds of each scenario, with the build of CI. `cargo test` would wait for a build that
 # runs beside it, so this part calls the program itself.
 SHORT_RUNS = takeover:40 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 \
-	lasting:24 slow:21 settings:20
+	lasting:24 failover:30 slow:21 settings:20
 define sim.short.run
 set -e -o pipefail; \
 program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
@@ -155,10 +155,12 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 versions:5000 auth:5000 transact:2000 \
-	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 slow:5000 settings:3000
-# The 18,200 seeds of `release-check`.
+	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 failover:5000 slow:5000 \
+	settings:3000
+# The 19,700 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 versions:500 auth:400 transact:200 \
-	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 slow:3000 settings:500
+	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 failover:1500 slow:3000 \
+	settings:500
 define sim.long.run
 set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done
 endef
@@ -176,9 +178,9 @@ FUZZERS ?= 2
 fuzz:
 	fuzz/run $(SECONDS) $(FUZZERS) $(TARGETS)
 
-## Run ordinary tests for longer: thorough crash power stalls losses
+## Run ordinary tests for longer: thorough crash power stalls losses promotions
 stress:
-	$(call parts,thorough crash power stalls losses)
+	$(call parts,thorough crash power stalls losses promotions)
 
 # The library's tests, with more cases for the expensive ones. Property tests get a new seed, or SEED.
 stress.thorough.run = THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
@@ -202,6 +204,11 @@ stress.stalls.run = THOROUGH=1 cargo test --locked --workspace --test postgres e
 # Three replicas on PostgreSQL write all the time. LOSSES times, all are killed and lose their folders.
 LOSSES ?= 50
 stress.losses.run = LOSSES=$(LOSSES) cargo test --locked --workspace --test postgres all_processes_vanish -- --nocapture
+
+# PostgreSQL fails over PROMOTIONS times. Each second time, the old primary stays writable.
+PROMOTIONS ?= 20
+stress.promotions.run = PROMOTIONS=$(PROMOTIONS) SEED=$(or $(SEED),$(shell date +%s)) \
+	cargo test --locked --workspace --test postgres one_holder -- --nocapture
 
 ## Run real processes behind firewalls and proxies that fail: [faults] worst
 network:
@@ -294,9 +301,9 @@ $(CONSUMERS)/patroni/bin/pip install --quiet --disable-pip-version-check --requi
 endef
 etcd.patroni.run = python3 -B etcd/consumers/try_patroni.py $(DEBUG)/quorate-etcd $(CONSUMERS)/patroni/bin $(POSTGRES_BIN)
 
-## Upgrade from the last release under writes, and refuse an older one: rolling refusal
+## Upgrade from the last release under writes, and refuse an older one: [rolling refusal] leaks
 upgrade:
-	$(call parts,rolling refusal)
+	$(call parts,rolling refusal,leaks)
 
 # The number of tests that run side by side. Each has about five processes that write all the time.
 UPGRADE_THREADS ?= 2
@@ -310,6 +317,14 @@ upgrade.rolling.run = $(call upgrade_tests,$(RELEASED)) --skip refusal::
 TOO_OLD = 159d9de4
 upgrade.refusal.build = tests/released/build $(TOO_OLD)
 upgrade.refusal.run = $(call upgrade_tests,$(TOO_OLD)) refusal::
+
+# The search for leaks has to find those of 0.1.5, or its silence in this version proves nothing.
+define upgrade.leaks.build
+mkdir -p target/released/ed280927 && git archive ed280927 | tar -x -C target/released/ed280927
+cargo build --locked --manifest-path target/released/ed280927/cli/Cargo.toml --target-dir target/outside/build
+endef
+upgrade.leaks.run = OLD_COMMAND=$(CURDIR)/target/outside/build/debug/quorate \
+	cargo test --locked --workspace --test it secrecy:: -- --ignored
 
 ## Compile and run the programs in the manual of the last release with this library
 old-programs:

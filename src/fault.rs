@@ -126,7 +126,8 @@ named! {
         VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved, WatchesAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
-        MovedCopyStaysHidden,
+        MovedCopyStaysHidden, StaleRecordIsTrusted, WatchOutlivesTimeline,
+        ResumesAfterFailover, ClaimsBesideOtherPrimary, OldPrimaryFounds,
         JointStepIsSkipped,
         // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,

@@ -31,6 +31,7 @@ mod errors;
 mod files;
 mod known_file;
 mod lock;
+mod modes;
 mod readers;
 mod scan_marker;
 mod worker;
@@ -42,6 +43,7 @@ pub(crate) use files::{
 };
 pub(crate) use known_file::KnownFile;
 pub(crate) use lock::FolderLock;
+pub(crate) use modes::{create_file, is_mount_point, private_file};
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
 pub(crate) use worker::{Inbox, Worker};
 
@@ -211,7 +213,7 @@ fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     let fault = cannot("make", &draft);
     // Remove the incomplete draft that an earlier, interrupted attempt may have left.
     remove_if_there(&draft).map_err(fault)?;
-    fs::create_dir(&draft).map_err(fault)?;
+    modes::private_folder().create(&draft).map_err(fault)?;
     // The temporary environment has no readers, so the smallest reader table is enough.
     let env = open_mapped(&draft, Options { readers: 1, ..options })?;
     force_sync(&env)?;

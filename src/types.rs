@@ -39,6 +39,8 @@ mod revision_mark;
 mod status;
 
 #[cfg(feature = "node")]
+pub use anchor::StoreTimeline;
+#[cfg(feature = "node")]
 pub(crate) use anchor::location_checksum;
 pub use anchor::{AnchorStatus, AnchorUsage, LostWrites};
 pub use autopilot::AutopilotStatus;

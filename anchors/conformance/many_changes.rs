@@ -72,7 +72,8 @@ pub async fn survive(address: &str, folder: &Path, changes: usize) -> io::Result
             lives: Arc::downgrade(lives),
         };
         let listen = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let builder = Node::builder(folder.join(name)).listen(listen).group_name("large");
+        let builder =
+            Node::builder(folder.join(name)).listen(listen).group_name("large").plaintext();
         let replica =
             builder.autopilot(Autopilot::anchor(anchor).permit(Duration::from_secs(6))).await?;
         let routes = replica.client().config_with("routes", String::new()).await?;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `kubernetes-pod` | `kubernetes:billing`, or `kubernetes:<namespace>/billing` |
 //! | `kubernetes` | the same, also outside a pod. It adds the crate `kube` to read a kubeconfig |
-//! | `postgres` | `postgres://user:password@host/database?schema=quorate&sslmode=verify-full` |
+//! | `postgres` | `postgres://user:password@host/database?sslmode=verify-full` |
 //!
 //! ```no_run
 //! # fn f() -> quorate::Result<()> {
@@ -77,7 +77,7 @@ fn open_with(address: &str, group_name: &str, is_tool: bool) -> io::Result<Arc<d
         }
         _ => Err(invalid(
             "the store is unknown: write kubernetes:<name>, or \
-             postgres://<user>@<host>/<database>?schema=quorate",
+             postgres://<user>@<host>/<database>",
         )),
     }
 }

@@ -8,6 +8,8 @@
 //! address ─▶ parameters ─▶ servers, with password and tls ─▶ connection, pool ─▶ table ─▶ rows
 //! ```
 //!
+//! The version of the record ends with the server's [`timeline`], if the role can read that.
+//!
 //! Invariant: a statement that writes a change has first locked the record, and gives the record a
 //! new version.
 
@@ -19,19 +21,21 @@ mod password;
 mod pool;
 mod servers;
 mod table;
+mod timeline;
 mod tls;
 mod verifier;
 
 use crate::lock;
 use crate::pause::Pause;
 use connection::{Connection, row_of_primary};
-use errors::{convert, is_refusal};
+use errors::{convert, is_refusal, needs_key};
 use parameters::{Parameters, own_name};
 use pool::Pool;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoreTimeline, StoredObject, SwapOutcome};
 use servers::Servers;
 use std::io;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, Once};
 use table::{TableSearch, Tables, hex, qualified};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -45,8 +49,7 @@ const CHANGES_BYTES_MAX: usize = BACKUP_BYTES_MAX;
 const CHANGE_PREFIX: &str = "change/";
 /// Returns one row, also if the object is missing. Its content is empty unless `$3` is true. An
 /// empty name stands for the only group in the table.
-const READ: &str =
-    "SELECT pg_is_in_recovery(), version::text, CASE WHEN $3 THEN content ELSE '' END
+const READ: &str = "SELECT pg_is_in_recovery(), :version, CASE WHEN $3 THEN content ELSE '' END
     FROM (SELECT) one LEFT JOIN :table ON slot = $2 AND name = coalesce(nullif($1, ''),
         (SELECT min(name) FROM :table HAVING min(name) = max(name)), '')";
 /// Like `READ`, for all slots that begin with `$2`. One statement sees one moment at each level of
@@ -61,7 +64,7 @@ const COUNT_CHANGES: &str = "SELECT pg_is_in_recovery(), count(*)
 const INSERT: &str =
     "INSERT INTO :table VALUES ($1, $2, gen_random_uuid(), $3) ON CONFLICT DO NOTHING";
 const UPDATE: &str = "UPDATE :table SET version = gen_random_uuid(), content = $3
-    WHERE name = $1 AND slot = $2 AND version::text = $4";
+    WHERE name = $1 AND slot = $2 AND :version = $4";
 /// Follows `UPDATE` under the name `record`, and so does nothing if that is refused.
 const STORE_CHANGE: &str = "INSERT INTO :table SELECT $1, $5, version, $6 FROM record
     ON CONFLICT (name, slot) DO UPDATE SET version = excluded.version, content = excluded.content";
@@ -76,7 +79,7 @@ const DROP_CHANGES: &str = "UPDATE :table SET content = '' FROM record
 const INTERRUPT: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     UPDATE :table SET version = gen_random_uuid()
     WHERE name = convert_from(decode(':name', 'hex'), 'UTF8') AND slot = 'record'
-    RETURNING version::text, encode(content, 'hex')";
+    RETURNING :version, encode(content, 'hex')";
 /// Changes nothing, but its commit waits until the standby has all earlier commits.
 const TOUCH: &str = "UPDATE :table SET version = version WHERE name = $1 AND slot = $2";
 /// More than the swaps that a replica can begin between a failed one and its next read.
@@ -104,6 +107,9 @@ pub(crate) struct Postgres {
     pool: Pool,
     /// Applies only to new connections.
     pause: Mutex<Pause>,
+    /// Whether the library encrypts the data.
+    is_sealed: AtomicBool,
+    lack_of_timeline: Once,
 }
 
 /// Whether `address` is a list such as `host=db user=billing`.
@@ -130,6 +136,8 @@ impl Postgres {
             unconfirmed: Mutex::default(),
             pool: Pool::default(),
             pause: Mutex::default(),
+            is_sealed: AtomicBool::new(false),
+            lack_of_timeline: Once::new(),
         })
     }
 
@@ -174,11 +182,18 @@ impl Postgres {
     ) -> io::Result<Option<Vec<Row>>> {
         let key: [Parameter<'_>; 2] = [(&self.name, Type::TEXT), (&slot, Type::TEXT)];
         let is_write = !statement.starts_with("SELECT");
+        let has_timeline = slot == slot_name(AnchorSlot::Record) && connection.has_timeline;
+        let statement = statement.replace(":version", &timeline::version(has_timeline));
         let mut has_searched_again = false;
         let mut conflicts = 0;
         loop {
             let tables = self.tables(connection).await?;
             let Some(schema) = tables.own else { return Ok(None) };
+            // The table would refuse only the first save, when the replica is ready already.
+            let is_first_write = is_write && !tables.has_group;
+            if is_first_write && tables.is_sealed_only && !self.is_sealed.load(Ordering::SeqCst) {
+                return Err(needs_key());
+            }
             let text =
                 format!("{} {}", self.mark, statement.replace(":table", &qualified(&schema)));
             let rows = match connection.client.query_typed(&text, &[&key, more].concat()).await {
@@ -205,6 +220,9 @@ impl Postgres {
             let has_written = is_write && !rows.is_empty();
             if has_written {
                 self.pool.note_write();
+            }
+            if has_written && !connection.has_timeline {
+                self.lack_of_timeline.call_once(timeline::warn_of_lack);
             }
             if has_written && !tables.has_group && !tables.doubtful.is_empty() {
                 tracing::warn!(
@@ -274,7 +292,8 @@ impl Postgres {
         if rows.is_none() && old.is_none() {
             let seen = self.tables(&connection).await?;
             if seen.own.is_none() {
-                self.search.create(&connection.client, &self.mark, &seen).await?;
+                let is_sealed = self.is_sealed.load(Ordering::SeqCst);
+                self.search.create(&connection.client, &self.mark, &seen, is_sealed).await?;
             }
             rows = self.query(&connection, statement, slot, &values).await?;
         }
@@ -310,6 +329,14 @@ impl Anchor for Postgres {
         BACKUP_BYTES_MAX
     }
 
+    fn timeline(&self, version: &str) -> Option<StoreTimeline> {
+        timeline::of_version(version)
+    }
+
+    fn expect_sealed(&self) {
+        self.is_sealed.store(true, Ordering::SeqCst);
+    }
+
     fn object_name(&self, slot: AnchorSlot) -> String {
         let row =
             format!("the row ('{}', '{}') of the table quorate_anchor", self.name, slot_name(slot));
@@ -327,7 +354,7 @@ impl Anchor for Postgres {
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
             let write = if old.is_some() { UPDATE } else { INSERT };
-            let statement = format!("{write} RETURNING {DURABLY}, version::text");
+            let statement = format!("{write} RETURNING {DURABLY}, :version AS version");
             self.write(&statement, slot, old.as_deref(), &new, &[]).await
         })
     }
@@ -345,15 +372,29 @@ impl Anchor for Postgres {
     ) -> AnchorFuture<'_, SwapOutcome> {
         Box::pin(async move {
             let slot = format!("{CHANGE_PREFIX}{number}");
+            // An append gives no permit, and its version shows that the server has all earlier
+            // ones. So it need not spend time on the timeline.
+            let (old, of_timeline) = timeline::split(&old);
+            let update = UPDATE.replace(":version", &timeline::version(false));
             let mut steps =
-                format!("record AS ({UPDATE} RETURNING version), change AS ({STORE_CHANGE})");
+                format!("record AS ({update} RETURNING version), change AS ({STORE_CHANGE})");
             let mut values: Vec<Parameter<'_>> = vec![(&slot, Type::TEXT), (&change, Type::BYTEA)];
             if number == 0 {
                 steps += &format!(", dropped AS ({DROP_CHANGES})");
                 values.push((&CHANGE_PREFIX, Type::TEXT));
             }
             let statement = format!("WITH {steps} SELECT {DURABLY}, version::text FROM record");
-            self.write(&statement, AnchorSlot::Record, Some(&old), &record, &values).await
+            Ok(
+                match self
+                    .write(&statement, AnchorSlot::Record, Some(old), &record, &values)
+                    .await?
+                {
+                    SwapOutcome::Written(new) => {
+                        SwapOutcome::Written(new.map(|new| new + of_timeline))
+                    }
+                    SwapOutcome::Refused => SwapOutcome::Refused,
+                },
+            )
         })
     }
 
@@ -399,6 +440,7 @@ impl Anchor for Postgres {
             let loan = self.pool.begin_loan();
             let Some(schema) = self.tables(&connection).await?.own else { return Ok(None) };
             let update = INTERRUPT.replace(":name", &hex(&self.name));
+            let update = update.replace(":version", &timeline::version(connection.has_timeline));
             let update = update.replace(":table", &qualified(&schema));
             let statement = format!("{} {update}, {DURABLY}", self.mark);
             let answer = connection.client.simple_query(&statement).await.map_err(convert)?;

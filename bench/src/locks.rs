@@ -11,7 +11,7 @@ use crate::store::Result;
 use crate::table::digits;
 use clap::Args;
 use quorate::{App, Client, Tls};
-use quorate_test_kit::{Postgres, free_addresses};
+use quorate_test_kit::{Postgres, SECRET, free_addresses};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -203,7 +203,7 @@ impl Replicas {
         anchor: Option<&str>,
     ) -> Result<Self> {
         let program = program.map_or_else(std::env::current_exe, |path| Ok(path.to_owned()))?;
-        let secret = format!("{:032x}", fastrand::u128(..));
+        let secret = SECRET.to_owned();
         let addresses = free_addresses(REPLICAS);
         let group = match anchor {
             Some(anchor) => ("QUORATE_ANCHOR", anchor.to_owned()),

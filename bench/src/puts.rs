@@ -20,7 +20,7 @@ use clap::Args;
 use futures::future::try_join_all;
 use quorate::admin::StoredGroup;
 use quorate::{Client, KeyRange, Op};
-use quorate_test_kit::Postgres;
+use quorate_test_kit::{Postgres, SECRET};
 use std::path::{Path, PathBuf};
 
 /// What a key takes in the saved state, with its name and its revisions.
@@ -117,10 +117,8 @@ impl Sides {
         }
         rows.add(ONE, "a put at the Raft leader", self.anchored.children[LEADER].ask(put).await?);
         rows.add(ONE, "a put at a follower", self.anchored.children[FOLLOWER].ask(put).await?);
-        if self.second_name == UNANCHORED {
-            let figures = self.second.children[LEADER].ask(put).await?;
-            rows.add(ONE, "without an anchor, at the Raft leader", figures);
-        }
+        let figures = self.second.children[LEADER].ask(put).await?;
+        rows.add(ONE, &format!("{}, at the Raft leader", self.second_name), figures);
 
         if let Some(etcd) = &mut self.etcd {
             let usual = group::load(Act::Put, MANY_CALLERS as usize);
@@ -131,6 +129,9 @@ impl Sides {
             rows.add(MANY, "puts of etcd", figures);
         }
         rows.add(MANY, "puts", spread(&mut self.anchored.children, put).await?);
+        if self.second_name != UNANCHORED {
+            rows.add(MANY, self.second_name, spread(&mut self.second.children, put).await?);
+        }
 
         let lock = AppLoad { callers: 1, names: 1, run_ms: run_ms / 2, puts: false };
         let mut groups = [(self.second_name, &mut self.second), ("with saves", &mut self.anchored)];
@@ -243,7 +244,7 @@ pub(crate) async fn puts(options: Options) -> Result {
     let anchor = quorate_anchors::open(&address, Replicas::NAME)?;
     // Growing puts are refused above 15/16 of the anchor's size.
     let sizes = [64 << 10, anchor.backup_bytes_max() / 32 * 29];
-    StoredGroup::new(anchor, Replicas::NAME).end_wait().await?;
+    StoredGroup::new(anchor, Replicas::NAME).key(SECRET)?.end_wait().await?;
     let anchored = Replicas::start(None, &folder.path().join("anchored"), Some(&address)).await?;
     anchored.client.delete(KeyRange::prefix(PREFIX)).await?;
 

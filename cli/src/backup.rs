@@ -5,7 +5,7 @@
 
 use crate::anchor::copy::{self, BackupCopy};
 use crate::anchor::locate::{anchor_of_member, required_group};
-use crate::anchor::replace::{self, Replacing, RestoreSource};
+use crate::anchor::replace::{self, ReplacingAll, RestoreSource};
 use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
 use crate::interrupt::until_interrupted;
@@ -17,6 +17,7 @@ use quorate::admin::{AnchorContents, Backup, BackupInfo, Restored};
 use quorate::auth::Permission;
 use quorate::{Reason, Revision};
 use serde_json::{Value, json};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 use tempfile::NamedTempFile;
@@ -45,7 +46,7 @@ pub(crate) struct Restore {
     file: PathBuf,
     /// The new data folder
     #[arg(required_unless_present = "into_anchor")]
-    #[arg(conflicts_with_all = ["into_anchor", "force", "take_over", "keep_in"])]
+    #[arg(conflicts_with_all = ["into_anchor", "force", "take_over", "keep_in", "secret_is_lost"])]
     dir: Option<PathBuf>,
     /// Replace the data in the anchor of QUORATE_ANCHOR and QUORATE_GROUP_NAME instead
     #[arg(long)]
@@ -54,7 +55,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    replacing: Replacing,
+    replacing: ReplacingAll,
     /// Switch authentication off in the new group, as after a lost root password; the same on all founders
     #[arg(long)]
     without_auth: bool,
@@ -216,7 +217,7 @@ pub(crate) async fn restore(
     out: Output,
 ) -> Result<(), Failure> {
     let Some(dir) = args.dir.as_ref().filter(|_| !args.into_anchor) else {
-        let group = required_group(connection).await?;
+        let group = args.replacing.applied_to(required_group(connection).await?);
         let source = RestoreSource {
             file: &args.file,
             without_auth: args.without_auth,
@@ -225,7 +226,7 @@ pub(crate) async fn restore(
         return until_interrupted(replace::restore(
             &group,
             source,
-            &args.replacing,
+            &args.replacing.flags,
             connection,
             out,
         ))
@@ -422,7 +423,11 @@ impl<'a> NewFolder<'a> {
         }
         let is_new = |it: &&Path| !it.as_os_str().is_empty() && !it.is_dir();
         let new: Vec<&Path> = path.ancestors().take_while(is_new).collect();
-        fs::create_dir_all(path).map_err(cannot("create", path))?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
+            .map_err(cannot("create", path))?;
         new.into_iter().map(folder_of).try_for_each(sync_folder)?;
         Ok(Self(Some(path)))
     }

@@ -6,7 +6,7 @@ use crate::paths::{file, given};
 use crate::{input, typed};
 use quorate::admin::StoredGroup;
 use quorate::text::pem;
-use quorate::{Client, ClientBuilder, Tls, limits};
+use quorate::{Client, ClientBuilder, NodeOptions, Tls, limits};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -171,10 +171,6 @@ impl Connection {
         given(&self.cacert).is_some() || self.secret().is_some()
     }
 
-    pub(crate) fn has_certificate(&self) -> bool {
-        given(&self.cert).is_some()
-    }
-
     /// The first certificate in the file of `--cert`, in DER.
     pub(crate) fn certificate(&self) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = given(&self.cert) else { return Ok(None) };
@@ -211,9 +207,17 @@ impl Connection {
     /// The secret itself has no flag, because all users of a host can read the arguments of a
     /// process.
     pub(crate) fn secret(&self) -> Option<Tls> {
-        let text = std::env::var_os("QUORATE_SECRET").unwrap_or_default();
-        let text = Some(text.to_string_lossy()).filter(|it| !it.trim().is_empty());
-        given(&self.secret_file).map(Tls::secret_file).or(text.map(Tls::secret))
+        given(&self.secret_file).map(Tls::secret_file).or(secret_text().map(Tls::secret))
+    }
+
+    /// Adds the secret that opens an anchor, or the choice of plain text.
+    pub(crate) fn secure(&self, mut options: NodeOptions) -> NodeOptions {
+        options.secret_file = given(&self.secret_file);
+        if options.secret_file.is_none() {
+            options.secret = secret_text().as_deref().map(Into::into);
+        }
+        options.plaintext = self.plaintext;
+        options
     }
 
     fn tls(&self) -> Result<Option<Tls>, Failure> {
@@ -238,6 +242,11 @@ impl Connection {
         let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
         Ok(Some(if names.is_empty() { tls } else { tls.member_names(names) }))
     }
+}
+
+fn secret_text() -> Option<String> {
+    let text = std::env::var_os("QUORATE_SECRET")?.to_string_lossy().into_owned();
+    Some(text).filter(|text| !text.trim().is_empty())
 }
 
 fn only_strict(text: &str) -> Result<bool, String> {

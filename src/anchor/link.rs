@@ -4,11 +4,14 @@
 //! Invariant: only tasks on the replica's runtime call the store. An adapter can tie its
 //! connections to a runtime, and the runtime of a member ends with that member.
 
+mod backups;
 mod changes;
 
+pub(crate) use backups::FoundBackup;
 pub(crate) use changes::{CHANGE_BYTES_MIN, RecordedSave};
 
-use super::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
+use super::keys::{AnchorKeys, KeyOptions};
+use super::objects::{AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
 use super::rules::{AnchorRules, RecordSwap};
 use super::step_limit::limit_steps;
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
@@ -16,7 +19,6 @@ use crate::backoff::random;
 use crate::error::with_causes;
 use crate::poison::IgnorePoison;
 use crate::types::{AnchorStatus, AnchorUsage};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +34,7 @@ const NEARLY_FULL_PERCENT: [u64; 2] = [75, 73];
 pub(crate) struct AnchorLink {
     store: Arc<dyn Anchor>,
     name: String,
+    pub(crate) keys: AnchorKeys,
     pub(crate) permit: Duration,
     period: Duration,
     /// Set by a tool: the time limit of each step in a call of the store.
@@ -141,8 +144,13 @@ impl AnchorLink {
         permit: Duration,
         period: Duration,
         is_adopting: bool,
+        keys: KeyOptions,
     ) -> Self {
+        if keys.has_secret() {
+            store.expect_sealed();
+        }
         Self {
+            keys: AnchorKeys::new(keys, name),
             period,
             answer_time: Mutex::default(),
             opened: Instant::now(),
@@ -264,7 +272,7 @@ impl AnchorLink {
 
     /// Adds the names of the objects to an error that needs an operator.
     pub(crate) fn explain(&self, error: AnchorError) -> AnchorError {
-        if let AnchorError::Away(_) = error {
+        if let AnchorError::Away(_) | AnchorError::OtherSecret = error {
             return error;
         }
         let record = self.store.object_name(AnchorSlot::Record);
@@ -325,7 +333,8 @@ impl AnchorLink {
         found: Result<Option<StoredObject>, AnchorError>,
     ) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
         let Some(found) = found? else { return Ok(None) };
-        Ok(Some((AnchorRecord::decode(&found.bytes, &self.name)?, found.version)))
+        let record = AnchorRecord::decode(&found.bytes, &self.name)?;
+        Ok(Some((record.on_timeline(self.store.timeline(&found.version)), found.version)))
     }
 
     /// Gives the rules the present record. Creates a blank one if it is missing.
@@ -342,10 +351,16 @@ impl AnchorLink {
         Box::pin(async move {
             let updates = self.updates.load(Ordering::SeqCst);
             let saved = self.saving.borrow().saved;
-            let found = match interrupts {
+            self.keys.refresh().await;
+            let mut found = match interrupts {
                 true => self.decode_record(self.call(self.store.interrupt()).await),
                 false => self.fetch_record().await,
             };
+            if let Ok(Some((record, _))) = &found
+                && let Err(error) = self.check_keys(record).await
+            {
+                found = Err(error);
+            }
             if !matches!(found, Ok(Some(_))) {
                 self.rules().note_failed_read();
             }
@@ -428,78 +443,17 @@ impl AnchorLink {
         Ok(true)
     }
 
-    /// Rule 6. Returns `true` if the record no longer lets the group of `position` serve.
+    /// Rule 6. Returns `false` if the swap has to be tried again.
     pub(crate) async fn try_closing(&self, position: CopyPosition) -> Result<bool, AnchorError> {
         self.read_record().await?;
+        // Closing would allow a claim at once, beside a later group that the record has lost.
+        if self.rules().forbids_resuming(Instant::now(), position.group.id) {
+            return Ok(true);
+        }
         let swap = self.rules().closing(Instant::now(), position, random());
         if let Some(swap) = swap {
             self.swap_record(&swap).await?;
         }
         Ok(!self.rules().record().is_some_and(|record| record.is_open_for(position.group.id)))
-    }
-
-    /// The backup without the changes that follow it.
-    fn read_backup_alone(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
-        Box::pin(async move {
-            let found = self.fetch(AnchorSlot::Backup).await?;
-            let backup = found.map(|found| AnchorBackup::decode(&found.bytes, &self.name));
-            let backup = backup.transpose()?;
-            self.rules().note_backup(backup.as_ref().map(|backup| backup.position.group));
-            Ok(backup)
-        })
-    }
-
-    pub(crate) async fn backup_version(&self) -> Result<Option<String>, AnchorError> {
-        self.call(self.store.read_version(AnchorSlot::Backup)).await
-    }
-
-    /// The version of the stored object, and the backup in it unless that is damaged.
-    pub(crate) async fn fetch_backup(
-        &self,
-    ) -> Result<(Option<String>, Option<AnchorBackup>), AnchorError> {
-        let Some(found) = self.fetch(AnchorSlot::Backup).await? else { return Ok((None, None)) };
-        match AnchorBackup::decode(&found.bytes, &self.name) {
-            Err(AnchorError::DamagedBackup) => Ok((Some(found.version), None)),
-            backup => Ok((Some(found.version), Some(backup?))),
-        }
-    }
-
-    pub(crate) fn backup_at(&self, position: CopyPosition, data: Bytes) -> AnchorBackup {
-        AnchorBackup { name: self.name.clone(), position, data }
-    }
-
-    pub(crate) async fn swap_backup(
-        &self,
-        version: Option<String>,
-        new: &AnchorBackup,
-    ) -> Result<SwapOutcome, AnchorError> {
-        self.call(self.store.swap(AnchorSlot::Backup, version, new.encode())).await
-    }
-
-    /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
-    /// backup of a group replaces one of the same position, which may lack the sessions.
-    /// Returns the version of its write, if it has written and the store tells that.
-    pub(crate) fn store_backup<'a>(
-        &'a self,
-        new: &'a AnchorBackup,
-        is_last: bool,
-    ) -> BoxFuture<'a, Result<Option<String>, AnchorError>> {
-        Box::pin(async move {
-            let (version, old) = self.fetch_backup().await?;
-            match old.map(|old| old.position) {
-                Some(old) if old.group > new.position.group => {
-                    let text = "the anchor has the backup of a later group, which may still run: \
-                                if this lasts, check that no other environment uses this anchor";
-                    Err(AnchorError::Refused(text.to_owned()))
-                }
-                Some(old) if old > new.position || (old == new.position && !is_last) => Ok(None),
-                _ => match self.swap_backup(version, new).await? {
-                    SwapOutcome::Written(version) => Ok(version),
-                    SwapOutcome::Refused => {
-                        Err(AnchorError::Away("another replica writes the backup too".to_owned()))
-                    }
-                },
-            }
-        })
     }
 }

@@ -10,10 +10,14 @@
 #[path = "../tooling/fuzz/anchor.rs"]
 pub(crate) mod fuzz;
 mod joiners;
+pub(crate) mod keys;
 pub(crate) mod link;
 pub(crate) mod objects;
 pub(crate) mod rules;
+mod sealing;
 mod step_limit;
 mod store;
 
+pub use crate::types::StoreTimeline;
+pub use objects::SEALED_PREFIXES;
 pub use store::{Anchor, AnchorFuture, AnchorSlot, OpenAnchor, StoredObject, SwapOutcome};

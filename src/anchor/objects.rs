@@ -4,15 +4,19 @@
 //! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
 //!          and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
 //!          and "waiting":[<crc32c of the record and the addresses>,[…]]
+//!          and "timeline":[<crc32c of the record and the stamp>,{…}]
 //! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
 //! change   "QCHG" ++ format: u8 ++ position before ++ position after ++ changed rows ++ crc32c
 //! ```
+//!
+//! In format 2 of a backup or a change, the data or the rows are [sealed](super::sealing).
 //!
 //! Invariant: an object that cannot be decoded is an error, and never counts as missing.
 
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::codec::layout::{Layout, layout};
-use crate::types::LostWrites;
+use crate::fault::{Bug, bug};
+use crate::types::{LostWrites, StoreTimeline};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -28,9 +32,18 @@ const RECORD_BYTES_MAX: usize = 2048;
 const NOTES_BYTES_MAX: usize = 128;
 /// Each address of a dead replica slows the rounds of the others down.
 const WAITING_MAX: usize = 7;
-const FORMAT: u8 = 1;
+const RECORD_FORMAT: u8 = 1;
 const BACKUP_MAGIC: &[u8; 4] = b"QANC";
 const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
+/// The first bytes of an encrypted backup, and of an encrypted change.
+pub const SEALED_PREFIXES: [&[u8; 5]; 2] = [b"QANC\x02", b"QCHG\x02"];
+
+/// The format of a backup or a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoredForm {
+    Plain = 1,
+    Sealed = 2,
+}
 
 /// Why the anchor could not be used. The text names the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +54,8 @@ pub(crate) enum AnchorError {
     Refused(String),
     DamagedBackup,
     DamagedRecord,
+    /// The data is intact, and none of this process's secrets opens it.
+    OtherSecret,
 }
 
 /// Names the only group that may serve.
@@ -66,8 +81,15 @@ pub(crate) struct AnchorRecord {
     /// The addresses of replicas that have a copy, have no leader, and are not in `members`. The
     /// latest comes first. Like notes, they hold only for the nonce. They stand beside the notes,
     /// because version 0.1.5 would take a new field there for damage, and ignore all notes.
+    /// A closed record has its last members here, for the case that it turns out to be stale.
     #[serde(skip)]
     pub(crate) waiting: Vec<String>,
+    /// The timeline on which the nonce was written. It stands beside the notes too.
+    #[serde(skip)]
+    pub(crate) stamp: Option<StoreTimeline>,
+    /// The timeline on which this process has read the record. It is not stored.
+    #[serde(skip)]
+    pub(crate) read_on: Option<StoreTimeline>,
 }
 
 /// What version 0.1.4 adds to a record. Notes hold only for the record's nonce, and no guarantee
@@ -155,20 +177,15 @@ struct SealedWaiting {
     waiting: (u32, Vec<String>),
 }
 
-/// The JSON of `addresses`, and its checksum.
-fn seal_waiting(addresses: &[String], of_record: u32) -> (u32, String) {
-    let json = serde_json::to_string(addresses).expect("a list has no map");
-    (crc32c::crc32c_append(of_record, json.as_bytes()), json)
+#[derive(Deserialize)]
+struct SealedStamp {
+    timeline: (u32, StoreTimeline),
 }
 
-impl RecordNotes {
-    fn json(&self) -> String {
-        serde_json::to_string(self).expect("the notes have no map")
-    }
-
-    fn checksum(&self, of_record: u32) -> u32 {
-        crc32c::crc32c_append(of_record, self.json().as_bytes())
-    }
+/// The checksum and the JSON of a field that stands beside the record.
+fn beside_record(field: &impl Serialize, of_record: u32) -> (u32, String) {
+    let json = serde_json::to_string(field).expect("the field has no map");
+    (crc32c::crc32c_append(of_record, json.as_bytes()), json)
 }
 
 impl AnchorRecord {
@@ -182,7 +199,35 @@ impl AnchorRecord {
 
     /// The addresses at which replicas with a copy may answer.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
-        self.members.iter().chain(&self.waiting)
+        // A silent address would delay the claim that may follow a shutdown at once.
+        let waiting = if self.phase == RecordPhase::Closed { &[][..] } else { &self.waiting };
+        self.members.iter().chain(waiting)
+    }
+
+    /// Whether the store has failed over since the nonce was written, and may have lost later ones.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stamp.zip(self.read_on).is_some_and(|(stamp, read_on)| stamp != read_on)
+    }
+
+    /// Rule 16: this record as it counts on `timeline`. A stale one keeps nothing that would
+    /// shorten the wait for a permit.
+    pub(super) fn on_timeline(mut self, timeline: Option<StoreTimeline>) -> Self {
+        self.read_on = timeline;
+        let Some(timeline) = timeline else { return self };
+        // The record is a blank, is from a dump, or its writer could not read the timeline.
+        if self.stamp.is_none_or(|stamp| stamp.system != timeline.system) {
+            self.stamp = Some(timeline);
+        }
+        if bug(Bug::StaleRecordIsTrusted) {
+            self.stamp = Some(timeline);
+        }
+        if self.is_stale() {
+            self.notes = RecordNotes { watched_ms: 0, is_wait_ended: false, ..self.notes };
+            if self.phase == RecordPhase::Closed {
+                self.phase = RecordPhase::Serving;
+            }
+        }
+        self
     }
 
     /// This record with `address` among the waiting ones, in place of the oldest if there is no
@@ -229,14 +274,18 @@ impl AnchorRecord {
         let checksum = crc32c::crc32c(json.as_bytes());
         let mut notes = String::new();
         if self.notes != RecordNotes::default() {
-            notes =
-                format!(r#","notes":[{},{}]"#, self.notes.checksum(checksum), self.notes.json());
+            let (checksum, json) = beside_record(&self.notes, checksum);
+            notes = format!(r#","notes":[{checksum},{json}]"#);
         }
         if !self.waiting.is_empty() {
-            let (checksum, addresses) = seal_waiting(&self.waiting, checksum);
+            let (checksum, addresses) = beside_record(&self.waiting, checksum);
             notes += &format!(r#","waiting":[{checksum},{addresses}]"#);
         }
-        format!(r#"{{"format":{FORMAT},"checksum":{checksum},"record":{json}{notes}}}"#)
+        if let Some(stamp) = &self.stamp {
+            let (checksum, json) = beside_record(stamp, checksum);
+            notes += &format!(r#","timeline":[{checksum},{json}]"#);
+        }
+        format!(r#"{{"format":{RECORD_FORMAT},"checksum":{checksum},"record":{json}{notes}}}"#)
             .into_bytes()
     }
 
@@ -248,74 +297,82 @@ impl AnchorRecord {
 
     pub(crate) fn decode_any(bytes: &[u8]) -> Result<Self, AnchorError> {
         if let Ok(FormatOnly { format }) = serde_json::from_slice(bytes) {
-            check_format("record", format)?;
+            check_format("record", format, RECORD_FORMAT)?;
         }
         let is_intact =
             |found: &SealedRecord| crc32c::crc32c(found.record.json().as_bytes()) == found.checksum;
         let sealed = serde_json::from_slice(bytes).ok().filter(is_intact);
         let SealedRecord { checksum, mut record } = sealed.ok_or(AnchorError::DamagedRecord)?;
         if let Ok(SealedNotes { notes: (expected, notes) }) = serde_json::from_slice(bytes)
-            && notes.checksum(checksum) == expected
+            && beside_record(&notes, checksum).0 == expected
         {
             record.notes = notes;
         }
         if let Ok(SealedWaiting { waiting: (expected, addresses) }) = serde_json::from_slice(bytes)
-            && seal_waiting(&addresses, checksum).0 == expected
+            && beside_record(&addresses, checksum).0 == expected
         {
             record.waiting = addresses;
+        }
+        if let Ok(SealedStamp { timeline: (expected, stamp) }) = serde_json::from_slice(bytes)
+            && beside_record(&stamp, checksum).0 == expected
+        {
+            record.stamp = Some(stamp);
         }
         Ok(record)
     }
 }
 
 impl AnchorBackup {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        seal(BACKUP_MAGIC, self)
+    pub(super) fn encode(&self, form: StoredForm) -> Vec<u8> {
+        frame(BACKUP_MAGIC, form, self)
     }
 
     /// Fails unless the backup is intact, and belongs to the group `name`.
-    pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Self, AnchorError> {
-        let backup: Self = unseal(BACKUP_MAGIC, bytes)?;
+    pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<(Self, StoredForm), AnchorError> {
+        let (backup, form) = unframe::<Self>(BACKUP_MAGIC, bytes)?;
         check_name("backup", &backup.name, name)?;
-        Ok(backup)
+        Ok((backup, form))
     }
 }
 
 impl AnchorChange {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        seal(CHANGE_MAGIC, self)
+    pub(super) fn encode(&self, form: StoredForm) -> Vec<u8> {
+        frame(CHANGE_MAGIC, form, self)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, AnchorError> {
-        unseal(CHANGE_MAGIC, bytes)
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, StoredForm), AnchorError> {
+        unframe(CHANGE_MAGIC, bytes)
     }
 }
 
-fn seal(magic: &[u8; 4], object: &impl Layout) -> Vec<u8> {
+fn frame(magic: &[u8; 4], form: StoredForm, object: &impl Layout) -> Vec<u8> {
     let mut bytes = magic.to_vec();
-    FORMAT.write(&mut bytes);
+    bytes.push(form as u8);
     object.write(&mut bytes);
     crc32c::crc32c(&bytes).write(&mut bytes);
     bytes
 }
 
-fn unseal<T: Layout>(magic: &[u8; 4], bytes: &[u8]) -> Result<T, AnchorError> {
+fn unframe<T: Layout>(magic: &[u8; 4], bytes: &[u8]) -> Result<(T, StoredForm), AnchorError> {
     let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedBackup)?;
     let is_intact = crc32c::crc32c(checked).to_be_bytes() == *checksum;
     let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(magic)) else {
         return Err(AnchorError::DamagedBackup);
     };
-    check_format("backup", (*format).into())?;
-    T::from_bytes(Bytes::copy_from_slice(body)).map_err(|_| AnchorError::DamagedBackup)
+    check_format("backup", (*format).into(), StoredForm::Sealed as u8)?;
+    let is_sealed = *format == StoredForm::Sealed as u8;
+    let object = T::from_bytes(Bytes::copy_from_slice(body));
+    let form = if is_sealed { StoredForm::Sealed } else { StoredForm::Plain };
+    Ok((object.map_err(|_| AnchorError::DamagedBackup)?, form))
 }
 
-fn check_format(object: &str, format: u64) -> Result<(), AnchorError> {
-    if format <= FORMAT.into() {
+fn check_format(object: &str, format: u64, newest: u8) -> Result<(), AnchorError> {
+    if format <= newest.into() {
         return Ok(());
     }
     Err(AnchorError::Refused(format!(
         "the anchor's {object} has format {format}, and this version of quorate knows only \
-         {FORMAT}: run the newer version that has written it"
+         {newest}: run the newer version that has written it"
     )))
 }
 
@@ -374,6 +431,13 @@ impl fmt::Display for AnchorError {
                 "the anchor's backup is damaged: start a replica that still has its folder, or \
                  restore a file with `quorate restore FILE --into-anchor`, or give up all data with \
                  `quorate anchor accept-loss`",
+            ),
+            Self::OtherSecret => f.write_str(
+                "the anchor's backup is encrypted, and this process has no secret that opens it: \
+                 set QUORATE_SECRET, or with certificates QUORATE_ANCHOR_KEY, as the last replicas \
+                 had it. After a change of the secret, list the old one too. If it is lost, add \
+                 --secret-is-lost to `quorate restore FILE --into-anchor`, or to `quorate anchor \
+                 accept-loss`, which gives up all data",
             ),
             Self::DamagedRecord => f.write_str(
                 "the anchor's record is damaged: delete the record, which loses nothing, or go on \

@@ -21,17 +21,24 @@
 //! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
 //! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
 //! | 15 | A copy's replica notes its address if the record lacks it. A claimant asks there |
+//! | 16 | A record of another [timeline](timelines) is *stale*. Rules 5, 6 and 14 do not apply, each watch begins anew, and only a group with a permit renews it |
+//! | 17 | A replica does not claim while another one has a permit on another timeline, nor once it knows of a later timeline |
 //!
 //! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`.
 //!
 //! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
 //! serves at once, also during an outage of the store.
 
+mod sources;
+mod timelines;
+
+pub(crate) use sources::{choose_source, lease_deadlines, tail};
+
 use super::joiners::{Joiners, NONCES_KEPT};
 use super::objects::{
-    AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
+    AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
 };
-use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail};
+use crate::api::founding::EarlierRevisions;
 use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
 use crate::types::LostWrites;
@@ -58,6 +65,12 @@ pub(crate) struct AnchorRules {
     /// serve without a permit. An unrenewed record then proves nothing while a peer is silent, so
     /// the replica does not trust the time for which other replicas have watched the record.
     is_adopting: bool,
+    /// Rule 17: the latest time at which a permit from another timeline can end.
+    rivals_permit_ends: Option<Instant>,
+    /// Whether the replica's folder shows that the anchor has had data of its group.
+    pub(crate) has_had_data: bool,
+    /// Whether that folder has the retired files of a member.
+    pub(crate) has_retired_files: bool,
     nonces: Vec<u64>,
     joiners: Joiners,
     /// Set if the folder of the replica's present member was put back to an older state.
@@ -107,6 +120,10 @@ pub(crate) struct SeenRecord {
     surpassed: Option<Instant>,
     /// Set if the replica has read the backup since this record: the group of that backup, if any.
     backup: Option<Option<RecordedGroup>>,
+    /// Whether the replica has learned of a later timeline than the one of this read.
+    is_superseded: bool,
+    /// Whether it has heard of a permit from another timeline.
+    has_rival: bool,
 }
 
 /// A write of the record.
@@ -239,7 +256,18 @@ impl AnchorRules {
         if version.is_none() {
             self.joiners.note_write(record.nonce);
         }
-        if let Some(same) = self.seen.as_mut().filter(|seen| seen.record.nonce == record.nonce) {
+        let before = self.timeline();
+        let goes_back = before
+            .zip(record.read_on)
+            .is_some_and(|(old, new)| old.system == new.system && old.number > new.number);
+        // After a failover an old nonce can come back, although a claim has replaced it meanwhile.
+        let mut is_same_timeline = before == record.read_on;
+        if bug(Bug::WatchOutlivesTimeline) {
+            is_same_timeline = true;
+        }
+        let is_same =
+            |seen: &&mut SeenRecord| seen.record.nonce == record.nonce && is_same_timeline;
+        if let Some(same) = self.seen.as_mut().filter(is_same) {
             if same.version.is_some() {
                 // The limit keeps a pause of all processes, as of their host, from counting.
                 same.watched += (now - same.answered).min(self.permit / PERIODS * 2);
@@ -262,15 +290,24 @@ impl AnchorRules {
             outranked: None,
             surpassed: None,
             backup: None,
+            is_superseded: false,
+            has_rival: false,
         });
         if !self.is_adopting {
             new.take_noted_watch();
+        }
+        if goes_back {
+            self.note_later_timeline();
         }
     }
 
     /// The write that passes this replica's watch on to later processes, once in each period.
     pub(crate) fn watch_to_note(&self) -> Option<RecordSwap> {
         let old = self.current()?;
+        // The next reader would ignore the note.
+        if old.record.is_stale() {
+            return None;
+        }
         let next = (old.noted_watch() + self.period).min(old.shared_watch_max());
         let watched_ms = old.watched.as_millis().try_into().ok()?;
         let is_due = old.is_unrenewed() && old.noted_watch() < next && next <= old.watched;
@@ -321,8 +358,10 @@ impl AnchorRules {
         let is_related = family_of(group.id) == family_of(saved.id)
             || GroupOrigin::from(group).is_related_to(saved.into());
         let is_later = record.group.is_some_and(|named| named < group);
-        let mut has_proof =
-            self.is_adopting || self.held.is_some_and(|held| held.group == group.id);
+        // A stale record may have lost the claim of that group.
+        let mut has_proof = self.is_adopting
+            || record.is_stale()
+            || self.held.is_some_and(|held| held.group == group.id);
         if bug(Bug::LaterGroupCounts) {
             has_proof = true;
         }
@@ -383,6 +422,9 @@ impl AnchorRules {
 
     /// Whether the replica's leader has renewed its permit in another store than this replica's.
     pub(crate) fn stores_differ(&self, now: Instant) -> bool {
+        if self.has_two_primaries(now) {
+            return true;
+        }
         let Some(&SeenRecord { answered, surpassed: Some(heard), .. }) = self.current() else {
             return false;
         };
@@ -408,6 +450,8 @@ impl AnchorRules {
             saved: None,
             notes: self.own_notes(last.permit().max(self.permit)),
             waiting: Vec::new(),
+            stamp: None,
+            read_on: None,
             ..last
         };
         RecordSwap { version: None, record }
@@ -432,6 +476,7 @@ impl AnchorRules {
         let notes = self.own_notes(permit);
         let mut record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
         record.waiting.clear();
+        record.stamp = record.read_on;
         if bug(Bug::SwapKeepsNonce) {
             record.nonce = old.record.nonce;
         }
@@ -457,7 +502,7 @@ impl AnchorRules {
             CopyOrigin::Unknown => has_permit,
             CopyOrigin::Foreign => false,
         };
-        if self.missing_data.is_some() {
+        if self.missing_data.is_some() || self.forbids_resuming(now, group.id) {
             return None;
         }
         let mut may_write = match old.record.group {
@@ -485,7 +530,7 @@ impl AnchorRules {
     ) -> Option<RecordSwap> {
         let old = self.current().filter(|old| old.record.names(position.group.id))?;
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Closed);
-        swap.record.members.clear();
+        swap.record.waiting = std::mem::take(&mut swap.record.members);
         if bug(Bug::ClosesWithoutBackup) {
             return Some(swap);
         }
@@ -520,10 +565,11 @@ impl AnchorRules {
             wait = permit / 2;
         }
         let left = wait.saturating_sub(*watched);
-        match self.leaders_permit_ends {
-            Some(ends) if !is_ended => Some(left.max(ends - now)),
-            _ => Some(left),
+        if is_ended {
+            return Some(left);
         }
+        let of_leader = self.leaders_permit_ends.map_or(Duration::ZERO, |ends| ends - now);
+        Some(left.max(of_leader).max(self.held_back_for(now)))
     }
 
     /// Rule 12: the write that names a later group without members. Replicas in a crash loop would
@@ -575,60 +621,6 @@ impl AnchorRules {
             record.lost = Some(LostWrites { after: kept.into(), before: first_revision.into() });
         }
         swap
-    }
-}
-
-/// Rule 4: chooses the newer of the claimant's copy and the backup. The backup has to be read after
-/// `record`. Fails if both lack a saved write.
-pub(crate) fn choose_source(
-    record: &AnchorRecord,
-    own: Option<CopyPosition>,
-    backup: Result<Option<CopyPosition>, AnchorError>,
-) -> Result<ClaimSource, AnchorError> {
-    if bug(Bug::ClaimsWithOlderCopy) {
-        // Any copy of the claimant wins, however old.
-        if own.is_some() {
-            return Ok(ClaimSource::OwnCopy);
-        }
-    }
-    let has_saved_writes = record.saved.is_some() && own >= record.saved;
-    let backup = match backup {
-        Err(AnchorError::DamagedBackup) if has_saved_writes => None,
-        backup => backup?,
-    };
-    if own.max(backup) < record.saved {
-        let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
-                    replica that still has its folder, or go on without those writes with \
-                    `quorate anchor accept-loss`. After a shutdown, a replica's folder \
-                    retired-<time> may have them: see \"Data is missing\" in the manual";
-        return Err(AnchorError::Refused(text.to_owned()));
-    }
-    Ok(match backup {
-        _ if own > backup => ClaimSource::OwnCopy,
-        Some(_) => ClaimSource::Backup,
-        None => ClaimSource::Empty,
-    })
-}
-
-/// What a successor does with the tail of the claimant's log, which belongs to `group`.
-///
-/// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
-/// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
-/// the log has that position. [`choose_source`] refuses any other copy.
-pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
-    match reason {
-        ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),
-        ClaimReason::NeededVoter | ClaimReason::Closed => Tail::Keep,
-    }
-}
-
-/// What a successor does with the deadlines of leases, if [`choose_source`] has accepted its data.
-pub(crate) fn lease_deadlines(reason: ClaimReason, record: &AnchorRecord) -> LeaseDeadlines {
-    match reason {
-        ClaimReason::NeededVoter | ClaimReason::Closed => LeaseDeadlines::Keep,
-        ClaimReason::Expired if record.saved.is_some() => LeaseDeadlines::KeepIfSaved,
-        // The record was deleted, so nothing shows that the data has the latest save.
-        ClaimReason::Expired => LeaseDeadlines::Restart,
     }
 }
 

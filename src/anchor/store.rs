@@ -1,5 +1,6 @@
 //! What the library needs from the store of an anchor.
 
+use crate::types::StoreTimeline;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -91,6 +92,19 @@ pub trait Anchor: Send + Sync + 'static {
         self.read(AnchorSlot::Record)
     }
 
+    /// The timeline on which the record had this `version`, for a store whose failover can lose
+    /// writes. The version then has to include the timeline, so that a [`swap`](Self::swap) fails
+    /// on another one. With `None`, two groups can serve after such a failover.
+    fn timeline(&self, version: &str) -> Option<StoreTimeline> {
+        _ = version;
+        None
+    }
+
+    /// The library calls this before its first write, if it has a key for the anchor. A backup or
+    /// a change in a new anchor then begins with one of [`SEALED_PREFIXES`](super::SEALED_PREFIXES),
+    /// or is empty. An adapter that enforces that need not hide them from readers of the store.
+    fn expect_sealed(&self) {}
+
     /// Tells an operator where an object is, such as "the Lease billing-anchor".
     fn object_name(&self, slot: AnchorSlot) -> String {
         format!("the store's object {slot:?}")
@@ -102,8 +116,8 @@ pub trait Anchor: Send + Sync + 'static {
 pub enum AnchorSlot {
     /// A short JSON text, which the leader writes at least six times in a permit.
     Record,
-    /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It
-    /// contains all values and the hashes of passwords, unencrypted.
+    /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It has all values and the hashes
+    /// of passwords, which are encrypted unless the group has chosen plain text.
     Backup,
 }
 
@@ -181,6 +195,14 @@ impl<A: Anchor + ?Sized> Anchor for Arc<A> {
 
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
         (**self).interrupt()
+    }
+
+    fn timeline(&self, version: &str) -> Option<StoreTimeline> {
+        (**self).timeline(version)
+    }
+
+    fn expect_sealed(&self) {
+        (**self).expect_sealed();
     }
 
     fn object_name(&self, slot: AnchorSlot) -> String {

@@ -24,7 +24,7 @@
 //! | 3 | 0.1.2 | comparisons of counts, `LeaseTick` with the clock and the deadlines of leases, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
 //! | 5 | 0.1.4 | only messages |
-//! | 6 | 0.2.0 | only messages, and the changes that an anchor keeps beside its backup |
+//! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its backup, and its encryption |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -48,6 +48,8 @@ impl Level {
     pub(crate) const NEWEST: Self = Self(6);
     /// The first level at which each leader answers a write only when the anchor has it.
     pub(crate) const SAVED_WRITES: Self = Self(6);
+    /// The first level at which each replica can open an encrypted anchor.
+    pub(crate) const SEALED_ANCHOR: Self = Self(6);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

@@ -5,6 +5,7 @@
 
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::Reason;
+use crate::types::StoreTimeline;
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -150,6 +151,9 @@ pub(crate) struct AnchorReport {
     pub(crate) permit_left: Duration,
     /// The nonces of the latest records that the replica has seen.
     pub(crate) nonces: Vec<u64>,
+    /// The timeline on which the replica has last read the record. It ends the message, after the
+    /// [`ReplicaFaults`], which are then written even if they have the default value.
+    pub(crate) timeline: Option<StoreTimeline>,
 }
 
 /// The options of a replica that other replicas need to know. `Autopilot` explains them.
@@ -169,6 +173,25 @@ impl Locate {
     /// A request that only introduces the caller.
     pub(crate) fn of(caller: Presence) -> Self {
         Self { caller, reserve: None }
+    }
+
+    /// A tool's request for the callee's timeline. It names no group, so the callee notes nothing.
+    pub(crate) fn of_timeline(own: StoreTimeline) -> Self {
+        let timeline = Some(own);
+        let anchor =
+            Some(AnchorReport { permit_left: Duration::ZERO, nonces: Vec::new(), timeline });
+        let details = ReplicaDetails { anchor, ..ReplicaDetails::default() };
+        let replica = Some(ReplicaPresence { details, ..ReplicaPresence::default() });
+        Self::of(Presence { replica, ..Presence::default() })
+    }
+
+    /// How many bytes at the end of the request a node below level 6 would refuse.
+    pub(super) fn timeline_bytes(&self) -> usize {
+        let Some(timeline) = self.caller.timeline() else { return 0 };
+        let faults = self.caller.faults();
+        let of_faults =
+            if faults == ReplicaFaults::default() { faults.to_bytes().len() } else { 0 };
+        of_faults + timeline.to_bytes().len()
     }
 
     /// Refuses texts that are too long, because the callee keeps them in memory.
@@ -208,6 +231,19 @@ impl Presence {
         self.replica.as_ref()?.details.anchor.as_ref()
     }
 
+    fn timeline(&self) -> Option<StoreTimeline> {
+        self.anchor()?.timeline
+    }
+
+    /// This presence in the answer to `caller`. A caller without a timeline may be below level 6.
+    pub(crate) fn shown_to(mut self, caller: &Self) -> Self {
+        let report = self.replica.as_mut().and_then(|replica| replica.details.anchor.as_mut());
+        if let (Some(report), None) = (report, caller.timeline()) {
+            report.timeline = None;
+        }
+        self
+    }
+
     pub(crate) fn is_blank(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.is_blank)
     }
@@ -219,8 +255,11 @@ impl Presence {
     fn write_details(&self, out: &mut Vec<u8>) {
         let details = self.replica.iter().map(|it| &it.details);
         details.filter(|it| **it != ReplicaDetails::default()).for_each(|it| it.write(out));
-        if self.faults() != ReplicaFaults::default() {
+        if self.faults() != ReplicaFaults::default() || self.timeline().is_some() {
             self.faults().write(out);
+        }
+        if let Some(timeline) = self.timeline() {
+            timeline.write(out);
         }
     }
 
@@ -231,6 +270,11 @@ impl Presence {
         replica.details = Layout::read(input)?;
         let faults = (input.remaining() > 0).then(|| Layout::read(input)).transpose()?;
         replica.details.faults = faults.unwrap_or_default();
+        if input.remaining() > 0 {
+            let report = replica.details.anchor.as_mut().ok_or(Malformed)?;
+            report.timeline = Some(Layout::read(input)?);
+            return Ok(());
+        }
         // Each message has one encoding.
         let is_needless = replica.details == ReplicaDetails::default()
             || faults == Some(ReplicaFaults::default());
@@ -301,7 +345,8 @@ layout!(struct ReplicaPresence {
 } without details);
 layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor, is_protected, } without faults);
 layout!(struct ReplicaFaults { lacks_disk, lacks_store, crashed_ago });
-layout!(struct AnchorReport { permit_left, nonces });
+layout!(struct AnchorReport { permit_left, nonces } without timeline);
+layout!(struct StoreTimeline { system, number });
 layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
 
 #[cfg(test)]
@@ -355,6 +400,26 @@ mod tests {
         });
         assert_eq!(new.to_bytes(), [&old.to_bytes()[..], &[1, 0, 0]].concat());
         assert_eq!(Locate::from_bytes(new.to_bytes()).as_ref(), Ok(&new));
+    }
+
+    #[test]
+    fn without_its_timeline_bytes_a_request_is_that_of_level_5() {
+        for lacks_disk in [false, true] {
+            let [old, new] = [None, Some(StoreTimeline { system: 1, number: 2 })].map(|timeline| {
+                let nonces = vec![3];
+                let details = ReplicaDetails {
+                    anchor: Some(AnchorReport { permit_left: Duration::ZERO, nonces, timeline }),
+                    faults: ReplicaFaults { lacks_disk, ..Default::default() },
+                    ..Default::default()
+                };
+                let replica = Some(ReplicaPresence { details, ..Default::default() });
+                Locate::of(Presence { replica, ..Default::default() })
+            });
+            let bytes = new.to_bytes();
+            assert_eq!(bytes[..bytes.len() - new.timeline_bytes()], old.to_bytes());
+            assert_eq!(Locate::from_bytes(bytes).as_ref(), Ok(&new));
+            assert_eq!(new.caller.clone().shown_to(&old.caller), old.caller);
+        }
     }
 
     #[test]

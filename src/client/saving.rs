@@ -4,8 +4,12 @@
 use super::Client;
 use super::answers::unexpected;
 use super::sender::request;
+#[cfg(feature = "node")]
+use crate::api::locate::Locate;
 use crate::api::{Request, Response, WriteFlags};
 use crate::error::{Error, ErrorKind, Reason, Result};
+#[cfg(feature = "node")]
+use crate::types::StoreTimeline;
 use crate::types::{AnchorStatus, Revision};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -158,6 +162,16 @@ impl Client {
     #[cfg(feature = "node")]
     pub(crate) async fn ask_for_renewal(&self) {
         _ = self.ask_anchor(Some(0.into()), Some(Duration::from_secs(1))).await;
+    }
+
+    /// The timeline on which this client's member reads its anchor, if it tells that.
+    #[cfg(feature = "node")]
+    pub(crate) async fn members_timeline(&self, own: StoreTimeline) -> Option<StoreTimeline> {
+        let request = Request::Locate(Arc::new(Locate::of_timeline(own)));
+        match self.sender().call_with_retry(request, Some(Duration::from_secs(2))).await {
+            Ok(Response::Located(located)) => located.callee.anchor()?.timeline,
+            _ => None,
+        }
     }
 
     /// The permit, the age of the backup and the latest loss. `None` without an anchor.

@@ -159,7 +159,7 @@ fn cause(path: &Path, error: io::Error) -> io::Error {
     let probe = path.with_file_name(PROBE);
     // Write non-zero bytes: some file systems do not store zeros, so a write of zeros could succeed on a full disk.
     let write = |mut file: File| file.write_all(&[0xa5; PROBE_BYTES]);
-    let written = File::create(&probe).and_then(write);
+    let written = super::modes::create_file(&probe).and_then(write);
     let _ = fs::remove_file(&probe);
     let is_full = |error: &io::Error| {
         matches!(

@@ -8,6 +8,7 @@
 //!   the limit.
 
 use super::errors::{cannot, disk_fault};
+use super::modes::{create_file, private_folder};
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use rustix::io::Errno;
@@ -42,7 +43,7 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
     let above = || folder.ancestors().skip(1).map(here);
     let was_there = folder.is_dir();
     let missing = above().take_while(|above| !above.is_dir()).count();
-    fs::create_dir_all(folder).map_err(cannot("make the folder", folder))?;
+    private_folder().recursive(true).create(folder).map_err(cannot("make the folder", folder))?;
     let is_closed = |above: &&Path| {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
@@ -122,7 +123,7 @@ impl FileDraft {
     /// Writes and syncs the temporary file. This needs disk space, and does not change `path` yet.
     pub(crate) fn write(path: &Path, content: &[u8]) -> Result<Self, Fault> {
         let write = || -> io::Result<()> {
-            let mut file = File::create(draft_of(path))?;
+            let mut file = create_file(&draft_of(path))?;
             io::Write::write_all(&mut file, content)?;
             point(Point::FileDrafted);
             sync_file(&file)?;

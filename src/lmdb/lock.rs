@@ -8,6 +8,7 @@
 use super::errors::{cannot, disk_fault};
 use super::files::{check_log, make_folder};
 use super::known_file::{KnownFile, LOCK};
+use super::modes::private_file;
 use crate::error::Fault;
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -28,7 +29,7 @@ impl FolderLock {
         check_log(folder)?;
         make_folder(folder)?;
         let path = folder.join(LOCK);
-        let opened = File::options().create(true).truncate(false).write(true).open(&path);
+        let opened = private_file().create(true).truncate(false).write(true).open(&path);
         let context = || format!("cannot write to {}", folder.display());
         let file = opened.map_err(|error| disk_fault(context(), folder, error))?;
         match file.try_lock() {

@@ -76,7 +76,7 @@ pub(crate) fn mark_full_scan<T>(env: &heed::Env<T>, running: &ScanCount) -> Scan
     if *count == 0 {
         // Ignore a failed write: the scan then runs without a marker, and if the process dies during the scan, the next
         // start does not check all pages.
-        let _ = fs::write(&file, []);
+        let _ = super::modes::create_file(&file);
     }
     *count += 1;
     ScanMarker { file, running: Arc::clone(running) }

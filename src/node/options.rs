@@ -180,14 +180,19 @@ pub struct NodeOptions {
     /// The store of the replicas' anchor:
     /// [`Autopilot::anchor`](crate::Autopilot::anchor), or with `peers`
     /// [`Autopilot::with_anchor`](crate::Autopilot::with_anchor). Needs `group_name`, `listen` and
-    /// [`anchors`](Self::anchors). `Debug` hides the address. Its serialized form has it, **with
-    /// its password**.
+    /// [`anchors`](Self::anchors). `Debug` hides the address. The serialized options have it
+    /// without its password, or not at all if that is anywhere else than before the `@` of a URL.
     pub anchor: Option<SecretText>,
+    /// The key that encrypts the anchor of a group without a `secret`:
+    /// [`Autopilot::anchor_key`](crate::Autopilot::anchor_key). It is hidden like that one.
+    pub anchor_key: Option<SecretText>,
+    /// A file with that key. It is read once, at the start.
+    pub anchor_key_file: Option<PathBuf>,
     /// How long a group with an anchor serves without its store:
     /// [`Autopilot::permit`](crate::Autopilot::permit).
     pub permit: Option<Duration>,
     /// The secret that encrypts the group, as for `Tls::secret`. It excludes certificates.
-    /// `Debug` hides it. **The serialized options have it.**
+    /// `Debug` and the serialized options leave it out.
     pub secret: Option<SecretText>,
     /// A file with that secret, as for `Tls::secret_file`.
     pub secret_file: Option<PathBuf>,

@@ -507,7 +507,10 @@ pub(crate) fn lock_folder(folder: &Path) -> BoxFuture<'_, Result<FolderLock>> {
         let until = Instant::now() + LOCK_PATIENCE;
         loop {
             let error = match FolderLock::take(folder) {
-                Ok(lock) => return Ok(lock),
+                Ok(lock) => {
+                    crate::raft::folders::private::tighten(folder);
+                    return Ok(lock);
+                }
                 Err(fault) => Error::from(fault),
             };
             if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {

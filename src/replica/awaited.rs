@@ -10,6 +10,10 @@ use crate::node::NodeOptions;
 use crate::types::{AnchorUsage, Problem};
 
 const END_WAIT: &str = "If you know that no group runs, `quorate anchor end-wait` ends this wait";
+pub(super) const ONE_PRIMARY: &str = "all replicas to use one primary of the store, because others \
+    use another timeline of it: stop the old primary. If this store is a physical clone for another \
+    environment, stop this replica, and delete the anchor's record there. If such a clone has \
+    reached this service, stop the clone, and restart this replica";
 
 pub(super) fn of_anchor(
     seen: &Observed<'_>,
@@ -34,6 +38,9 @@ pub(super) fn of_anchor(
             format!("{wait}, because a new anchor looks like a deleted one. {END_WAIT}")
         }
         RecordPhase::Closed => "the founding of a group from the anchor's backup".to_owned(),
+        _ if record.is_stale() => {
+            format!("{wait}, because the store has failed over, and may have lost a later group")
+        }
         _ if members.is_empty() => {
             format!("a command that is changing the anchor, or for {wait} after its end")
         }

@@ -10,6 +10,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::codec::layout::{Layout, layout};
 use crate::erased::Tasks;
 use crate::error::Result;
+use crate::lmdb;
 use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
 use crate::types::LeaseId;
@@ -106,7 +107,7 @@ impl NoteFile {
 
     fn lock(&mut self, creates: bool) -> Option<&File> {
         if self.locked.is_none() {
-            let file = File::options().read(true).write(true).create(creates).open(&self.path);
+            let file = lmdb::private_file().read(true).write(true).create(creates).open(&self.path);
             self.locked = file.ok().filter(|file| file.try_lock().is_ok());
         }
         self.locked.as_ref()

@@ -99,5 +99,7 @@ fn answer(roster: &Roster, is_member: bool, request: &Request) -> Result<Respons
             roster.prompted.notify_one();
         }
     }
-    Ok(Response::Located(Arc::new(Located { callee: roster.presence(), ..Located::default() })))
+    roster.compare_timelines(&locate.caller);
+    let callee = roster.presence().shown_to(&locate.caller);
+    Ok(Response::Located(Arc::new(Located { callee, ..Located::default() })))
 }

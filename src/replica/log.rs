@@ -98,7 +98,9 @@ impl ReplicaLog {
             Awaiting::Anchor | Awaiting::LeadersWrite => {
                 let Some(anchor) = &self.roster.anchor else { return };
                 let mut text = awaited::of_anchor(seen, machine, anchor);
-                if what == Awaiting::LeadersWrite {
+                if anchor.rules().has_two_primaries(seen.now) {
+                    text = awaited::ONE_PRIMARY.to_owned();
+                } else if what == Awaiting::LeadersWrite {
                     text += ". A leader answers, but this store does not show its latest write. If \
                              the store is a copy, this replica founds a separate group";
                 } else if !seen.round.unanswered.is_empty() {
@@ -260,10 +262,7 @@ impl ReplicaLog {
 
     /// Names the newest `folder` that is set aside. It may have the data that a new group lacks.
     pub(super) fn earlier_data(&self, folder: &Path) {
-        let steps = match self.roster.anchor {
-            Some(_) => format!("keep {}, and {OTHER_FOLDERS}", folder.display()),
-            None => format!("run `{}`, and follow the printed steps", self.recover_command(folder)),
-        };
+        let steps = format!("run `{}`, and follow the printed steps", self.recover_command(folder));
         tracing::warn!(
             group = self.roster.name,
             "the new group is empty, although this replica has had data. To get that back, {steps}"

@@ -72,6 +72,17 @@ impl Autopilot {
         Self(self.0.with_anchor(anchor))
     }
 
+    /// Encrypts the anchor with this key, which has the form of a group's secret. A group with
+    /// certificates needs one. Several keys are separated by commas, and each of them opens the
+    /// anchor, as each secret of the group does. It needs the feature `tls`.
+    ///
+    /// Without a key or a secret, a replica with an anchor starts only with
+    /// [`NodeBuilder::plaintext`]. See [Encryption](crate::_docs::anchor#encryption).
+    pub fn anchor_key(mut self, key: impl AsRef<str>) -> Self {
+        self.0.anchor_key = Some(key.as_ref().into());
+        self
+    }
+
     /// How long a group with an anchor serves without its store: 30 s by default, and from 30
     /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer, and
     /// so does the first start. The leader renews a long permit as often as the default one.
@@ -138,6 +149,10 @@ impl Autopilot {
         options.code.list_peers = self.0.code.list_peers;
         options.anchor = self.0.anchor;
         options.code.anchor = self.0.code.anchor;
+        if self.0.anchor_key.is_some() {
+            options.anchor_key = self.0.anchor_key;
+            options.anchor_key_file = None;
+        }
         options.permit = self.0.permit;
         options.expect = self.0.expect;
         options.voters = self.0.voters;
@@ -182,7 +197,8 @@ impl NodeOptions {
         let default = self.shortest_permit().max(PERMIT_DEFAULT);
         let permit = self.permit.map_or(default, whole_millis);
         let period = permit.min(default) / PERIODS;
-        let mut link = AnchorLink::new(store, self.name(), permit, period, self.has_list());
+        let keys = self.replica_keys()?;
+        let mut link = AnchorLink::new(store, self.name(), permit, period, self.has_list(), keys);
         link.location = self.anchor_address().and_then(location_checksum);
         Ok(Some(Arc::new(link)))
     }

@@ -43,6 +43,7 @@ pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>
     let (record, _) = anchor.fetch_record().await.ok()??;
     let backup = anchor.read_backup().await.ok()?;
     choose_source(&record, None, Ok(backup.as_ref().map(|backup| backup.position))).ok()?;
-    let is_new = record.group.is_none() && !anchor.is_adopting;
+    let is_new =
+        record.group.is_none() && !anchor.is_adopting && anchor.rules().check_empty_start().is_ok();
     (backup.is_some() || is_new).then(|| backup.map(|backup| backup.data))
 }

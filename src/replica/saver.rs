@@ -7,13 +7,14 @@
 //!
 //! A save appends the rows that the [journal](crate::raft::state::journal) has collected. It writes
 //! the whole state instead if it is the first one, if the previous one has failed, if the store or
-//! the group's level has no changes, and if the changes are too many or too old.
+//! the group's level has no changes, if the changes are too many or too old, and if the secrets
+//! have changed.
 //!
 //! The task also checks that the store still has the backup, at least three times in a permit. A
 //! check counts the changes, asks for the version of the backup, and reads that if it has changed.
 
 use crate::anchor::SwapOutcome;
-use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, RecordedSave, SaveProgress};
+use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, FoundBackup, RecordedSave, SaveProgress};
 use crate::anchor::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition};
 use crate::api::level::Level;
 use crate::backoff::Backoff;
@@ -163,7 +164,11 @@ impl<'a> Saver<'a> {
             |changes: AppendedChanges| changes.number > 0 && changes.since.elapsed() >= TRUSTED_FOR;
         let has_work = self.leader.needed_position() > Some(examined)
             || self.appended.is_some_and(has_old_changes);
-        progress.renewals != self.renewals && has_work
+        progress.renewals != self.renewals && (has_work || self.is_seal_outdated())
+    }
+
+    fn is_seal_outdated(&self) -> bool {
+        self.anchor.keys.is_seal_outdated(self.leader.level.current())
     }
 
     async fn save(&mut self) {
@@ -210,13 +215,17 @@ impl<'a> Saver<'a> {
     /// The next append, and the changes after it. `None` if the whole state has to be saved.
     fn next_change(&mut self) -> Option<(RecordedSave, AppendedChanges)> {
         let old = self.appended.take().filter(|old| old.since.elapsed() < TRUSTED_FOR)?;
+        if self.is_seal_outdated() {
+            return None;
+        }
         let rows = self.leader.state.journal.take_rows()?;
         let position = self.leader.position_of(rows.applied()?);
         if position <= old.position {
             return None;
         }
-        let change =
-            AnchorChange { from: old.position, to: position, rows: rows.encode() }.encode();
+        let change = AnchorChange { from: old.position, to: position, rows: rows.encode() };
+        // After a failure, the whole save reports the cause.
+        let change = self.anchor.keys.seal_change(&change).ok()?;
         let bytes = old.bytes + change.len().max(CHANGE_BYTES_MIN);
         let number = old.number + 1;
         let save = RecordedSave { position, after: Some(old.position), number, change };
@@ -275,7 +284,7 @@ impl<'a> Saver<'a> {
             self.record(&save, None).await?;
         }
         let backup = self.anchor.backup_at(position, data);
-        self.store(&backup).await.map_err(|error| self.failure(error))?;
+        self.store(&backup, excerpt.level).await.map_err(|error| self.failure(error))?;
         point(Point::BackupStored);
         self.written = Some(position);
         self.note_in_store(began);
@@ -288,17 +297,17 @@ impl<'a> Saver<'a> {
         self.record(&save, may_append.then_some(appended)).await
     }
 
-    async fn store(&mut self, backup: &AnchorBackup) -> Result<(), AnchorError> {
+    async fn store(&mut self, backup: &AnchorBackup, level: Level) -> Result<(), AnchorError> {
         let position = backup.position;
         let mut read_at = Instant::now();
         let mut outcome = SwapOutcome::Refused;
         if let Some(old) = self.verified.take().filter(|old| old.position < position) {
-            outcome = self.anchor.swap_backup(Some(old.version), backup).await?;
+            outcome = self.anchor.swap_backup(Some(old.version), backup, level).await?;
             read_at = old.read_at;
         }
         let version = match outcome {
             SwapOutcome::Written(version) => version,
-            SwapOutcome::Refused => self.anchor.store_backup(backup, false).await?,
+            SwapOutcome::Refused => self.anchor.store_backup(backup, level, false).await?,
         };
         self.verified = version.map(|version| VerifiedVersion { version, position, read_at });
         Ok(())
@@ -389,7 +398,8 @@ impl<'a> Saver<'a> {
             return Ok(true);
         }
         self.verified = None;
-        let (Some(version), Some(found)) = self.anchor.fetch_backup().await? else {
+        let found = self.anchor.fetch_backup().await?;
+        let FoundBackup { version: Some(version), opened: Some(found), .. } = found else {
             return Ok(false);
         };
         let position = found.position;

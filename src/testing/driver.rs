@@ -213,7 +213,12 @@ impl Driver {
         let list = move || ready(Ok::<_, Infallible>(peers.lock().ignore_poison().clone()));
         let listed = Autopilot::from_fn(list, self.members);
         let autopilot = self.anchor.clone().map_or(listed, Autopilot::anchor);
-        let open = self.builder(index, "test").open_replica(autopilot);
+        let mut builder = self.builder(index, "test");
+        // An anchor in memory needs no key, but a test may have set up TLS.
+        if self.anchor.is_some() && builder.0.security().is_loopback_only() {
+            builder = builder.plaintext();
+        }
+        let open = builder.open_replica(autopilot);
         let builder =
             AppBuilder::of_test_replica(Box::pin(open)).address(format!("process-{index}"));
         let now = self.now();

@@ -40,6 +40,17 @@ impl AnchorStatus {
     }
 }
 
+/// One history of a store that can fail over. A failover may lose the latest writes, and the old
+/// primary may stay writable. [`Anchor::timeline`](crate::anchor::Anchor::timeline) returns it.
+#[cfg(feature = "node")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreTimeline {
+    /// Equal on a primary and its standbys, and different in a store that was filled from a dump.
+    pub system: u64,
+    /// Rises with each promotion of a standby, and not with a restart.
+    pub number: u32,
+}
+
 /// The checksum of the part of an anchor's address that says where the store is. Clients get it,
 /// so it must not depend on a password. `None` if that part is not clear.
 pub(crate) fn location_checksum(address: &str) -> Option<u32> {

@@ -277,8 +277,8 @@ impl fmt::Display for Alarm {
                  replicas",
             ),
             Self::StoresDiffer => f.write_str(
-                "this replica and its leader see different stores, as after a failover: stop the old \
-                 primary before another replica starts",
+                "replicas use different stores, or two primaries of one, as after a failover: stop \
+                 the old primary",
             ),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters or learners")

@@ -73,6 +73,8 @@ mod peer;
 mod preamble;
 mod rpc;
 mod runtime;
+#[cfg(any(feature = "node", feature = "tls"))]
+mod sealing_key;
 mod security;
 mod shortage;
 mod shown;
@@ -105,9 +107,13 @@ pub(crate) use preamble::{
 };
 pub(crate) use rpc::RpcClient;
 pub(crate) use runtime::check as check_runtime;
+#[cfg(feature = "node")]
+pub(crate) use sealing_key::SealingKey;
 pub(crate) use security::Security;
 pub(crate) use shortage::is_own_shortage;
 pub(crate) use shown::{CertificateNames, Shown};
 pub(crate) use tcp::{PortState, port_state, resolve, source_towards};
 #[cfg(feature = "tls")]
 pub use tls::Tls;
+#[cfg(all(feature = "node", feature = "tls"))]
+pub(crate) use tls::{read_anchor_key, read_secret_file};

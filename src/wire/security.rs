@@ -8,6 +8,8 @@
 //!
 //! Without certificates, each side trusts the group id and node id that the other side sends.
 
+#[cfg(feature = "node")]
+use super::sealing_key::SealingKey;
 use super::shown::Shown;
 use super::socket::{Socket, Stream};
 #[cfg(feature = "tls")]
@@ -30,9 +32,37 @@ pub(crate) enum Security {
     Both(Tls),
 }
 
+/// The part that an anchor uses.
+#[cfg(feature = "node")]
+impl Security {
+    /// A key for each of the group's secrets, as of [`Self::check`] or a later reload.
+    pub(crate) fn sealing_keys(&self) -> Vec<SealingKey> {
+        #[cfg(feature = "tls")]
+        if let Self::Tls(tls) = self {
+            return tls.sealing_keys();
+        }
+        Vec::new()
+    }
+
+    /// Reads a file with the secrets again, unless that was done a moment ago.
+    pub(crate) fn refresh_secrets(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            #[cfg(feature = "tls")]
+            if let Self::Tls(tls) = self {
+                tls.refresh_secrets().await;
+            }
+        })
+    }
+
+    /// Whether the group is moving to TLS.
+    pub(crate) fn is_optional(&self) -> bool {
+        !matches!(self, Self::Loopback | Self::Plaintext) && self.allows_plain()
+    }
+}
+
 impl Security {
     /// Whether only loopback addresses are allowed: the application has neither set up TLS nor allowed plain text.
-    pub(super) fn is_loopback_only(&self) -> bool {
+    pub(crate) fn is_loopback_only(&self) -> bool {
         matches!(self, Self::Loopback)
     }
 

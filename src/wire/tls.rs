@@ -48,6 +48,9 @@ mod refusals;
 mod secret;
 mod verifier;
 
+#[cfg(feature = "node")]
+pub(crate) use secret::{read_anchor_key, read_file as read_secret_file};
+
 use self::config::{RustlsConfigs, TlsFiles, TlsSettings, Trust};
 use self::files::bad_option;
 use self::refusals::RefusalLog;
@@ -168,7 +171,8 @@ impl Tls {
     }
 
     /// Encrypts with a secret that all members and clients share, and needs no certificates.
-    /// **Each holder of the secret counts as a member, and may do everything.**
+    /// **Each holder of the secret counts as a member, and may do everything.** Replicas also encrypt
+    /// their [anchor](crate::_docs::anchor#encryption) with it.
     ///
     /// A secret has at least 32 random characters, as from `quorate secret`. While a group
     /// [changes its secret](crate::_docs::tls#change-the-secret), list both, with a comma or a line
@@ -405,6 +409,20 @@ impl Tls {
         configs.ok_or_else(|| bad_option("the certificates could not be read".to_owned()))
     }
 
+    #[cfg(feature = "node")]
+    pub(super) fn sealing_keys(&self) -> Vec<super::sealing_key::SealingKey> {
+        let state = self.state();
+        state.loaded.as_ref().map(|loaded| loaded.configs.sealing.clone()).unwrap_or_default()
+    }
+
+    #[cfg(feature = "node")]
+    pub(super) async fn refresh_secrets(&self) {
+        if matches!(self.settings.trust, Trust::SecretFile(_)) {
+            // After a failure, the last valid secrets stay in use.
+            _ = self.configs().await;
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().ignore_poison()
     }
@@ -432,7 +450,7 @@ impl Tls {
         if !state.warned.as_ref().is_some_and(is_known) {
             tracing::warn!(
                 error,
-                "the certificate files are unreadable or invalid; the last valid ones stay in use"
+                "the files for TLS are unreadable or invalid; the last valid ones stay in use"
             );
             state.warned = Some((error, now));
         }
@@ -473,7 +491,8 @@ impl Tls {
             None => None,
         };
         let trusted = match &self.settings.trust {
-            Trust::Authority(path) | Trust::SecretFile(path) => read(path)?,
+            Trust::Authority(path) => read(path)?,
+            Trust::SecretFile(path) => secret::read_file(path)?,
             Trust::Secret(Secret(secret)) => secret.clone().into_bytes(),
         };
         Ok(TlsFiles { trusted, identity })

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 async fn anchored(anchor: &MemoryAnchor, folder: &Path) -> Replica {
     let autopilot = Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
-    let builder = Node::builder(folder).listen(free_address()).group_name("shop");
+    let builder = Node::builder(folder).listen(free_address()).group_name("shop").plaintext();
     builder.heartbeat(Duration::from_millis(100)).autopilot(autopilot).await.unwrap()
 }
 

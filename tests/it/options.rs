@@ -56,7 +56,7 @@ fn every_option() -> [Value; 6] {
             "host_id": "rack-7", "anchor": "kubernetes:jobs", "permit": "15s",
             "durable_folder": true, "accept_data_loss": true, "leave_within": "5s",
         }),
-        json!({ "secret": "0123", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
+        json!({ "anchor_key_file": "key", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
         json!({ "secret_file": "secret", "require_auth": true }),
     ]
 }
@@ -137,7 +137,10 @@ fn the_options_documentation_has_a_row_for_every_option() {
     let names: Vec<&str> = all.split('`').skip(3).step_by(2).collect();
     assert!(names.len() > 20, "{all}");
     for name in names {
-        assert!(every_option().iter().any(|file| file.get(name).is_some()), "{name} is not tested");
+        // The serialized options lack these two.
+        let is_secret = matches!(name, "secret" | "anchor_key");
+        let is_tested = every_option().iter().any(|file| file.get(name).is_some());
+        assert!(is_tested || is_secret, "{name} is not tested");
         let start = format!("| `{name}` | `QUORATE_{}` |", name.to_uppercase());
         assert!(page.lines().any(|line| line.starts_with(&start)), "no row for {name}");
     }
@@ -460,8 +463,6 @@ fn only_a_name_that_is_nearly_an_option_is_warned_about() {
         ("QUORATE_DATADIR", "DATA_DIR"),
         ("QUORATE_HARTBEET", "HEARTBEAT"),
         ("QUORATE_HEARTBEAT_MS", "HEARTBEAT"),
-        ("QUORATE_CA_CERT", "CACERT"),
-        ("QUORATE_TLS_CERT_FILE", "CERT"),
         ("QUOROATE_LISTEN", "LISTEN"),
         ("quorate_join", "JOIN"),
     ];
@@ -535,4 +536,43 @@ fn a_policy_file_is_json_in_any_spelling() {
     }
     std::fs::write(&file, "[[users]]").unwrap();
     bad_option(options.builder(), &["QUORATE_POLICY_FILE", "export --json"]);
+}
+
+#[test]
+fn serialized_options_have_no_secret_and_no_password() {
+    let serialized = |variables: &[(&str, &str)]| json!(read(variables).unwrap());
+    assert_eq!(serialized(&[("SECRET", "hunter2"), ("ANCHOR_KEY", "hunter2")]), json!({}));
+    for (address, shown) in [
+        ("postgres://ann:hunter2@db:5432/shop?a=b", json!("postgres://ann@db:5432/shop?a=b")),
+        ("postgres://ann@db/shop?password_file=p", json!("postgres://ann@db/shop?password_file=p")),
+        ("host=db user=ann", json!("host=db user=ann")),
+        ("postgres://ann:hun@ter2@db/shop", Value::Null),
+        ("postgres://ann:hunter2?@db/shop", Value::Null),
+        ("postgres://db/shop?user=ann&Password=hunter2", Value::Null),
+        ("host=db password = 'hunter2' user=ann", Value::Null),
+    ] {
+        assert_eq!(serialized(&[("ANCHOR", address)])["anchor"], shown, "{address}");
+    }
+}
+
+#[test]
+fn a_misspelled_option_for_security_fails_unless_it_is_harmless() {
+    for (name, meant) in [
+        ("SECRTE", "QUORATE_SECRET,"),
+        ("SECRET_PATH", "QUORATE_SECRET_FILE,"),
+        ("SECRET_KEY", "QUORATE_SECRET,"),
+        ("CA_CERT", "QUORATE_CACERT,"),
+        ("TLS_CERT_FILE", "QUORATE_CERT,"),
+        ("REQUIRES_AUTH", "QUORATE_REQUIRE_AUTH,"),
+        ("ANCHORKEY", "QUORATE_ANCHOR_KEY,"),
+    ] {
+        assert!(!bad_option(read(&[(name, "hunter2")]), &[name, meant]).contains("hunter2"));
+    }
+    read(&[("SECRET2", "part"), ("SECRET", "whole")]).unwrap();
+    read(&[("SECRTE", ""), ("HEARTBEET", "1s")]).unwrap();
+    // Kubernetes sets the first two for a service named quorate, and the command reads the others.
+    for name in ["PORT", "SERVICE_HOST", "USER", "PASSWORD_FILE", "TOKEN_FILE", "WATCH_KEY"] {
+        read(&[(name, "value")]).unwrap();
+    }
+    NodeOptions::from_vars("", [("KEYS", "of another program")]).unwrap();
 }

@@ -3,7 +3,7 @@ services:
   replica:
     depends_on: [postgres]
     environment:
-      QUORATE_ANCHOR: postgres://postgres@postgres/postgres
+      QUORATE_ANCHOR: postgres://postgres@postgres/postgres?sslmode=disable
       QUORATE_EXPECT: !reset null
       QUORATE_PEERS: !reset null
   postgres:

@@ -354,3 +354,30 @@ async fn wrong_options_of_an_anchor_are_named_without_its_password() {
         assert!(!format!("{error:?}").contains("hunter2"));
     }
 }
+
+#[tokio::test]
+async fn no_replica_that_has_had_data_founds_an_empty_group() {
+    let anchor = MemoryAnchor::default();
+    let errors = Arc::<Mutex<Vec<quorate::Error>>>::default();
+    let noted = Arc::clone(&errors);
+    let service = async move |index, builder| {
+        let ended = serve(index, builder).await;
+        noted.lock().unwrap().extend(ended.err());
+        Ok(())
+    };
+    let group = Group::builder(3).anchor(anchor.clone()).start_service(service).await.unwrap();
+    group.on(0, async |client| client.put("key", "").await).await.unwrap();
+    group.run_for(SECOND * 10).await;
+    for index in 0..3 {
+        group.shutdown(index).await;
+    }
+    anchor.delete(Record);
+    anchor.delete(Backup);
+    // The files of the first two lack the writes after their shutdown.
+    for index in 0..3 {
+        group.restart(index).await.unwrap();
+        group.run_for(SECOND * 10).await;
+        assert_refused(&errors.lock().unwrap().pop().unwrap(), "`quorate anchor accept-loss`");
+    }
+    assert_eq!(anchor.get(Backup), None);
+}

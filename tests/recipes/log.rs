@@ -209,11 +209,4 @@ async fn a_lost_majority_and_a_missing_backup_bring_no_advice_for_groups_without
     let refusal = group.add_replica(serve).await.unwrap_err().to_string();
     assert!(refusal.contains("lacks saved writes"), "{refusal}");
     assert_no_harmful_advice(&[refusal]);
-
-    anchor.delete(AnchorSlot::Record);
-    group.restart(0).await.unwrap();
-    group.run_for(SECOND * 60).await;
-    let lines = log.take();
-    assert_has(&lines, "the new group is empty");
-    assert_no_harmful_advice(&lines);
 }

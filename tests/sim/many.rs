@@ -250,6 +250,11 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::LeaderWithoutStoreStays
         | Bug::StalledMemberStays
         | Bug::CrashingVotersStay => "lasting",
+        Bug::StaleRecordIsTrusted
+        | Bug::WatchOutlivesTimeline
+        | Bug::ResumesAfterFailover
+        | Bug::ClaimsBesideOtherPrimary
+        | Bug::OldPrimaryFounds => "failover",
         _ => "",
     }
 }

@@ -12,6 +12,7 @@
 mod acknowledged;
 pub mod anchored;
 mod anchored_work;
+mod failover;
 mod fleet;
 mod healing;
 mod lasting;

@@ -27,7 +27,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
             "member", "node", "replica", "recipes",
         ],
     ),
-    ("getrandom", &["backoff", "member"]), // in `member` only for salts and tokens
+    ("getrandom", &["anchor", "backoff", "member"]), // besides `backoff` only for keys and salts
     ("heed", &["lmdb", "mvcc"]),
     ("humantime", &["node", "recipes"]),
     ("jiff", &["recipes"]),
@@ -36,7 +36,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("openraft_macros", &[]), // a dependency of openraft, pinned
     ("openraft_rt", &[]),     // likewise
     ("openraft_rt_tokio", &["raft"]),
-    ("ring", &["wire", "member", "node"]),
+    ("ring", &["anchor", "wire", "member", "node"]),
     ("rustix", &["lmdb"]),
     ("rustls", &["wire"]),
     ("rustls_pki_types", &["text"]),

@@ -25,7 +25,8 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
     // Of `lmdb`, the client uses only `process_id`.
     ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb", "backoff"]),
-    ("anchor", &["types", "error", "codec", "api", "mvcc", "fault", "backoff"]),
+    // Of `wire`, the anchor uses only the secrets.
+    ("anchor", &["types", "error", "codec", "api", "wire", "mvcc", "fault", "backoff"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",

@@ -6,6 +6,7 @@
 //! the standby lacks.
 
 use super::errors::convert;
+use super::timeline;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -46,6 +47,8 @@ pub(super) struct Connection {
     pub(super) client: Client,
     /// Whether the database had few free connections when this one was opened.
     pub(super) is_crowded: bool,
+    /// Whether the role can read the server's timeline.
+    pub(super) has_timeline: bool,
     has_skipped_standby: Arc<AtomicBool>,
     _task: JoinSet<()>,
 }
@@ -69,6 +72,7 @@ impl Connection {
         Ok(Self {
             client,
             is_crowded: false,
+            has_timeline: false,
             has_skipped_standby,
             _task: JoinSet::from_iter([task]),
         })
@@ -77,6 +81,17 @@ impl Connection {
     pub(super) async fn check_primary(&self) -> io::Result<()> {
         let rows = self.client.query_typed("SELECT pg_is_in_recovery()", &[]).await;
         row_of_primary(rows.map_err(convert)?).map(drop)
+    }
+
+    /// Like [`Self::check_primary`]. The same round trip sets [`Self::has_timeline`].
+    pub(super) async fn check_timeline(&mut self) -> io::Result<()> {
+        match self.client.query_typed(&timeline::probe(), &[]).await {
+            Err(error) if timeline::is_unreadable(&error) => self.check_primary().await,
+            rows => {
+                self.has_timeline = true;
+                row_of_primary(rows.map_err(convert)?).map(drop)
+            }
+        }
     }
 
     /// Fails if too many statements that begin with `mark` have waited for `age`. The same round

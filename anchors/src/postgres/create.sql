@@ -3,11 +3,9 @@ SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
 DO $$
 DECLARE
     place text := coalesce(nullif(convert_from(decode(':schema', 'hex'), 'UTF8'), ''), current_schema());
-    target text := quote_ident(place) || '.quorate_anchor';
-    -- Writes would wait while the server tries to compress a whole save.
-    definition text := 'CREATE TABLE ' || target || ' (name text, slot text, '
-        'version uuid NOT NULL, content bytea NOT NULL, PRIMARY KEY (name, slot)); '
-        'ALTER TABLE ' || target || ' ALTER content SET STORAGE EXTERNAL';
+    target text;
+    definition text;
+    is_new_schema boolean;
     other text;
 BEGIN
     -- The number spells "quorate".
@@ -16,11 +14,30 @@ BEGIN
             WHERE relname = 'quorate_anchor' AND relpersistence <> 't') <> :tables THEN
         RETURN;
     END IF;
+    -- A tool that generates migrations would drop a table in the service's own schema.
+    IF NOT :is_named THEN
+        place := 'quorate';
+        IF EXISTS (SELECT FROM pg_catalog.pg_namespace n WHERE nspname = place
+                AND (NOT has_schema_privilege(n.oid, 'CREATE') OR EXISTS (
+                    SELECT FROM pg_catalog.pg_class
+                    WHERE relnamespace = n.oid AND relname = 'quorate_anchor'))) THEN
+            place := ('quorate_' || current_user)::name;
+        END IF;
+    END IF;
     IF place IS NULL THEN
         RAISE 'no schema of the search path exists: add schema=quorate to the address';
     END IF;
+    target := quote_ident(place) || '.quorate_anchor';
+    definition := 'CREATE TABLE ' || target || ' (name text, slot text, version uuid NOT NULL, '
+        'content bytea NOT NULL, PRIMARY KEY (name, slot)'
+        || CASE WHEN :is_sealed THEN ', CONSTRAINT :constraint CHECK (slot = ''record'' '
+            'OR substring(content FOR 5) IN ('''', :prefixes))' ELSE '' END
+        -- Writes would wait while the server tries to compress a whole save.
+        || '); ALTER TABLE ' || target || ' ALTER content SET STORAGE EXTERNAL';
+
     -- CREATE SCHEMA IF NOT EXISTS needs the right to create one, also if the schema exists.
-    IF NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = place) THEN
+    is_new_schema := NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = place);
+    IF is_new_schema THEN
         BEGIN
             EXECUTE format('CREATE SCHEMA %I', place);
         EXCEPTION
@@ -44,22 +61,36 @@ BEGIN
             'subscriber, and then here as the service''s user: %', other, definition;
     END LOOP;
 
-    -- Default privileges would let other roles read all values in the backup.
+    -- Default privileges would let other roles write the record, or read unencrypted values.
     FOR other IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
             FROM pg_catalog.pg_class, aclexplode(relacl)
             WHERE oid = target::regclass AND grantee <> relowner LOOP
         EXECUTE 'REVOKE ALL ON ' || target || ' FROM ' || other;
     END LOOP;
 
-    -- pg_dump fails at a table that it cannot read. That also hits a role whose default privileges
-    -- cover only other schemas. The client gets the level INFO whatever its settings are.
+    -- pg_dump fails at a table that it cannot read.
+    IF :is_sealed THEN
+        EXECUTE 'GRANT SELECT ON ' || target || ' TO PUBLIC';
+        -- In a schema of the service, this right would open its functions too.
+        IF is_new_schema OR (place ~ '^quorate(_|$)' AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
+                WHERE refobjid = quote_ident(place)::regnamespace AND objid <> target::regclass
+                    AND refclassid = 'pg_catalog.pg_namespace'::regclass)) THEN
+            EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', place);
+        END IF;
+        RETURN;
+    END IF;
+
+    -- The group has chosen plain text. A dump also fails for a role whose default privileges cover
+    -- only other schemas. The client gets the level INFO whatever its settings are.
     FOR other IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
             FROM pg_catalog.pg_default_acl, aclexplode(defaclacl)
             WHERE defaclobjtype = 'r' AND privilege_type = 'SELECT' AND grantee <> defaclrole
                 AND (grantee = 0 OR NOT has_table_privilege(grantee, target, 'SELECT')) LOOP
         RAISE INFO 'the role % reads new tables by default, but not the anchor''s, which has all '
-            'values. If it runs pg_dump, add --exclude-table=''*.quorate_anchor'', or run: '
+            'values in plain text. If it runs pg_dump, add %, or run: '
             'GRANT USAGE ON SCHEMA % TO %; GRANT SELECT ON % TO %',
-            other, quote_ident(place), other, target, other USING ERRCODE = 'QA001';
+            other, CASE WHEN place ~ '^quorate(_|$)' THEN '--exclude-schema=' || place
+                ELSE '--exclude-table=' || quote_literal('*.quorate_anchor') END,
+            quote_ident(place), other, target, other USING ERRCODE = 'QA001';
     END LOOP;
 END $$

@@ -7,6 +7,45 @@ use std::io::{self, ErrorKind};
 use tokio_postgres::Error;
 use tokio_postgres::error::{DbError, SqlState};
 
+/// The name of the constraint that keeps unencrypted data out of a table.
+pub(super) const SEALED_ONLY: &str = "quorate_sealed_only";
+/// The words with which PgBouncer and Supavisor refuse a login. They have no code for that.
+const POOLER_DENIALS: [&str; 5] = [
+    "authentication failed",
+    "login rejected",
+    "no such user",
+    "Tenant or user not found",
+    "Wrong password",
+];
+const NO_TLS: &str = "server does not support TLS";
+
+pub(super) fn needs_key() -> io::Error {
+    invalid(
+        "each role may read the anchor's table, so it takes only encrypted data: set \
+         QUORATE_ANCHOR_KEY, or name another schema in the address",
+    )
+}
+
+/// Like [`convert`], for a login that needs TLS only because the address sets no mode.
+pub(super) fn convert_with_tls_by_default(error: Error) -> io::Error {
+    let remedy = "A database on another host needs TLS. Turn that on, or if you trust the network, \
+                  add sslmode=disable to the address, or set PGSSLMODE=disable";
+    if error.source().is_some_and(|cause| cause.to_string() == NO_TLS) {
+        return invalid(format!("the {NO_TLS}. {remedy}"));
+    }
+    if !is_turned_away(&error) {
+        return convert(error);
+    }
+    let refusal = convert(error);
+    let cause = refusal.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+    io::Error::new(refusal.kind(), format!("{refusal}{cause}. {remedy}"))
+}
+
+fn is_of_pooler(error: &DbError, words: &str) -> bool {
+    matches!(*error.code(), SqlState::PROTOCOL_VIOLATION | SqlState::INTERNAL_ERROR)
+        && error.message().contains(words)
+}
+
 pub(super) fn convert(error: Error) -> io::Error {
     if let Some(advice) = advice(&error) {
         return invalid(advice);
@@ -20,6 +59,15 @@ pub(super) fn convert(error: Error) -> io::Error {
             "the anchor's table lacks its key: run `ALTER TABLE quorate_anchor ADD PRIMARY KEY \
              (name, slot)`",
         );
+    }
+    if error.as_db_error().and_then(DbError::constraint) == Some(SEALED_ONLY) {
+        return needs_key();
+    }
+    if let Some(missing) = error.as_db_error().filter(|it| is_of_pooler(it, "no such database")) {
+        return invalid(format!(
+            "{}: correct the address, or the pooler's list",
+            missing.message()
+        ));
     }
     if let Some(full) = error.as_db_error().filter(|refusal| is_full(refusal)) {
         let text = format!("the database has no free connection: {}", full.message());
@@ -63,14 +111,15 @@ pub(super) fn is_refusal(error: &io::Error) -> bool {
 }
 
 fn explain_denial(error: &DbError) -> Option<String> {
+    let of_login = "check the user, and the first that is set of password_file, the address's \
+                    password, PGPASSWORD and passfile";
     let advice = match *error.code() {
-        SqlState::INVALID_PASSWORD => {
-            "check the user, and the first that is set of password_file, the address's password, \
-             PGPASSWORD and passfile"
-        }
+        SqlState::INVALID_PASSWORD => of_login,
+        _ if POOLER_DENIALS.iter().any(|words| is_of_pooler(error, words)) => of_login,
         SqlState::INSUFFICIENT_PRIVILEGE => {
             "the user needs CREATE on the schema, or for a table that another user has made, USAGE \
-             on the schema and `GRANT SELECT, INSERT, UPDATE ON quorate_anchor TO <user>`"
+             on the schema and `GRANT SELECT, INSERT, UPDATE ON quorate_anchor TO <user>`. A separate \
+             service needs schema=<name> in its address"
         }
         _ => return None,
     };
@@ -103,7 +152,7 @@ fn advice(error: &Error) -> Option<String> {
                  to a copy of the server's own certificate"
             }
         },
-        (_, "server does not support TLS") => "turn it on, or change sslmode (PGSSLMODE)",
+        (_, NO_TLS) => "turn it on, or change sslmode (PGSSLMODE)",
         (_, "password missing") => {
             "give it in the address, in PGPASSWORD, or with password_file=<file>. A passfile \
              needs a line for this host, port, database and user"

@@ -2,7 +2,7 @@
 
 use super::address::{URL_PORT, malformed};
 use super::connection::Connection;
-use super::errors::{convert, is_turned_away};
+use super::errors::{convert, convert_with_tls_by_default, is_turned_away};
 use super::parameters::Parameters;
 use super::password;
 use super::tls::Protection;
@@ -11,6 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
@@ -36,6 +37,8 @@ pub(super) struct Servers {
     /// Has neither a host nor a password.
     config: Config,
     hosts: Vec<Host>,
+    /// Set after a server has refused to tell its timeline. Each refusal is an error in its log.
+    lacks_timeline: AtomicBool,
 }
 
 struct Host {
@@ -53,7 +56,8 @@ impl Servers {
         // Report a missing file at the start.
         protection.connector(&parameters)?;
         password::of_password_file(&parameters)?;
-        Ok(Self { parameters: Arc::new(parameters), protection, config, hosts })
+        let lacks_timeline = AtomicBool::new(false);
+        Ok(Self { parameters: Arc::new(parameters), protection, config, hosts, lacks_timeline })
     }
 
     pub(super) async fn connect(&self) -> io::Result<Connection> {
@@ -75,7 +79,8 @@ impl Servers {
         .await?;
         let mut config = self.config.clone();
         config.host(&host.name).port(host.port);
-        config.ssl_mode(if is_socket { SslMode::Disable } else { protection.mode });
+        // This stays for a Unix socket.
+        config.ssl_mode(SslMode::Disable);
         if let Some(password) = password {
             config.password(password);
         }
@@ -89,23 +94,32 @@ impl Servers {
         };
         let log_in_at = |ip| {
             let mut config = config.clone();
-            config.hostaddr(ip);
+            config.hostaddr(ip).ssl_mode(protection.mode_for(ip));
             self.log_in(config, &tls)
         };
         first_success(ips.into_iter().map(log_in_at).collect()).await
     }
 
     async fn log_in(&self, mut config: Config, tls: &MakeRustlsConnect) -> io::Result<Connection> {
+        let mode = config.get_ssl_mode();
         let connection = match Connection::open(&config, tls.clone()).await {
-            Err(error) if self.protection.allows_plain_text() && is_turned_away(&error) => {
+            Err(error) if self.protection.allows_plain_text(mode) && is_turned_away(&error) => {
                 config.ssl_mode(SslMode::Disable);
                 let plain = Connection::open(&config, tls.clone()).await;
                 plain.map_err(|it| if is_turned_away(&it) { error } else { it })
             }
+            Err(error) if mode == SslMode::Require && self.protection.is_default => {
+                return Err(convert_with_tls_by_default(error));
+            }
             opened => opened,
         };
-        let connection = connection.map_err(convert)?;
-        connection.check_primary().await?;
+        let mut connection = connection.map_err(convert)?;
+        if self.lacks_timeline.load(Ordering::SeqCst) {
+            connection.check_primary().await?;
+        } else {
+            connection.check_timeline().await?;
+            self.lacks_timeline.store(!connection.has_timeline, Ordering::SeqCst);
+        }
         Ok(connection)
     }
 }

@@ -9,22 +9,27 @@
 //! | the address names a schema without a table, and the search path shows the group | an error |
 //! | it names a missing schema or `quorate`, and another readable table has the group | an error |
 //! | the address names a schema or a search path, or the usual table is empty | the usual one |
+//! | a table has the group in the place where a new one would be made | that one |
 //! | there is no usual table, and exactly one other has the group, and the user owns it | that one |
 //! | any other readable table has the group | an error: the address has to name the schema |
-//! | otherwise | the usual one, or an empty one that the user owns, or a new one |
+//! | otherwise | the usual one, an empty one of the user, the default one, or a new one |
+//!
+//! Unless the address names a schema or a search path, a new table is in the schema `quorate`. If
+//! another role has taken that, it is in `quorate_<user>`.
 //!
 //! An empty table in the address's schema is always used. An operator makes one to keep two
 //! services of one name apart.
 
-use super::errors::convert;
+use super::errors::{SEALED_ONLY, convert};
 use super::parameters::Parameters;
 use crate::invalid;
+use quorate::anchor::SEALED_PREFIXES;
 use std::io;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Row};
 
-/// Has a column for each of the first six fields of [`Candidate`].
+/// Has a column for each field of [`Candidate`] that the catalog has.
 const LIST: &str = "SELECT nspname::text,
         coalesce(nspname = $1, pg_table_is_visible(c.oid)),
         pg_table_is_visible(c.oid),
@@ -32,11 +37,13 @@ const LIST: &str = "SELECT nspname::text,
             AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid),
         pg_get_userbyid(relowner) = current_user
             OR (pg_has_role(relowner, 'USAGE') AND current_setting('is_superuser') = 'off'),
-        NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $1)
+        NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $1),
+        has_table_privilege(c.oid, 'INSERT') AND current_setting('is_superuser') = 'off',
+        EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE conrelid = c.oid AND conname = $2)
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
     WHERE relname = 'quorate_anchor' AND relpersistence <> 't' ORDER BY 1";
-/// The schema in the manual's addresses. It does not tell services apart, because an operator may
-/// have copied it onto a service that has its anchor elsewhere.
+/// The schema of a new table. In an address it does not tell services apart, because an operator
+/// may have copied it onto a service that has its anchor elsewhere.
 const COMMON_SCHEMA: &str = "quorate";
 /// PostgreSQL would cut a longer name, and the search would then miss the new table.
 const SCHEMA_BYTES_MAX: usize = 63;
@@ -56,6 +63,8 @@ pub(super) struct Tables {
     pub(super) own: Option<String>,
     /// Whether that table has a row of the group.
     pub(super) has_group: bool,
+    /// Whether that table refuses unencrypted data.
+    pub(super) is_sealed_only: bool,
     /// The schemas of all other tables.
     pub(super) others: Vec<String>,
     /// Those of them that have the group too, or that were not read.
@@ -69,10 +78,15 @@ struct Candidate {
     is_visible: bool,
     /// False with row security, because a policy could run the code of the table's owner.
     is_readable: bool,
+    /// Whether the user cannot read the table, and it may have the group.
+    is_closed: bool,
     /// A table's owner can read the backup. So a superuser's rights over other roles do not count.
     is_owned: bool,
     /// Whether the address names no schema that exists. It is the same for all candidates.
     lacks_schema: bool,
+    /// Whether the user may write, and not only as a superuser.
+    is_granted: bool,
+    is_sealed_only: bool,
     is_empty: bool,
     has_group: bool,
 }
@@ -86,9 +100,21 @@ impl Candidate {
             is_readable: row.try_get(3)?,
             is_owned: row.try_get(4)?,
             lacks_schema: row.try_get(5)?,
+            is_granted: row.try_get(6)?,
+            is_sealed_only: row.try_get(7)?,
+            is_closed: false,
             is_empty: false,
             has_group: false,
         })
+    }
+
+    /// Whether the table is where this user's new anchors go by default.
+    fn is_default(&self) -> bool {
+        match self.schema.strip_prefix(COMMON_SCHEMA) {
+            Some("") => self.is_owned || self.is_granted,
+            Some(user) => self.is_owned && user.starts_with('_'),
+            None => false,
+        }
     }
 }
 
@@ -98,8 +124,8 @@ pub(super) fn qualified(schema: &str) -> String {
 }
 
 /// A text for a statement that takes no parameters. Hexadecimal digits need no quoting.
-pub(super) fn hex(text: &str) -> String {
-    text.bytes().map(|byte| format!("{byte:02x}")).collect()
+pub(super) fn hex(text: impl AsRef<[u8]>) -> String {
+    text.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl TableSearch {
@@ -122,12 +148,13 @@ impl TableSearch {
         mark: &str,
         foreign: &[String],
     ) -> io::Result<Tables> {
-        let rows =
-            client.query_typed(LIST, &[(&self.schema, Type::TEXT)]).await.map_err(convert)?;
+        let values = [(&self.schema as _, Type::TEXT), (&SEALED_ONLY as _, Type::TEXT)];
+        let rows = client.query_typed(LIST, &values).await.map_err(convert)?;
         let all: Result<Vec<_>, _> = rows.iter().map(Candidate::from_row).collect();
         let mut all = all.map_err(convert)?;
         all.sort_by_key(|it| !it.is_usual);
         for it in &mut all {
+            it.is_closed = !it.is_readable && !foreign.contains(&it.schema);
             it.is_readable &= !foreign.contains(&it.schema) && self.could_be_own(it);
             if it.is_usual || it.is_readable {
                 match self.examine(client, mark, it).await {
@@ -147,6 +174,7 @@ impl TableSearch {
         Ok(Tables {
             own: own.map(|it| it.schema.clone()),
             has_group: own.is_some_and(|it| it.has_group),
+            is_sealed_only: own.is_some_and(|it| it.is_sealed_only),
             others: others.map(|it| it.schema.clone()).collect(),
             doubtful: doubtful.map(|it| it.schema.clone()).collect(),
         })
@@ -201,9 +229,22 @@ impl TableSearch {
             return Ok(usual);
         }
         let with_group: Vec<_> = all.iter().filter(|it| it.has_group).collect();
+        // A copy in another schema must not stop a service whose table is in the default place.
+        let own_default = with_group.iter().find(|table| table.is_default());
+        if let Some(table) = own_default.or(with_group.iter().find(|it| it.schema == COMMON_SCHEMA))
+        {
+            return Ok(Some(table));
+        }
         match with_group[..] {
             // A replica with another search path may have just created the empty table.
-            [] => Ok(usual.or(all.iter().find(|it| it.is_empty && it.is_owned))),
+            [] => {
+                let empty = all.iter().find(|table| table.is_empty && table.is_owned);
+                let default = all.iter().find(|table| table.is_default());
+                // After a change of the user, a denial is better than a second anchor.
+                let closed =
+                    all.iter().find(|table| table.is_closed && table.schema == COMMON_SCHEMA);
+                Ok(usual.or(empty).or(default).or(closed))
+            }
             [only] if only.is_owned && usual.is_none() => {
                 tracing::warn!(
                     schema = only.schema,
@@ -226,8 +267,15 @@ impl TableSearch {
         client: &Client,
         mark: &str,
         seen: &Tables,
+        is_sealed: bool,
     ) -> io::Result<()> {
+        let prefixes =
+            SEALED_PREFIXES.map(|prefix| format!("decode(''{}'', ''hex'')", hex(prefix)));
         let block = CREATE
+            .replace(":is_named", &self.is_named().to_string())
+            .replace(":is_sealed", &is_sealed.to_string())
+            .replace(":constraint", SEALED_ONLY)
+            .replace(":prefixes", &prefixes.join(", "))
             .replace(":schema", &hex(self.schema.as_deref().unwrap_or_default()))
             .replace(":tables", &seen.others.len().to_string());
         client.batch_execute(&format!("{mark} {block}")).await.map_err(convert)

@@ -10,14 +10,17 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 #[derive(Clone, Copy)]
 pub(super) struct Protection {
-    pub(super) mode: SslMode,
+    mode: SslMode,
     check: Check,
+    /// Whether neither the address nor a variable sets a mode.
+    pub(super) is_default: bool,
 }
 
 impl Protection {
@@ -53,11 +56,19 @@ impl Protection {
             }
             mode = SslMode::Require;
         }
-        Ok(Self { mode, check })
+        let is_default =
+            mode == SslMode::Prefer && !parameters.has("sslmode") && !parameters.has("ssl");
+        Ok(Self { mode, check, is_default })
     }
 
-    pub(super) fn allows_plain_text(self) -> bool {
-        self.mode == SslMode::Prefer && self.check == Check::Nothing
+    /// The mode for a server at `ip`. With `prefer`, a host on the way could turn TLS off.
+    pub(super) fn mode_for(self, ip: IpAddr) -> SslMode {
+        let is_local = ip.to_canonical().is_loopback() || ip.is_unspecified();
+        if self.is_default && !is_local { SslMode::Require } else { self.mode }
+    }
+
+    pub(super) fn allows_plain_text(self, mode: SslMode) -> bool {
+        mode == SslMode::Prefer && self.check == Check::Nothing
     }
 
     /// Blocks. Reads the files again, because certificates rotate.

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use quorate::admin::StoredGroup;
 use quorate::{Autopilot, Client, KeyRange, KeyValue, Node, Replica};
 use quorate_anchors::open;
-use quorate_test_kit::{ChildProcess, Postgres, Signal, eventually, free_address, until};
+use quorate_test_kit::{ChildProcess, Postgres, SECRET, Signal, eventually, free_address, until};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const PERMIT: Duration = Duration::from_secs(6);
+pub(crate) const PERMIT: Duration = Duration::from_secs(6);
 const REPLICAS: usize = 3;
 const CALLERS: usize = 4;
 
@@ -84,13 +84,13 @@ async fn entries(client: &Client, prefix: &str) -> Vec<KeyValue> {
     eventually("a read", read).await
 }
 
-async fn start_replica(url: &str, folder: &Path, address: &str) -> Replica {
-    let anchor = Autopilot::anchor(open(url, "billing").unwrap()).permit(PERMIT);
+pub(crate) async fn start_replica(url: &str, folder: &Path, address: &str) -> Replica {
+    let anchor = Autopilot::anchor(open(url, "billing").unwrap()).permit(PERMIT).anchor_key(SECRET);
     Node::builder(folder).listen(address).group_name("billing").autopilot(anchor).await.unwrap()
 }
 
-fn stored_group(url: &str) -> StoredGroup {
-    StoredGroup::new(open(url, "billing").unwrap(), "billing").permit(PERMIT)
+pub(crate) fn stored_group(url: &str) -> StoredGroup {
+    StoredGroup::new(open(url, "billing").unwrap(), "billing").permit(PERMIT).key(SECRET).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

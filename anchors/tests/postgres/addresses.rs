@@ -69,7 +69,7 @@ async fn each_form_connects_or_is_refused_by_name() {
     try_all(
         &server,
         &[
-            ("", "URL?schema=public&sslrootcert=&target_session_attrs=primary", "found"),
+            ("", "URL?schema=quorate&sslrootcert=&target_session_attrs=primary", "found"),
             (
                 "",
                 "URL?pgbouncer=true&statement-cache-capacity=0",

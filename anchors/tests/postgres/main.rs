@@ -3,6 +3,8 @@
 mod acknowledged;
 mod addresses;
 mod changes;
+mod dumps;
+mod failover;
 #[path = "../../conformance/many_changes.rs"]
 mod many_changes;
 mod refusals;

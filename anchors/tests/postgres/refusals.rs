@@ -1,13 +1,16 @@
 //! If the database has few free connections, replicas retry rarely, and leave connections for the
-//! application and the leader.
+//! application and the leader. A refused login is no outage.
 
-use crate::create;
+use crate::{create, read};
 use quorate::anchor::Anchor;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate_anchors::open;
-use quorate_test_kit::{Postgres, eventually, until};
+use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port, until};
 use std::io::ErrorKind;
+use std::process::Command;
 use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 const BACKENDS: &str = "FROM pg_stat_activity WHERE usename = 'shop'";
@@ -114,4 +117,78 @@ async fn a_server_without_random_uuids_is_refused_with_the_oldest_version() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     assert!(error.to_string().contains("PostgreSQL 13"), "{error}");
     server.stop().await;
+}
+
+#[tokio::test]
+async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_an_outage() {
+    let mut server = server_with_user().await;
+    let port = free_port();
+    let settings = format!(
+        "[databases]\nshop = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_port = {port}\n\
+         listen_addr = 127.0.0.1\nunix_socket_dir =\nauth_type = scram-sha-256\n\
+         auth_file = users\nquery_wait_timeout = 1\n",
+        server.port()
+    );
+    std::fs::write(server.folder().join("pooler.ini"), settings).unwrap();
+    std::fs::write(server.folder().join("users"), "\"shop\" \"right\"\n").unwrap();
+    let log = server.folder().join("pooler.log");
+    let _pooler = ChildProcess::with_log(server.as_owner("pgbouncer").arg("pooler.ini"), &log);
+    let url = |login, database| format!("postgres://{login}@127.0.0.1:{port}/{database}");
+    eventually("the pooler answers", async || read(&url("shop:right", "shop")).await).await;
+    for login in ["shop:wrong", "unknown:right"] {
+        let error = read(&url(login, "shop")).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
+        assert!(error.to_string().contains("PGPASSWORD"), "{error}");
+    }
+    let error = read(&url("shop:right", "mistyped")).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error:?}");
+    server.stop().await;
+    assert_eq!(read(&url("shop:right", "shop")).await.unwrap_err().kind(), ErrorKind::Other);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[expect(clippy::print_stdout, reason = "the test says that it is skipped")]
+fn a_server_beyond_loopback_needs_tls_unless_a_mode_is_set() {
+    let in_namespace = |script: &str| {
+        let mut command = Command::new("unshare");
+        let script = format!("PATH=$PATH:/usr/sbin; ip link set lo up && {script}");
+        command.args(["--user", "--map-root-user", "--net", "sh", "-c", &script]);
+        command.arg(std::env::current_exe().unwrap()).env_remove("PGSSLMODE").output()
+    };
+    if !in_namespace("true").is_ok_and(|ran| ran.status.success()) {
+        return println!("skipped: the system allows no network namespace");
+    }
+    let script =
+        r#"ip address add 192.0.2.1 dev lo && SERVER=192.0.2.1 "$0" --ignored in_a_namesp"#;
+    let ran = in_namespace(script).unwrap();
+    assert!(String::from_utf8_lossy(&ran.stdout).contains("1 passed"), "{ran:?}");
+}
+
+#[tokio::test]
+#[ignore = "another test runs it, with an address of its own"]
+async fn logs_in_without_tls_in_a_namespace() {
+    let Ok(remote) = std::env::var("SERVER") else { return };
+    let listener = TcpListener::bind("0.0.0.0:5432").await.unwrap();
+    // The server has no TLS, and ends each connection after the first message in plain text.
+    let logs_in = async |address: String| {
+        let serve = async {
+            let (mut client, _) = listener.accept().await.unwrap();
+            let mut message = [0; 500];
+            if client.read(&mut message).await.unwrap() == 8 {
+                client.write_all(b"N").await.unwrap();
+                return client.read(&mut message).await.is_ok_and(|length| length > 8);
+            }
+            true
+        };
+        let (has_logged_in, outcome) = tokio::join!(serve, read(&address));
+        (has_logged_in, outcome.unwrap_err())
+    };
+    let (has_logged_in, error) = logs_in(format!("postgres://shop@{remote}/shop")).await;
+    assert_eq!((has_logged_in, error.kind()), (false, ErrorKind::InvalidInput));
+    assert!(error.to_string().contains("sslmode=disable"), "{error}");
+    for mode in ["disable", "prefer"] {
+        assert!(logs_in(format!("postgres://shop@{remote}/shop?sslmode={mode}")).await.0, "{mode}");
+    }
+    assert!(logs_in("postgres://shop@127.0.0.1/shop".to_owned()).await.0);
 }

@@ -1,11 +1,12 @@
 //! A database that answers late is used, and one that never answers is given up.
 
+use crate::acknowledged::stored_group;
 use crate::{create, read};
 use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::{Autopilot, Node};
 use quorate_anchors::open;
-use quorate_test_kit::{Postgres, free_address};
+use quorate_test_kit::{Postgres, SECRET, free_address};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -54,10 +55,10 @@ fn relay(mut client: &TcpStream, port: u16, delay: Duration) -> io::Result<()> {
 #[tokio::test]
 async fn a_replica_starts_and_saves_although_its_first_call_outlasts_the_limit_of_a_step() {
     let mut server = Postgres::new().await;
-    StoredGroup::new(open(&server.url(), "billing").unwrap(), "billing").end_wait().await.unwrap();
+    stored_group(&server.url()).end_wait().await.unwrap();
     // The first read takes seven round trips, and the limit is 5 s.
     let proxy = SlowProxy::new(&server, Duration::from_secs(1));
-    let anchor = Autopilot::anchor(open(&proxy.url, "billing").unwrap());
+    let anchor = Autopilot::anchor(open(&proxy.url, "billing").unwrap()).anchor_key(SECRET);
     let node = Node::builder(server.folder().join("replica")).listen(&*free_address());
     let replica = node.group_name("billing").autopilot(anchor).await.unwrap();
     let client = replica.client();

@@ -21,13 +21,13 @@ async fn three_replicas_outlast(begin: fn(&Postgres), end: fn(&Postgres)) {
     let [stall, permit] = seconds.map(Duration::from_secs);
     let mut server = Postgres::new().await;
     server.execute("ALTER SYSTEM SET max_prepared_transactions = 1");
-    server.execute("CREATE ROLE shop; GRANT CREATE ON SCHEMA public TO shop");
+    server.execute("CREATE ROLE shop; GRANT CREATE ON DATABASE postgres TO shop");
     server.stop().await;
     server.start().await;
     let anchor = || open(&(server.url() + "?options=-crole%3Dshop"), "billing").unwrap();
-    StoredGroup::new(anchor(), "billing").permit(permit).end_wait().await.unwrap();
+    StoredGroup::new(anchor(), "billing").permit(permit).plaintext().end_wait().await.unwrap();
     let replicas = ["a", "b", "c"].map(|name| {
-        let node = Node::builder(server.folder().join(name)).listen(&*free_address());
+        let node = Node::builder(server.folder().join(name)).listen(&*free_address()).plaintext();
         node.group_name("billing").autopilot(Autopilot::anchor(anchor()).permit(permit))
     });
     let replicas = try_join_all(replicas).await.unwrap();

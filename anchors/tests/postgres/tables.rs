@@ -8,10 +8,11 @@ use quorate_test_kit::Postgres;
 use std::io::ErrorKind;
 use std::process::Command;
 
-const SCHEMAS: &str = "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables
+pub(crate) const SCHEMAS: &str =
+    "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables
     WHERE tablename = 'quorate_anchor'";
 
-fn url_of(server: &Postgres, user: &str) -> String {
+pub(crate) fn url_of(server: &Postgres, user: &str) -> String {
     format!("postgres://{user}@127.0.0.1:{}/postgres", server.port())
 }
 
@@ -27,7 +28,7 @@ async fn another_search_path_finds_the_same_table_and_separate_services_stay_apa
         CREATE SCHEMA AUTHORIZATION next; CREATE SCHEMA "Test's" AUTHORIZATION shop"#,
     );
     let [shop, next] = ["shop", "next"].map(|it| url_of(&server, it));
-    create(&shop, "first").await.unwrap();
+    create(&format!("{shop}?schema=shop"), "first").await.unwrap();
     assert_eq!(content(&next).await, "first");
     assert!(!create(&next, "second").await.unwrap());
     let of_stranger = read(&server.url()).await.unwrap_err();
@@ -53,6 +54,7 @@ async fn replicas_with_different_search_paths_create_one_record() {
     let mut server = Postgres::new().await;
     server.execute(
         "CREATE ROLE shop; CREATE SCHEMA a AUTHORIZATION shop; CREATE SCHEMA b AUTHORIZATION shop;
+        GRANT CREATE ON DATABASE postgres TO shop;
         CREATE USER a IN ROLE shop; ALTER USER a SET role = shop; ALTER USER a SET search_path = a;
         CREATE USER b IN ROLE shop; ALTER USER b SET role = shop; ALTER USER b SET search_path = b",
     );
@@ -75,7 +77,7 @@ async fn a_new_table_joins_no_publication_and_gets_no_default_grants() {
     let error = create(&server.url(), "a").await.unwrap_err();
     assert_eq!((error.kind(), &*server.value(SCHEMAS)), (ErrorKind::InvalidInput, ""));
     let text = error.to_string();
-    server.execute(&text[text.find("CREATE TABLE").expect(&text)..]);
+    server.execute(&text[text.find("CREATE SCHEMA").expect(&text)..]);
     assert!(create(&server.url(), "a").await.unwrap());
 
     server.execute("DROP PUBLICATION reports; DROP TABLE quorate_anchor");
@@ -150,7 +152,7 @@ async fn a_new_schema_in_the_address_of_an_existing_service_makes_no_second_anch
 }
 
 #[tokio::test]
-async fn the_log_names_each_role_whose_dump_fails_with_two_remedies_that_work() {
+async fn without_a_key_the_log_names_each_role_whose_dump_fails_with_two_remedies_that_work() {
     let mut server = Postgres::new().await;
     server.execute(
         "CREATE USER nightly; CREATE USER weekly; CREATE USER stranger;
@@ -170,8 +172,8 @@ async fn the_log_names_each_role_whose_dump_fails_with_two_remedies_that_work() 
         };
         let line = log.lines().find(|line| line.contains(role)).expect(&log);
         assert!(!dumps(&[]));
-        assert!(line.contains("--exclude-table='*.quorate_anchor'"), "{line}");
-        assert!(dumps(&["--exclude-table=*.quorate_anchor"]));
+        assert!(line.contains("--exclude-schema=quorate"), "{line}");
+        assert!(dumps(&["--exclude-schema=quorate"]));
         server.execute(&line[line.find("GRANT").expect(line)..]);
         assert!(dumps(&[]));
     }

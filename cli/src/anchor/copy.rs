@@ -7,7 +7,8 @@ use quorate::admin::{AnchorContents, Backup, StoredGroup};
 use quorate::anchor::AnchorSlot;
 use quorate::auth::{Login, Permission};
 use quorate::{Client, Node, NodeBuilder};
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
@@ -20,9 +21,9 @@ pub(crate) struct BackupCopy {
 impl BackupCopy {
     pub(crate) async fn of_bytes(data: &[u8]) -> Result<Self, Failure> {
         let folder = private_folder()?;
-        let file = folder.path().join("backup");
-        fs::write(&file, data)?;
-        Self::of_file(&file).await
+        let mut file = tempfile::NamedTempFile::new_in(&folder)?;
+        file.write_all(data)?;
+        Self::of_file(file.path()).await
     }
 
     pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
@@ -103,7 +104,7 @@ pub(super) fn no_backup(group: &StoredGroup) -> Failure {
 }
 
 /// A backup has all values and the hashes of passwords.
-pub(super) fn private_folder() -> Result<TempDir, Failure> {
+pub(crate) fn private_folder() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
     made.map_err(|it| Failure::from(it).hint("set TMPDIR to a folder for a copy of the data"))
 }

@@ -11,12 +11,18 @@ use crate::survey::{self, Answer, confirm_majority};
 use crate::{names, progress};
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::admin::{RecordInfo, StoredGroup};
-use quorate::{ClientBuilder, NodeOptions};
+use quorate::{ClientBuilder, NodeOptions, Reason};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-const VARIABLES: [&str; 3] = ["QUORATE_ANCHOR", "QUORATE_GROUP_NAME", "QUORATE_PERMIT"];
+const VARIABLES: [&str; 5] = [
+    "QUORATE_ANCHOR",
+    "QUORATE_GROUP_NAME",
+    "QUORATE_PERMIT",
+    "QUORATE_ANCHOR_KEY",
+    "QUORATE_ANCHOR_KEY_FILE",
+];
 /// How often the search begins again, if the record has changed during it.
 const SEARCHES_MAX: usize = 3;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +48,7 @@ async fn stored_group(connection: &Connection) -> Result<Option<StoredGroup>, Fa
     let variables = VARIABLES.into_iter().filter_map(|it| Some((it, std::env::var_os(it)?)));
     let options =
         NodeOptions::from_vars("QUORATE", variables)?.anchors(quorate_anchors::open_for_tool);
-    Ok(options.stored_group(connection.timeout()).await?)
+    Ok(connection.secure(options).stored_group(connection.timeout()).await?)
 }
 
 pub(crate) async fn required_group(connection: &Connection) -> Result<StoredGroup, Failure> {
@@ -189,7 +195,7 @@ pub(super) async fn search(
         }
         let is_ready = answer.status.health.as_ref().is_none_or(|it| it.is_ready);
         let majority = match need {
-            Need::AnyMember if !is_ready => Err(quorate::Reason::NoLeader.into()),
+            Need::AnyMember if !is_ready => Err(Reason::NoLeader.into()),
             _ => confirm_majority(&answer.client).await,
         };
         Ok((answer, majority))
@@ -219,6 +225,9 @@ pub(super) async fn search(
                         "the group at {address} does not renew this anchor, so the store is a copy, \
                          or that group cannot write it: to ask it, give --endpoints"
                     )));
+                }
+                Err(error) if *error.reason() == Reason::ConditionFailed => {
+                    return Err(Failure::new(Exit::Refused, error.to_string()));
                 }
                 Err(error) => error.to_string(),
             },

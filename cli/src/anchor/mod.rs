@@ -21,7 +21,7 @@ use copy::BackupCopy;
 use indicatif::HumanBytes;
 use quorate::admin::{AnchorUsage, StoredGroup};
 use quorate::anchor::AnchorSlot;
-use replace::Replacing;
+use replace::ReplacingAll;
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Subcommand)]
@@ -29,7 +29,7 @@ pub(crate) enum Action {
     /// Show the record and the backup. Exits with 7 if new replicas could not start from them
     Show,
     /// Let replicas start from what is left, after the store has lost or damaged saved data
-    AcceptLoss(Replacing),
+    AcceptLoss(ReplacingAll),
     /// Let replicas found a group without waiting for a permit, if you know that no group runs
     ///
     /// Beside a group that is only cut off from the store, this makes two leaders.
@@ -48,7 +48,9 @@ pub(crate) async fn run(
     let group = locate::required_group(connection).await?;
     match action {
         Action::Show => show(&group, out).await,
-        Action::AcceptLoss(flags) => replace::accept_loss(&group, &flags, connection, out).await,
+        Action::AcceptLoss(all) => {
+            replace::accept_loss(&all.applied_to(group), &all.flags, connection, out).await
+        }
         Action::EndWait => end_wait(&group, connection, out).await,
     }
 }

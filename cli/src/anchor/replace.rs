@@ -30,6 +30,23 @@ pub(crate) struct Replacing {
     keep_in: PathBuf,
 }
 
+/// The flags of the commands that replace all data.
+#[derive(Debug, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct ReplacingAll {
+    #[command(flatten)]
+    pub(crate) flags: Replacing,
+    /// Also replace a backup that is encrypted for another secret than this command has
+    #[arg(long)]
+    secret_is_lost: bool,
+}
+
+impl ReplacingAll {
+    pub(crate) fn applied_to(&self, group: StoredGroup) -> StoredGroup {
+        if self.secret_is_lost { group.secret_is_lost() } else { group }
+    }
+}
+
 /// Makes a write to the anchor's data. Calls `write` twice, the first time on a copy. With
 /// `may_create`, an empty anchor gets the result of the write as its first data.
 pub(crate) async fn change<T>(
@@ -115,7 +132,9 @@ pub(super) async fn accept_loss(
     out: Output,
 ) -> Result<(), Failure> {
     let contents = group.contents().await?;
-    if contents.fault.is_none() {
+    // A replica that has had data leaves a record before it refuses an empty anchor.
+    let is_emptied = contents.record.is_some() && copy::is_empty(&contents);
+    if contents.fault.is_none() && !is_emptied {
         contents.bytes.as_ref().ok_or_else(|| copy::no_backup(group))?;
         let text = "the anchor shows no loss, so nothing was changed";
         return Err(Failure::new(Exit::Refused, text).hint("see `quorate anchor show`"));
@@ -245,7 +264,10 @@ async fn take_over(
     file.write_all(bytes).and_then(|()| file.as_file().sync_all()).map_err(cannot_keep)?;
     std::fs::File::open(&flags.keep_in).and_then(|it| it.sync_all()).map_err(cannot_keep)?;
     let (_, path) = file.keep().map_err(|it| cannot_keep(it.error))?;
-    out.note(format!("the anchor's old backup is in {}", path.display()));
+    out.note(match takeover.contents().backup {
+        Some(_) => format!("the anchor's old backup is in {} (not encrypted)", path.display()),
+        None => format!("the old object, which no command can read, is in {}", path.display()),
+    });
     Ok((takeover, Some(path)))
 }
 

@@ -83,8 +83,8 @@ pub(super) async fn apply(
 /// Applies the policy to a temporary group in this process, and returns it as that group has stored it. So a dry run
 /// has the same checks as a real one.
 async fn rehearse(policy: Policy, is_enabled: bool) -> Result<Policy, Failure> {
-    let folder = tempfile::tempdir()
-        .map_err(|error| Failure::from(error).context("a dry run needs a temporary folder"))?;
+    let folder = crate::anchor::copy::private_folder()
+        .map_err(|failure| failure.context("a dry run needs a temporary folder"))?;
     let node = Node::builder(folder.path()).solo().await?;
     let auth = node.client().auth();
     let stored = async {

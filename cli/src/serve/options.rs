@@ -8,6 +8,7 @@ use crate::{input, syntax};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use quorate::{NodeOptions, Reason};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -171,22 +172,28 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
 /// The fields that a file in TOML or JSON sets.
 fn read_file(path: &Path) -> Result<Map<String, Value>, Failure> {
     let text = input::text(path, "options", FILE_BYTES_MAX)?;
-    let options: Result<NodeOptions, _> = match syntax::is_json(&text) {
-        true => syntax::check_json(&text)
-            .and_then(|()| serde_json::from_str(&text).map_err(|error| error.to_string())),
-        false => syntax::parse_toml(&text).and_then(|table| {
-            table.try_into().map_err(|it: toml::de::Error| it.message().to_owned())
-        }),
-    };
-    let options = options.map_err(|why| input::unreadable(path, "options", why))?;
-    let fields = serde_json::to_value(options).and_then(serde_json::from_value);
-    fields.map_err(|why| input::unreadable(path, "options", why))
+    // The library checks the file. The values are taken as written, because serialized options
+    // lack their secrets.
+    let fields = parse::<NodeOptions>(&text).and_then(|_| parse::<Map<String, Value>>(&text));
+    let fields = fields.map_err(|why| input::unreadable(path, "options", why))?;
+    let named = |(field, value): (String, _)| (field.trim().replace('-', "_"), value);
+    Ok(fields.into_iter().map(named).collect())
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    if syntax::is_json(text) {
+        syntax::check_json(text)?;
+        return serde_json::from_str(text).map_err(|error| error.to_string());
+    }
+    let table = syntax::parse_toml(text)?;
+    table.try_into().map_err(|error: toml::de::Error| error.message().to_owned())
 }
 
 fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(text_of).collect::<Vec<_>>().join(","),
+        Value::Null => String::new(),
         other => other.to_string(),
     }
 }
@@ -226,8 +233,10 @@ mod tests {
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
         let of_app = ["time_to_live", "stop_within"];
         // Arguments are not secret, and the address of an anchor can have a password.
-        let mut flags: BTreeSet<_> =
-            fields().chain(["anchor", "permit", "secret"]).chain(of_app).collect();
+        let mut flags: BTreeSet<_> = fields()
+            .chain(["anchor", "anchor_key", "anchor_key_file", "permit", "secret"])
+            .chain(of_app)
+            .collect();
         for (field, _) in REMOVED {
             flags.remove(field);
         }

@@ -1,7 +1,7 @@
 //! The commands through an anchor in PostgreSQL, with and without a running replica.
 
 use crate::kit::{Ran, Running, default_port, quorate, run, run_with_input, wait_for};
-use quorate_test_kit::{Postgres, free_address};
+use quorate_test_kit::{Postgres, SECRET, free_address};
 use rustix::process::Signal;
 use std::process::Command;
 use tempfile::TempDir;
@@ -27,6 +27,7 @@ impl Service {
         let mut command = quorate(&Vec::from_iter(words.split(' ')));
         command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", self.name);
         command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.folder);
+        command.env("QUORATE_ANCHOR_KEY", SECRET);
         command
     }
 
@@ -186,7 +187,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     as_root("anchor accept-loss").exits(0, "old backup is in");
     assert_eq!(as_root("config get mode").ok().stdout, "1");
 
-    service.store.execute("UPDATE quorate_anchor SET content = 'damaged'");
+    service.store.execute("UPDATE quorate_anchor SET content = substring(content FOR 20)");
     run(service.command("anchor accept-loss").env_remove("QUORATE_PERMIT"))
         .exits(2, "30s by default");
     service.run("anchor accept-loss").exits(0, "without data");
@@ -427,4 +428,47 @@ async fn a_command_does_not_take_a_living_group_over_and_does_not_advise_that() 
         let said = refused.exits(6, "set QUORATE_SECRET as the replicas have it").stderr;
         assert!(!said.contains("take-over") && !said.contains("waits"), "{said}");
     }
+}
+
+#[tokio::test]
+async fn only_the_secret_or_an_operator_that_has_lost_it_replaces_an_encrypted_anchor() {
+    let service = Service::new().await;
+    let other = service.run("secret").ok().stdout;
+    let with_other = |mut command: Command| run(command.env("QUORATE_ANCHOR_KEY", other.trim()));
+    let without_key = |words| run(service.command(words).env_remove("QUORATE_ANCHOR_KEY"));
+    without_key("config set mode 1 --create").exits(2, "no key encrypts the anchor");
+    without_key("anchor end-wait").exits(2, "no key encrypts the anchor");
+    run(service.serve().env_remove("QUORATE_ANCHOR_KEY")).exits(2, "set QUORATE_SECRET");
+    service.run("anchor end-wait").ok();
+    let replica = service.start();
+    service.run("config set mode 1").ok();
+    service.run("backup file").ok();
+    stop(replica);
+
+    let locked = "no secret that opens it";
+    with_other(service.serve()).exits(2, locked);
+    for words in ["get mode", "config set mode 2 --create", "anchor accept-loss", "anchor show"] {
+        with_other(service.command(words)).exits(2, locked);
+        without_key(words).exits(2, locked);
+    }
+    with_other(service.command("restore file --into-anchor")).exits(2, "--secret-is-lost");
+    assert_eq!(service.mode(), "1");
+    with_other(service.command("restore file --into-anchor --secret-is-lost")).ok();
+    assert_eq!(with_other(service.command("config get mode")).ok().stdout, "1");
+    service.run("config get mode").exits(2, locked);
+}
+
+#[tokio::test]
+async fn after_a_dropped_table_a_replica_with_its_directory_waits_for_the_operator() {
+    let service = Service::new().await;
+    service.run("anchor end-wait").ok();
+    let replica = service.start();
+    service.run("config set mode 1").ok();
+    stop(replica);
+    service.store.execute("DROP TABLE quorate_anchor");
+    service.run("anchor accept-loss").exits(4, "check QUORATE_ANCHOR");
+    run(&mut service.serve()).exits(2, "quorate anchor accept-loss");
+    service.run("anchor accept-loss").exits(0, "without data");
+    let _replica = service.start();
+    service.run("get mode").exits(3, "no key");
 }

@@ -21,6 +21,7 @@ mod queues;
 mod removed_flags;
 mod replicas;
 mod scripting;
+mod secrecy;
 mod serve;
 mod service_work;
 mod signals;

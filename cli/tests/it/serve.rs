@@ -71,6 +71,17 @@ fn flags_win_over_variables_and_those_over_the_file_and_the_data_outlasts_a_rest
 }
 
 #[test]
+fn the_secret_in_a_file_of_options_is_used() {
+    let (folder, address) = (tempdir().unwrap(), free_address());
+    let secret = quorate_test_kit::SECRET;
+    let file = format!("data_dir = 'data'\nsolo = true\nlisten = '{address}'\nsecret = '{secret}'");
+    fs::write(folder.path().join("a.toml"), file).unwrap();
+    let member = Running::start(&mut serve(&folder, "--config a.toml"));
+    member.stderr_line("serves requests");
+    run(quorate(&["status", "--endpoints", &address]).env("QUORATE_SECRET", secret)).ok();
+}
+
+#[test]
 fn a_wrong_option_is_named_as_it_was_written_and_makes_no_folder() {
     let folder = tempdir().unwrap();
     let fails = |flags, words| drop(run(&mut serve(&folder, flags)).exits(2, words));

@@ -25,6 +25,7 @@ use quorate_etcd::messages::{
 use quorate_etcd::messages::{LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -85,8 +86,9 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let mut etcd = source::connect(flags, &url).await?;
     let authentication = source::log_in(&mut etcd, login.as_ref()).await?;
     // Beside the result, because the folder for temporary files may be too small.
-    let folder =
-        tempfile::Builder::new().prefix(".quorate-copy-").tempdir_in(parent).map_err(unwritable)?;
+    let mut folder = tempfile::Builder::new();
+    folder.prefix(".quorate-copy-").permissions(PermissionsExt::from_mode(0o700));
+    let folder = folder.tempdir_in(parent).map_err(unwritable)?;
     let file = tempfile::NamedTempFile::new_in(folder.path()).map_err(unwritable)?;
     let builder = Node::builder(folder.path().join("data")).quota(u64::MAX).keep_revisions(1);
     // quorate-etcd reads no clock, so the backup itself has to be above the revisions of etcd.

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
 const MEMBER_NAME: &str = "member.quorate.internal";
@@ -103,7 +104,11 @@ impl PeerHosts {
         let lines: String = addresses.iter().flat_map(|it| [it, "\n"]).collect();
         let new = self.file.with_extension("new");
         let written = async {
-            tokio::fs::write(&new, lines).await?;
+            let mut options = tokio::fs::File::options();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            let mut file = options.open(&new).await?;
+            file.write_all(lines.as_bytes()).await?;
+            file.flush().await?;
             tokio::fs::rename(&new, &self.file).await
         };
         if let Err(error) = written.await {

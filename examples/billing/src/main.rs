@@ -7,7 +7,7 @@
 //! ```
 //!
 //! With several processes, set `HTTP` to the address at which the others reach each of them.
-//! `QUORATE_ANCHOR="$DATABASE_URL?schema=quorate"` in place of `QUORATE_SOLO` makes them replicas.
+//! `QUORATE_ANCHOR="$DATABASE_URL"` and `QUORATE_SECRET` in place of `QUORATE_SOLO` make replicas.
 
 mod database;
 mod http;

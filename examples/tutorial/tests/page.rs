@@ -61,7 +61,7 @@ async fn two_replicas_on_postgres_reload_fail_over_and_keep_the_setting() {
     let start = |index: usize| {
         let output = folder.path().join(format!("{index}.log"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_tutorial"));
-        command.env("QUORATE_ANCHOR", format!("{}/postgres?schema=quorate", postgres.url()));
+        command.env("QUORATE_ANCHOR", format!("{}/postgres", postgres.url()));
         command.env("QUORATE_GROUP_NAME", "billing");
         command.env("QUORATE_SECRET", SECRET);
         command.env("QUORATE_PERMIT", "6s");

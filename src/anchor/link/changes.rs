@@ -12,7 +12,10 @@
 
 use super::AnchorLink;
 use crate::anchor::AnchorSlot;
-use crate::anchor::objects::{AnchorBackup, AnchorChange, AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::keys::AnchorKeys;
+use crate::anchor::objects::{
+    AnchorBackup, AnchorChange, AnchorError, AnchorRecord, CopyPosition, StoredForm,
+};
 use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::mvcc::merge_changes;
@@ -124,7 +127,7 @@ impl AnchorLink {
                 Some(backup) => backup,
                 None => self.read_backup_alone().await?,
             };
-            backup.map(|backup| merged(backup, changes)).transpose()
+            backup.map(|backup| merged(backup, changes, &self.keys)).transpose()
         })
     }
 
@@ -132,7 +135,7 @@ impl AnchorLink {
         self.call(self.store.count_changes()).await
     }
 
-    async fn read_changes(&self) -> Result<Vec<AnchorChange>, AnchorError> {
+    async fn read_changes(&self) -> Result<Vec<(AnchorChange, StoredForm)>, AnchorError> {
         if self.changes_bytes_max == 0 {
             return Ok(Vec::new());
         }
@@ -146,13 +149,19 @@ impl AnchorLink {
 /// Adds the `changes` that follow `backup` without a gap. The others are older, or of other groups.
 fn merged(
     backup: AnchorBackup,
-    mut changes: Vec<AnchorChange>,
+    mut changes: Vec<(AnchorChange, StoredForm)>,
+    keys: &AnchorKeys,
 ) -> Result<AnchorBackup, AnchorError> {
-    sort_by_key(&mut changes, |change| change.from);
+    sort_by_key(&mut changes, |(change, _)| change.from);
     let mut position = backup.position;
     let mut rows = Vec::new();
-    for change in changes {
+    for (change, form) in changes {
+        // Only these are opened, because the others may be sealed for an earlier secret.
         if change.from.group == position.group && (change.from..change.to).contains(&position) {
+            let change = match keys.open_change(change, form) {
+                Err(AnchorError::DamagedBackup) => continue,
+                opened => opened?,
+            };
             position = change.to;
             rows.push(change.rows);
         }

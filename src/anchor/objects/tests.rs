@@ -21,12 +21,12 @@ fn both_objects_keep_their_bytes_and_no_damage_changes_their_meaning() {
     let backup =
         AnchorBackup { name: "b".into(), position: record.saved.unwrap(), data: "d".into() };
     let position = [2, 0, 3, 6, 7, 8].map(u64::to_be_bytes).concat();
-    let bytes = backup.encode();
+    let bytes = backup.encode(StoredForm::Plain);
     assert_eq!(
         bytes[..bytes.len() - 4],
         [b"QANC\x01\0\0\0\x01b", &position[..], b"\0\0\0\x01d"].concat()
     );
-    assert_eq!(AnchorBackup::decode(&bytes, "b"), Ok(backup));
+    assert_eq!(AnchorBackup::decode(&bytes, "b"), Ok((backup, StoredForm::Plain)));
 
     let damaged = |bytes: Vec<u8>| {
         (0..bytes.len()).flat_map(move |at| {
@@ -74,10 +74,10 @@ fn a_change_keeps_its_byte_encoding_and_any_damage_is_noticed() {
         let numbers = [1, 0, 2, 3, 4, index];
         numbers.map(u64::to_be_bytes).concat()
     };
-    let bytes = change.encode();
+    let bytes = change.encode(StoredForm::Plain);
     let golden = [&b"QCHG\x01"[..], &position(5), &position(6), b"\0\0\0\x01r"].concat();
     assert_eq!(bytes[..bytes.len() - 4], golden);
-    assert_eq!(AnchorChange::decode(&bytes), Ok(change));
+    assert_eq!(AnchorChange::decode(&bytes), Ok((change, StoredForm::Plain)));
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;

@@ -1,6 +1,7 @@
 //! The rules that the simulation cannot show, because its wall clocks agree, or no check fails.
 
 use super::*;
+use crate::anchor::objects::AnchorError;
 use crate::api::locate::LastEntry;
 use crate::api::member_leases::MemberLeases;
 
@@ -153,4 +154,32 @@ fn a_joiner_is_told_only_the_nonces_that_the_leader_has_written_since_its_reques
     assert_eq!(rules.nonces_for_joiner(now, 77), Some(vec![3]));
     assert_eq!(rules.nonces_for_joiner(now, 78), None);
     assert_eq!(rules.nonces_for_joiner(now + SECOND * 30, 77), None);
+}
+
+#[test]
+fn a_stale_record_keeps_its_stamp_in_a_note_and_loses_its_shortcuts() {
+    let timeline = |number| Some(crate::types::StoreTimeline { system: 1, number });
+    let notes = RecordNotes { watched_ms: 25_000, is_wait_ended: true, ..Default::default() };
+    let closed = AnchorRecord {
+        phase: RecordPhase::Closed,
+        group: Some(GROUP.into()),
+        permit_ms: 30_000,
+        notes,
+        stamp: timeline(1),
+        waiting: vec!["a:1".into()],
+        ..Default::default()
+    };
+    let read = |bytes: &[u8], on| AnchorRecord::decode(bytes, "").unwrap().on_timeline(on);
+    assert_eq!(read(&closed.encode(), timeline(1)).addresses().count(), 0);
+
+    let Watcher { mut rules, now } = Watcher::new();
+    rules.note_record(now, read(&closed.encode(), timeline(2)), Some("v".into()));
+    let seen = rules.current().unwrap();
+    assert_eq!(Vec::from_iter(seen.record.addresses()), ["a:1"]);
+    assert_eq!(rules.wait_left(now), Some(SECOND * 63 / 2));
+    assert!(rules.forbids_resuming(now, GROUP.id));
+    assert!(read(&seen.with_notes(notes).record.encode(), timeline(2)).is_stale());
+
+    let of_clone = Some(crate::types::StoreTimeline { system: 2, number: 2 });
+    assert_eq!(read(&closed.encode(), of_clone).phase, RecordPhase::Closed);
 }

@@ -201,7 +201,8 @@ pub(crate) fn answer_locate<'a>(
             {
                 roster.learn_protection(&locate.caller);
             }
-            located.callee = replica_presence(context);
+            roster.compare_timelines(&locate.caller);
+            located.callee = replica_presence(context).shown_to(&locate.caller);
             let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
             if let Some((report, nonces)) = report.zip(nonces) {
                 report.nonces = nonces;

@@ -12,6 +12,7 @@ use super::for_anchor::last_entry;
 use super::running_member::{RestoreOptions, inspect, restore};
 use super::stopped_member::{StoppedMember, send_backup, voters};
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail, first_revision};
+use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -22,7 +23,7 @@ use crate::raft::folders::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
 use bytes::Bytes;
 use std::cell::RefCell;
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -51,6 +52,7 @@ pub(crate) struct StoppedCopy {
 pub(crate) struct LastExcerpt {
     pub(crate) copy: StoppedCopy,
     pub(crate) data: Bytes,
+    pub(crate) level: Level,
     pub(crate) has_sessions: bool,
 }
 
@@ -107,7 +109,7 @@ impl ReplicaFiles {
         saved: Option<LastEntry>,
     ) -> Result<StoppedCopy, Error> {
         let path = self.data.join(BACKUP);
-        let file = File::create(&path).map_err(lmdb::cannot("make", &path))?;
+        let file = lmdb::create_file(&path).map_err(lmdb::cannot("make", &path))?;
         let failure = RefCell::new(None);
         let write = |chunk: Bytes| {
             (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
@@ -181,7 +183,12 @@ impl ReplicaFiles {
             let has_sessions = whole.usage.fits();
             let excerpt = if has_sessions { whole } else { view.excerpt(origin, options)? };
             let data = excerpt.bytes.ok_or_else(|| Fault::from_reason(Reason::TooLargeToSave))?;
-            Ok(LastExcerpt { copy: StoppedCopy::of(&view)?, data, has_sessions })
+            Ok(LastExcerpt {
+                copy: StoppedCopy::of(&view)?,
+                data,
+                level: excerpt.level,
+                has_sessions,
+            })
         })
     }
 }

@@ -219,11 +219,26 @@ impl Roster {
                     lacks_store: self.anchor.as_ref().is_some_and(|it| it.record_error().is_some()),
                     crashed_ago: crashed_ago.filter(|it| *it < self.heartbeats(FAULT_HEARTBEATS)),
                 },
-                anchor: self.anchor.as_ref().map(|anchor| AnchorReport {
-                    permit_left: anchor.permit_left(own.group.map_or(0, |it| it.id)),
-                    nonces: anchor.rules().nonces().to_vec(),
+                anchor: self.anchor.as_ref().map(|anchor| {
+                    let rules = anchor.rules();
+                    let group = own.group.map_or(0, |group| group.id);
+                    AnchorReport {
+                        permit_left: rules.permit_left(Instant::now(), group),
+                        nonces: rules.nonces().to_vec(),
+                        timeline: rules.timeline(),
+                    }
                 }),
             },
+        }
+    }
+
+    /// Tells the anchor's rules which timeline of the store `node` uses.
+    pub(crate) fn compare_timelines(&self, node: &Presence) {
+        if let (Some(anchor), Some(report)) = (&self.anchor, node.anchor())
+            && node.name == self.name
+            && node.process != self.process
+        {
+            anchor.rules().note_other_replica(Instant::now(), report);
         }
     }
 

@@ -1,9 +1,11 @@
 //! Opens the address in the option `anchor`, with a function of the application.
 
 use super::{NodeOptions, bad_option};
+use crate::anchor::keys::KeyOptions;
 use crate::anchor::{Anchor, OpenAnchor};
 use crate::error::Result;
 use crate::node::stored_group::StoredGroup;
+use crate::wire::{SealingKey, Security};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ impl NodeOptions {
 
     /// The group that the options `anchor`, `group_name` and `permit` describe, with this
     /// [`timeout`](StoredGroup::timeout). `None` without an anchor. Without a name, the call reads
-    /// it from the store.
+    /// it from the store. The group's secret and `anchor_key` open the anchor's data.
     ///
     /// # Errors
     ///
@@ -39,9 +41,9 @@ impl NodeOptions {
     pub async fn stored_group(&self, timeout: Duration) -> Result<Option<StoredGroup>> {
         let open = |name: &str| {
             let options = Self { group_name: Some(name.to_owned()), ..self.clone() };
-            let group =
-                options.open_anchor()?.map(|it| StoredGroup::new(it, name).timeout(timeout));
-            Ok(group.map(|it| self.permit.into_iter().fold(it, StoredGroup::permit)))
+            let Some(store) = options.open_anchor()? else { return Ok(None) };
+            let group = StoredGroup::new(store, name).timeout(timeout).with_keys(self.tool_keys()?);
+            Ok(Some(self.permit.into_iter().fold(group, StoredGroup::permit)))
         };
         if let Some(name) = &self.group_name {
             return open(name);
@@ -49,6 +51,50 @@ impl NodeOptions {
         let Some(unnamed) = open("")? else { return Ok(None) };
         let why = "the store does not have exactly one group, so give the name of the service";
         open(&unnamed.recorded_name().await?.ok_or_else(|| self.missing("group_name", why))?)
+    }
+
+    /// The keys of a replica whose options are settled. Fails unless it has one, or has chosen
+    /// plain text.
+    pub(crate) fn replica_keys(&self) -> Result<KeyOptions> {
+        let own = self.read_anchor_key()?;
+        let keys = KeyOptions { own, security: self.security(), ..KeyOptions::default() };
+        if keys.has_choice() {
+            return Ok(keys);
+        }
+        let [secret, key, plaintext] =
+            ["secret", "anchor_key", "plaintext"].map(|field| self.naming.of(field));
+        let remedy = match keys.security {
+            Security::Loopback => format!(
+                "set {secret} to the output of `quorate secret`, or set {plaintext} to true to \
+                 store them unencrypted"
+            ),
+            _ => format!(
+                "set {key} on all replicas to the same output of `quorate secret`. If the group \
+                 has had a secret before its certificates, use that one"
+            ),
+        };
+        Err(bad_option(format!("the anchor gets all values, and no key encrypts them: {remedy}")))
+    }
+
+    fn tool_keys(&self) -> Result<KeyOptions> {
+        let security = if self.plaintext { Security::Plaintext } else { Security::Loopback };
+        #[cfg(feature = "tls")]
+        let security = self.secret_tls().map_or(security, Security::Tls);
+        security.check()?;
+        Ok(KeyOptions { own: self.read_anchor_key()?, security, ..KeyOptions::default() })
+    }
+
+    /// Blocks.
+    fn read_anchor_key(&self) -> Result<Vec<SealingKey>> {
+        #[cfg(feature = "tls")]
+        if let Some(key) = &self.anchor_key {
+            return crate::wire::read_anchor_key(key.0.as_bytes(), &self.naming.of("anchor_key"));
+        } else if let Some(path) = &self.anchor_key_file {
+            let origin = format!("the anchor's key in {}", path.display());
+            let list = crate::wire::read_secret_file(path)?;
+            return crate::wire::read_anchor_key(&list, &origin);
+        }
+        Ok(Vec::new())
     }
 
     pub(crate) fn open_anchor(&self) -> Result<Option<Arc<dyn Anchor>>> {

@@ -8,7 +8,8 @@ use crate::error::{Error, Result};
 use crate::types::limits::TTL_MAX;
 
 /// Sets of options of which at most one may be set.
-const EXCLUSIVE: [&[&str]; 3] = [
+const EXCLUSIVE: [&[&str]; 4] = [
+    &["anchor_key", "anchor_key_file"],
     &["form", "join", "solo", "anchor"],
     &["form", "join", "solo", "peers"],
     &["keep_history", "keep_revisions", "keep_all_history"],
@@ -28,7 +29,7 @@ const OF_REPLICAS: [&str; 9] = [
     "permit",
 ];
 /// The options that ask for TLS.
-const OF_TLS: [&str; 8] = [
+pub(super) const OF_TLS: [&str; 8] = [
     "secret",
     "secret_file",
     "cacert",
@@ -67,11 +68,15 @@ impl NodeOptions {
         {
             return Err(self.conflict(one, other));
         }
+        let anchor_key = ["anchor_key", "anchor_key_file"].into_iter().find(|key| self.is_set(key));
+        if let Some(field) = self.tls_option().or(anchor_key)
+            && !cfg!(feature = "tls")
+        {
+            let why = "this program cannot encrypt: build it with the feature `tls` of quorate, or \
+                       unset the option";
+            return Err(self.refuse(field, why));
+        }
         match self.tls_option() {
-            Some(field) if !cfg!(feature = "tls") => Err(self.refuse(
-                field,
-                "this program cannot encrypt: build it with the feature `tls` of quorate, or unset the option",
-            )),
             Some(field) if self.plaintext => Err(self.conflict(field, "plaintext")),
             _ => Ok(()),
         }
@@ -248,7 +253,7 @@ impl NodeOptions {
         !self.peers.is_empty() || self.is_set("anchor")
     }
 
-    fn is_set(&self, field: &str) -> bool {
+    pub(super) fn is_set(&self, field: &str) -> bool {
         #[cfg(feature = "node")]
         if field == "anchor" && self.code.anchor.is_some() {
             return true;

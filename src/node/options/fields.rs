@@ -5,7 +5,7 @@ use super::{Naming, NodeOptions, bad_option, removed};
 use crate::error::Result;
 
 /// The options whose values no message may quote.
-pub(super) const HIDDEN: [&str; 2] = ["anchor", "secret"];
+pub(super) const HIDDEN: [&str; 3] = ["anchor", "anchor_key", "secret"];
 
 /// Defines `NAMES`, `set` and `get` from a table. Each row has the form `field: reader, writer;`, where `reader` and
 /// `writer` are the functions in `values` that parse and format the field's value. The list
@@ -64,6 +64,8 @@ fields! {
     accept_data_loss: switch, write_flag;
     leave_within: duration, write_duration;
     anchor: hidden, write_hidden;
+    anchor_key: hidden, write_hidden;
+    anchor_key_file: path, write_path;
     permit: duration, write_duration;
     group_name: text, write_text;
     display_name: text, write_text;

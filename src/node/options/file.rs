@@ -12,15 +12,22 @@ use std::fmt;
 
 const NAME: &str = "NodeOptions";
 
-/// Writes only the options that are set, with units for durations, and sizes in bytes.
+/// Writes only the options that are set, with units for durations, and sizes in bytes. Leaves
+/// the secrets and the database's password out, because programs log their options.
 impl Serialize for NodeOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let paths = [&self.data_dir, &self.log_dir, &self.cacert, &self.cert, &self.key];
         if let Some(path) = paths.into_iter().flatten().find(|path| path.to_str().is_none()) {
             return Err(ser::Error::custom(format!("the path {path:?} is not UTF-8")));
         }
-        let set =
-            fields::NAMES.iter().filter_map(|field| Some((*field, fields::get(self, field)?)));
+        let shown = |field: &str| match fields::get(self, field)? {
+            OptionValue::Text(address) if field == "anchor" => {
+                without_password(&address).map(OptionValue::Text)
+            }
+            _ if fields::HIDDEN.contains(&field) => None,
+            value => Some(value),
+        };
+        let set = fields::NAMES.iter().filter_map(|field| Some((*field, shown(field)?)));
         let set: Vec<_> = set.collect();
         let mut written = serializer.serialize_struct(NAME, set.len())?;
         for (field, value) in set {
@@ -33,6 +40,22 @@ impl Serialize for NodeOptions {
         }
         written.end()
     }
+}
+
+/// The address of a store. `None` unless it is clear that no part of a password is left.
+fn without_password(address: &str) -> Option<String> {
+    let letters = address.to_ascii_lowercase().replace([' ', '_', '-'], "");
+    if letters.contains("password=") || letters.contains("pwd=") {
+        return None;
+    }
+    let Some((before, server)) = address.rsplit_once('@') else { return Some(address.to_owned()) };
+    let (scheme, login) = before.split_once("://")?;
+    let Some((user, _)) = login.split_once(':') else { return Some(address.to_owned()) };
+    // Otherwise the `@` may be in a parameter, and the colon before a port.
+    if login.contains(['@', '/', '?']) {
+        return None;
+    }
+    Some(format!("{scheme}://{user}@{server}"))
 }
 
 impl<'de> Deserialize<'de> for NodeOptions {

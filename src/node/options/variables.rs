@@ -1,9 +1,11 @@
-//! Reads [`NodeOptions`] from environment variables, and warns about names that look like misspelled options.
+//! Reads [`NodeOptions`] from environment variables, and notices names that look like misspelled
+//! options. One for security fails the start, and any other gets a warning.
 //!
 //! An unknown name must not be an error, because other variables have the same prefix. For a service named `quorate`,
 //! Kubernetes sets `QUORATE_PORT`, `QUORATE_SERVICE_HOST` and more in every pod, and quorate's command-line tool reads
 //! `QUORATE_ENDPOINTS` and `QUORATE_TIMEOUT`.
 
+use super::check::OF_TLS;
 use super::values::{OptionValue, trim};
 use super::{Naming, NodeOptions, bad_option, fields};
 use crate::error::Result;
@@ -16,13 +18,20 @@ pub(super) const PREFIX: &str = "QUORATE_";
 /// `near_miss` ignores them when it looks for the intended option.
 const ADDED_WORDS: [&str; 10] =
     ["TLS", "FILE", "PATH", "ADDR", "ADDRESS", "URL", "URLS", "MS", "BYTES", "INTERVAL"];
+/// Names that other programs have for an option.
+const LONGER_NAMES: [(&str, &str); 2] =
+    [("require_authentication", "require_auth"), ("secret_key", "secret")];
+/// The options for security, besides those of TLS.
+const OF_SECURITY: [&str; 5] =
+    ["anchor_key", "anchor_key_file", "plaintext", "policy_file", "require_auth"];
 
 impl NodeOptions {
     /// Reads the variables of this process that begin with `QUORATE_`, such as `QUORATE_DATA_DIR`.
     ///
     /// An empty variable counts as unset. An unknown name is not an error, because Kubernetes and quorate's
     /// command-line tool use variables with the same prefix. If an unknown name looks like a misspelled option, a
-    /// warning is logged with `tracing`, so install the subscriber first.
+    /// warning is logged with `tracing`, so install the subscriber first. If that option concerns
+    /// security and is not set, the name is an error.
     ///
     /// # Errors
     ///
@@ -78,12 +87,29 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
     let take = |field: &&'static str| Some((*field, variables.remove(&options.naming.of(field))?));
     let known: Vec<_> = fields::KNOWN.iter().filter_map(take).collect();
     // Warn first, because a misspelled name may be the cause of an error below.
-    for name in variables.keys() {
-        if let Some(meant) = near_miss(name, &options.naming) {
+    let mut unsafe_miss = None;
+    for (name, value) in variables.iter() {
+        let Some(field) = near_miss(name, &options.naming) else { continue };
+        let meant = options.naming.of(field);
+        // The right variable may be composed of this one, or stand beside it.
+        let is_meant_set = known.iter().any(|(set, value)| {
+            letters(set) == letters(field) && !trim(&value.to_string_lossy()).is_empty()
+        });
+        // Without a prefix, the variable may be that of another program.
+        let is_lost = !is_meant_set && !value.is_empty() && !options.naming.of("").is_empty();
+        if is_lost && (OF_TLS.contains(&field) || OF_SECURITY.contains(&field)) {
+            unsafe_miss = Some(format!(
+                "the variable {name} is not an option, and would leave the group less protected \
+                 than it seems: write {meant}, or unset it"
+            ));
+        } else {
             tracing::warn!(
                 "the variable {name} is not an option, and is ignored: the option is {meant}"
             );
         }
+    }
+    if let Some(refusal) = unsafe_miss {
+        return Err(bad_option(refusal));
     }
     for (field, value) in known {
         let not_text = |value: OsString| {
@@ -105,14 +131,18 @@ pub(super) fn clean_name(name: &str) -> String {
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
 }
 
-/// Returns the variable that `name` was probably meant to be. The comparison ignores letter case, underscores and
+/// Returns the option that `name` was probably meant to be. The comparison ignores letter case, underscores and
 /// [`ADDED_WORDS`]. It allows one typing error, or two if the option's name has at least eight characters.
-fn near_miss(name: &str, naming: &Naming) -> Option<String> {
+fn near_miss(name: &str, naming: &Naming) -> Option<&'static str> {
     // Do not warn about a line that is commented out in a `.env` file.
     if name.starts_with('#') {
         return None;
     }
     let typed = letters(name);
+    let is_meant = |(longer, _): &(&str, _)| letters(&naming.of(longer)) == typed;
+    if let Some((_, field)) = LONGER_NAMES.into_iter().find(is_meant) {
+        return Some(field);
+    }
     let near = fields::NAMES.iter().filter_map(|field| {
         let (variable, allowed) = (naming.of(field), if field.len() < 8 { 1 } else { 2 });
         let meant = letters(&variable);
@@ -121,9 +151,12 @@ fn near_miss(name: &str, naming: &Naming) -> Option<String> {
             return None;
         }
         let errors = strsim::osa_distance(&typed, &meant);
-        (errors <= allowed).then_some((errors, variable))
+        // `SECRET_PATH` is as near to `secret` as to `secret_file`, but has a file's name.
+        let names_file = |name: &str| name.ends_with("FILE") || name.ends_with("PATH");
+        let differs_in_kind = names_file(&name.to_ascii_uppercase()) != names_file(&variable);
+        (errors <= allowed).then_some((errors, differs_in_kind, *field))
     });
-    near.min().map(|(_, variable)| variable)
+    near.min().map(|(_, _, field)| field)
 }
 
 fn letters(name: &str) -> String {

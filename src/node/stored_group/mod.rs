@@ -6,6 +6,7 @@ mod takeover;
 pub use takeover::{AnchorDraft, Takeover};
 
 use super::Node;
+use crate::anchor::keys::KeyOptions;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase};
 use crate::anchor::rules::{CLOCK_PART, choose_source};
@@ -15,6 +16,7 @@ use crate::client::Client;
 use crate::error::{Error, Reason, Result};
 use crate::member::backup::for_anchor::{BackupOrigin, Excerpt, has_saved_writes, verified};
 use crate::types::{AnchorUsage, BackupInfo, LostWrites};
+use crate::wire::Security;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -28,8 +30,9 @@ const POLL: Duration = Duration::from_millis(200);
 /// calls need a tokio runtime, and the same rights in the store as a replica.
 ///
 /// ```
-/// # async fn f(anchor: impl quorate::anchor::Anchor) -> quorate::Result<()> {
-/// let contents = quorate::admin::StoredGroup::new(anchor, "billing").contents().await?;
+/// # async fn f(anchor: impl quorate::anchor::Anchor, secret: &str) -> quorate::Result<()> {
+/// let group = quorate::admin::StoredGroup::new(anchor, "billing").key(secret)?;
+/// let contents = group.contents().await?;
 /// println!("{} keys are saved", contents.backup.map_or(0, |it| it.keys));
 /// # Ok(()) }
 /// ```
@@ -39,6 +42,7 @@ pub struct StoredGroup {
     name: String,
     permit: Duration,
     timeout: Duration,
+    keys: KeyOptions,
 }
 
 /// What the record of an anchor says about its group.
@@ -87,7 +91,54 @@ impl StoredGroup {
             name: group_name.into(),
             permit: PERMIT_DEFAULT,
             timeout: Duration::from_secs(10),
+            keys: KeyOptions::default(),
         }
+    }
+
+    /// Opens and encrypts the anchor's data with the group's secret, or with its
+    /// [`anchor_key`](crate::Autopilot::anchor_key). Several are separated by commas. It needs the
+    /// feature `tls`.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadOption`] if the text does not have the form of a secret.
+    #[cfg(feature = "tls")]
+    pub fn key(mut self, secret: &str) -> Result<Self> {
+        self.keys.own = crate::wire::read_anchor_key(secret.as_bytes(), "the anchor's key")?;
+        Ok(self)
+    }
+
+    /// Allows unencrypted data in an empty anchor, for replicas that have chosen
+    /// [plain text](crate::NodeBuilder::plaintext). An anchor that is unencrypted stays so anyway.
+    #[must_use]
+    pub fn plaintext(mut self) -> Self {
+        self.keys.security = Security::Plaintext;
+        self
+    }
+
+    /// Makes a backup that no key opens count as a [fault](AnchorContents::fault), so that a
+    /// takeover can replace it. **With a mistyped key, that takeover deletes all data.**
+    #[must_use]
+    pub fn secret_is_lost(mut self) -> Self {
+        self.keys.replaces_sealed = true;
+        self
+    }
+
+    pub(super) fn with_keys(self, keys: KeyOptions) -> Self {
+        Self { keys, ..self }
+    }
+
+    /// Fails if a write of this tool would decide that the anchor is unencrypted.
+    async fn check_keys(&self) -> Result<()> {
+        let link = self.link(self.permit);
+        link.fetch_backup().await.map_err(|error| self.error(error))?;
+        if self.keys.has_choice() || link.keys.is_stored_plain() {
+            return Ok(());
+        }
+        let detail = "nothing was changed, because no key encrypts the anchor: set QUORATE_SECRET, \
+                      QUORATE_ANCHOR_KEY or QUORATE_PLAINTEXT as the replicas have it. In code, \
+                      call StoredGroup::key or plaintext";
+        Err(Reason::BadOption { detail: detail.to_owned() }.into())
     }
 
     /// Sets the [permit](crate::Autopilot::permit) of the replicas. It counts only if the record is
@@ -120,7 +171,9 @@ impl StoredGroup {
 
     fn link(&self, permit: Duration) -> AnchorLink {
         let period = permit.min(PERMIT_DEFAULT) / PERIODS;
-        let mut link = AnchorLink::new(Arc::clone(&self.store), &self.name, permit, period, false);
+        let keys = KeyOptions { is_tool: true, ..self.keys.clone() };
+        let store = Arc::clone(&self.store);
+        let mut link = AnchorLink::new(store, &self.name, permit, period, false, keys);
         link.step_limit = Some(self.timeout);
         link
     }
@@ -166,7 +219,8 @@ impl StoredGroup {
     ///
     /// # Errors
     ///
-    /// As for [`record`](Self::record).
+    /// As for [`record`](Self::record). [`Reason::BadOption`] also if no key opens
+    /// the backup.
     ///
     /// # Cancel safety
     ///
@@ -179,7 +233,8 @@ impl StoredGroup {
         let link = self.link(self.permit);
         let mut fault = None;
         let mut note_damage = |error| match error {
-            AnchorError::DamagedRecord | AnchorError::DamagedBackup => {
+            AnchorError::OtherSecret if !self.keys.replaces_sealed => Err(error),
+            AnchorError::DamagedRecord | AnchorError::DamagedBackup | AnchorError::OtherSecret => {
                 fault = Some(error);
                 Ok(())
             }
@@ -189,7 +244,7 @@ impl StoredGroup {
         let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
         let backup = link.read_backup().await.or_else(|it| note_damage(it).map(|()| None))?;
         let mut damaged = None;
-        if fault == Some(AnchorError::DamagedBackup) {
+        if matches!(fault, Some(AnchorError::DamagedBackup | AnchorError::OtherSecret)) {
             damaged = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
         }
         let position = backup.as_ref().map(|it| it.position);
@@ -209,6 +264,7 @@ impl StoredGroup {
     /// # Errors
     ///
     /// As for [`record`](Self::record), and the error of the client if its member does not answer.
+    /// [`Reason::ConditionFailed`] if the group uses another primary of this store.
     ///
     /// # Cancel safety
     ///
@@ -228,6 +284,19 @@ impl StoredGroup {
                 Some(record) if record.nonce == first.nonce => {}
                 changed => return Ok(changed.is_some()),
             }
+        }
+        // Unlike a copy, this store has the same service, and lacks its latest writes.
+        if let Some(own) = first.read_on
+            && let Some(its) = client.members_timeline(own).await
+            && its.system == own.system
+            && its.number != own.number
+        {
+            let text = format!(
+                "the database has two primaries: this address leads to timeline {}, and the group \
+                 uses timeline {}. Stop the old primary, which has the lower one",
+                own.number, its.number
+            );
+            return Err(Error::from(Reason::ConditionFailed).worded(text));
         }
         Ok(false)
     }

@@ -67,14 +67,16 @@ impl StoredGroup {
     ///
     /// # Errors
     ///
-    /// Those of [`record`](Self::record). [`Reason::ConditionFailed`] if replicas keep renewing the
-    /// record, or another process takes it.
+    /// Those of [`contents`](Self::contents), and [`Reason::BadOption`] for an empty anchor without
+    /// a key or [`plaintext`](Self::plaintext). [`Reason::ConditionFailed`] if replicas keep
+    /// renewing the record, or another process takes it.
     ///
     /// # Cancel safety
     ///
     /// If the future or its result is dropped, replicas go on with the old data after one permit.
     pub fn take_over(&self, stops_replicas: bool) -> BoxFuture<'_, Result<Takeover>> {
         Box::pin(async move {
+            self.check_keys().await?;
             let link = self.link(self.record().await?.map_or(self.permit, |it| it.permit));
             let began = Instant::now();
             let mut first_nonce = None;
@@ -136,7 +138,7 @@ impl StoredGroup {
     ///
     /// # Errors
     ///
-    /// Those of [`record`](Self::record), and [`Reason::BadOption`] if the record is damaged.
+    /// Those of [`take_over`](Self::take_over), and [`Reason::BadOption`] if the record is damaged.
     /// [`Reason::ConditionFailed`] if the record is renewed.
     ///
     /// # Cancel safety
@@ -146,6 +148,10 @@ impl StoredGroup {
         Box::pin(async move {
             let contents = self.contents().await?;
             let is_new = contents.record.is_none() && contents.bytes.is_none();
+            // The first write decides whether a store may show the anchor to its readers.
+            if is_new {
+                self.check_keys().await?;
+            }
             let link = self.link(contents.record.map_or(self.permit, |it| it.permit));
             let mut first_nonce = None;
             loop {
@@ -352,7 +358,8 @@ impl AnchorDraft {
             block.write(&claim).await?;
             point(Point::ClaimWritten);
             let closed = async {
-                block.link.store_backup(&backup, true).await.map_err(|it| block.group.error(it))?;
+                let stored = block.link.store_backup(&backup, excerpt.level, true).await;
+                stored.map_err(|error| block.group.error(error))?;
                 point(Point::ClosingStored);
                 block.read().await?;
                 let swap = block.link.rules().closing(Instant::now(), position, random());

@@ -158,7 +158,8 @@ async fn anchored_replica(values: &Values, folder: &std::path::Path) {
     let autopilot =
         crate::replica::Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
     let builder = Node::builder(folder.join("anchored")).listen(free_addresses(1).remove(0));
-    let replica = builder.group_name("tested").heartbeat(HEARTBEAT).autopilot(autopilot);
+    let replica =
+        builder.group_name("tested").plaintext().heartbeat(HEARTBEAT).autopilot(autopilot);
     let replica = replica.await.unwrap();
     let id = replica.member_id().unwrap();
     replica.client().put("saved", "").await.unwrap();

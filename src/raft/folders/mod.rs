@@ -36,6 +36,7 @@
 
 mod log_files;
 pub(crate) mod log_link;
+pub(crate) mod private;
 pub(crate) mod retire;
 
 use super::identity::random_u128;

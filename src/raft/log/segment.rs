@@ -80,7 +80,7 @@ impl Segment {
         let tried = lmdb::cannot("make", &path);
         let mut bytes = head(number, level).to_vec();
         block::write(number, 1, 1, content, &mut bytes);
-        let mut options = File::options();
+        let mut options = lmdb::private_file();
         let file = options.read(true).write(true).create(true).truncate(false).open(&draft);
         let file = file.map_err(tried)?;
         file.write_all_at(&bytes, 0).map_err(tried)?;

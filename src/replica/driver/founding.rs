@@ -116,6 +116,7 @@ impl ReplicaDriver {
         self.note_retired(kept).await;
         let data = self.options.folder().to_owned();
         if base.is_empty()
+            && self.anchor().is_none()
             && let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await
         {
             self.log.earlier_data(&folder);
@@ -253,10 +254,11 @@ impl ReplicaDriver {
             if !claim.take_newer_record(&anchor.rules()) {
                 return Ok(None);
             }
-            self.roster.set_leaderless(true);
         } else {
             backup = anchor.read_backup().await;
         }
+        // A member that still has a leader would stop slowly, to hand over and to end its calls.
+        self.roster.set_leaderless(true);
         // The backup may have just shown that the copy is foreign. The next round sets it aside.
         if CopyPosition::of(&own).is_some() && is_foreign(&own, &anchor.rules()) {
             return Ok(None);
@@ -269,6 +271,9 @@ impl ReplicaDriver {
             }
         }
         let chosen = claim.first_state(&own, stopped.as_ref(), backup, self.restored)?;
+        if chosen.state == FirstState::Empty {
+            anchor.rules().check_empty_start()?;
+        }
         point(Point::ClaimPrepared);
         let claimant = Claimant {
             reason: claim.reason,

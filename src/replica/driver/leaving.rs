@@ -9,12 +9,14 @@ use super::{ReplicaDriver, now};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
 use crate::anchor::rules::is_needed;
+use crate::api::level::Level;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::autopilot::manager::{has_vote, is_last};
 use crate::member::backup::for_anchor::ExcerptOptions;
 use crate::member::backup::in_place::LastExcerpt;
 use crate::member::context::MemberContext;
+use crate::raft::folders::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::machine::asking::URGENT_ROUNDS;
 use crate::replica::machine::leaving::{self, LeavingMember, LeavingStep};
@@ -41,7 +43,17 @@ impl ReplicaDriver {
         let node = member.identity.node;
         tracing::info!(node, ?limit, "the replica hands its data over, and leaves its group");
         let began = now();
-        if timeout(limit, self.wait_for_removal(&member)).await == Ok(true) || !has_vote(&member) {
+        let has_left = timeout(limit, self.wait_for_removal(&member)).await == Ok(true);
+        if has_left && self.anchor().is_some() && self.node.is_some() {
+            // The group goes on without this copy. If the store were later emptied or restored, a
+            // start would take the copy for the newest one, and bring outdated data back.
+            drop(member);
+            if let Err(error) = self.retire(Disposal::Keep).await {
+                tracing::warn!(%error, "the files of the former member are left in place");
+            }
+            return Ok(());
+        }
+        if has_left || !has_vote(&member) {
             return Ok(());
         }
         self.log.kept_vote(&member, now() - began).map_or(Ok(()), Err)
@@ -109,14 +121,14 @@ impl ReplicaDriver {
             let options = ExcerptOptions { is_session: &sessions, bytes_max };
             files.excerpt(saved, &options)
         };
-        let LastExcerpt { copy, data, has_sessions } = run_blocking(read).await??;
+        let LastExcerpt { copy, data, level, has_sessions } = run_blocking(read).await??;
         // The voters of rule 6 are those in the log of the stopped member.
         if !is_needed(member.identity.node, &copy.voters) {
             return Err(Reason::MembersAreChanging.into());
         }
         let position = CopyPosition::new(group, copy.last_entry);
         let backup = anchor.backup_at(position, data);
-        store_last_backup(anchor, &backup).await?;
+        store_last_backup(anchor, &backup, level).await?;
         point(Point::ClosingStored);
         // The record stays open, so that a successor waits until those sessions have ended.
         if !has_sessions {
@@ -145,11 +157,11 @@ async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
 }
 
 /// Stores the backup of a group that closes. Tries again during an outage of the store.
-async fn store_last_backup(anchor: &AnchorLink, backup: &AnchorBackup) -> Result<()> {
+async fn store_last_backup(anchor: &AnchorLink, backup: &AnchorBackup, level: Level) -> Result<()> {
     if bug(Bug::ClosesWithoutBackup) {
         return Ok(());
     }
-    while let Err(error) = anchor.store_backup(backup, true).await {
+    while let Err(error) = anchor.store_backup(backup, level, true).await {
         pause_after(anchor, error).await?;
     }
     Ok(())

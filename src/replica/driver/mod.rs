@@ -84,6 +84,8 @@ pub(super) struct ReplicaDriver {
     /// After a fault: ends when the member has stopped, and the disk has passed its test.
     disk_test: Tasks,
     note: NoteWriter,
+    /// At most one write of the file that says that the anchor has had data.
+    marking: Tasks,
 }
 
 impl ReplicaDriver {
@@ -110,6 +112,7 @@ impl ReplicaDriver {
             forwarding: Tasks::default(),
             restored: None,
             disk_test: Tasks::default(),
+            marking: Tasks::default(),
         }
     }
 
@@ -180,6 +183,7 @@ impl ReplicaDriver {
         {
             self.note.update(member.identity.incarnation, &self.clients);
         }
+        self.remember_saved_data();
         // Without a list, a replica gets a group whatever the old processes do.
         if self.options.has_list() {
             let are_needed = PortChecks::are_needed(&self.observe(round));
@@ -241,6 +245,7 @@ impl ReplicaDriver {
     fn decide(&mut self, round: &Round) -> Vec<ReplicaStep> {
         let group = self.group();
         for node in round.nodes() {
+            self.roster.compare_timelines(node);
             // A member has the policy itself, which can be newer than the reports of others.
             if self.node.is_none() {
                 self.roster.learn_protection(node);

@@ -3,9 +3,11 @@
 use super::ReplicaDriver;
 use crate::client::relay::RelayRoute;
 use crate::error::{Error, Fault, Reason, Result};
+use crate::lmdb;
 use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
 use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder};
 use crate::raft::folders::MemberFolders;
+use crate::raft::folders::private::ANCHORED;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::identity::wall_clock;
 use crate::raft::run_blocking;
@@ -30,9 +32,37 @@ impl ReplicaDriver {
         if let Some(note) = &note {
             self.roster.note_crash(note.incarnation, note.sessions.clone());
         }
+        if let Some(anchor) = self.anchor() {
+            let data = self.options.folder().to_owned();
+            let look = move || (data.join(ANCHORED).exists(), retire::newest(&data).is_some());
+            let (has_had_data, has_retired_files) = run_blocking(look).await?;
+            let mut rules = anchor.rules();
+            rules.has_had_data = has_had_data;
+            rules.has_retired_files = has_retired_files;
+        }
         self.open_folder().await?;
         self.note.resume(note, self.member().map(|member| member.identity.incarnation));
         Ok(())
+    }
+
+    /// Leaves the file [`ANCHORED`] once the anchor has data of this replica's group. A shutdown
+    /// deletes or retires the member's files, so only that file tells a later start of the data.
+    pub(super) fn remember_saved_data(&mut self) {
+        let (Some(anchor), Some(group)) = (self.roster.anchor.clone(), self.group()) else {
+            return;
+        };
+        let has_disk = !self.roster.own().has_no_copy;
+        let mut rules = anchor.rules();
+        let is_saved = rules.record().is_some_and(|record| record.saved_in(group.id).is_some());
+        if rules.has_had_data || !is_saved {
+            return;
+        }
+        rules.has_had_data = true;
+        // The driver does not wait for the write, because the disk may hang.
+        if has_disk {
+            let file = self.options.folder().join(ANCHORED);
+            self.marking.spawn(async { _ = run_blocking(move || lmdb::create_file(&file)).await });
+        }
     }
 
     /// Starts the member that the folder holds, if there is one.

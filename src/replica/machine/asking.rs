@@ -55,8 +55,12 @@ impl ReplicaMachine {
         let is_leaderless = seen.state.leaderless_since.is_some();
         let knows_group = self.leader.is_some() || seen.own.group.is_some();
         let catches_up = seen.own.member.is_some() && seen.served_by != Some(ServedBy::OwnMember);
-        if (is_leaderless && knows_group) || misses_other_voter(seen) || self.disk.is_suspect(seen)
-        {
+        // Such a group has a leader, but one of its replicas has to claim when the wait ends.
+        let awaits_successor = rules
+            .zip(seen.own.group)
+            .is_some_and(|(rules, own)| rules.forbids_resuming(seen.now, own.id));
+        let is_urgent = awaits_successor || misses_other_voter(seen) || self.disk.is_suspect(seen);
+        if (is_leaderless && knows_group) || is_urgent {
             heartbeat
         } else if is_leaderless {
             self.search_pause(seen)

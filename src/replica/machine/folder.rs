@@ -17,6 +17,7 @@
 //!   data. These files count as foreign.
 //! - The replica founds a successor, or closes the anchor's record. A restart must not give the old
 //!   group its vote back.
+//! - A replica with an anchor has left its group at a shutdown, so its copy is outdated.
 //!
 //! A replica with an anchor later deletes all but the three newest of them, and no foreign ones.
 

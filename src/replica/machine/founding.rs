@@ -27,6 +27,8 @@
 //! Rules 4 and 6 do not apply while replicas without the anchor [may be
 //! serving](may_serve_without_permit). A claim fails if its data lacks a write that the record
 //! counts as saved. Rule 4 waits longer while a newer copy answers, or a majority of the voters.
+//! After a failover of the store only rule 4 applies. A replica that has had data founds no empty
+//! group.
 
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
@@ -186,10 +188,11 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     }
     // The old group has every committed write, and a successor only those that its founder knows
     // to be committed.
-    if is_about_to_elect(seen, record_group) {
+    let may_resume = record_group.is_some_and(|group| !rules.forbids_resuming(seen.now, group.id));
+    if may_resume && is_about_to_elect(seen, record_group) {
         rules.note_newer_copy(seen.now);
     }
-    if may_serve_without_permit(seen) || (leads && rules.missing_data.is_none()) {
+    if may_serve_without_permit(seen) || (leads && may_resume && rules.missing_data.is_none()) {
         rules.restart_watch();
     }
 }
@@ -224,9 +227,11 @@ pub(super) fn claim(
     let has_expired = rules.wait_left(seen.now)?.is_zero();
     // If the member's files cannot be read, only rule 4 can use the backup instead.
     let needs_backup = failure.is_some() && has_expired;
-    let reason = if old.record.phase == RecordPhase::Closed {
+    // Rule 16: only a whole permit outlasts a group that another timeline names.
+    let may_hurry = !old.is_doubtful();
+    let reason = if may_hurry && old.record.phase == RecordPhase::Closed {
         ClaimReason::Closed
-    } else if is_only_voter_left(seen, &old.record) && !needs_backup {
+    } else if may_hurry && is_only_voter_left(seen, &old.record) && !needs_backup {
         ClaimReason::NeededVoter
     } else if has_expired {
         ClaimReason::Expired
@@ -304,7 +309,7 @@ impl Claim {
     pub(crate) fn take_newer_record(&mut self, rules: &AnchorRules) -> bool {
         let Some(new) = rules.current() else { return false };
         let group = std::mem::replace(&mut self.old, new.clone()).record.group;
-        new.record.group == group && new.record.phase != RecordPhase::Closed
+        new.record.group == group && new.record.phase != RecordPhase::Closed && !new.is_doubtful()
     }
 
     /// Returns `None` if the running member's copy is of no use, so that it need not stop yet.

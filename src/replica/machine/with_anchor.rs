@@ -199,6 +199,17 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
             adopter.address
         )));
     }
+    // A claim would fail too, but only after a permit.
+    let has_data = |node: &Presence| {
+        node.member.is_some() || node.replica.as_ref().is_some_and(|report| report.restored > 0)
+    };
+    if rules.is_left_empty()
+        && !has_data(&seen.own)
+        && !seen.others().any(has_data)
+        && let Err(error) = rules.check_empty_start()
+    {
+        return Some(error);
+    }
     seen.record_error.clone()
 }
 

@@ -10,10 +10,14 @@ pub(crate) fn objects(input: &[u8]) {
         assert_eq!(AnchorRecord::decode(&record.encode(), &record.name), Ok(record));
     }
     let sealed = [input, &crc32c::crc32c(input).to_be_bytes()].concat();
-    if let Ok(backup) = AnchorBackup::decode(&sealed, "a") {
-        assert_eq!(AnchorBackup::decode(&backup.encode(), "a"), Ok(backup));
+    if let Ok((backup, form)) = AnchorBackup::decode(&sealed, "a") {
+        assert_eq!(AnchorBackup::decode(&backup.encode(form), "a"), Ok((backup, form)));
     }
-    if let Ok(change) = AnchorChange::decode(&sealed) {
-        assert_eq!(AnchorChange::decode(&change.encode()), Ok(change));
+    if let Ok((change, form)) = AnchorChange::decode(&sealed) {
+        assert_eq!(AnchorChange::decode(&change.encode(form)), Ok((change, form)));
     }
+    #[cfg(feature = "tls")]
+    assert!(
+        super::sealing::Envelope::open(input, b"", &[crate::wire::SealingKey([0; 32])]).is_err()
+    );
 }

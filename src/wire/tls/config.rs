@@ -11,6 +11,7 @@ use super::secret;
 use super::verifier::{FurtherNames, MemberVerifier};
 use crate::error::Result;
 use crate::types::Secret;
+use crate::wire::sealing_key::SealingKey;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,6 +83,9 @@ pub(super) struct RustlsConfigs {
     pub(super) server: Option<Arc<ServerConfig>>,
     /// `None` with a secret: each process that completes the handshake is then a member.
     pub(super) members: Option<Arc<MemberVerifier>>,
+    /// Empty with certificates.
+    #[cfg_attr(not(feature = "node"), expect(dead_code))]
+    pub(super) sealing: Vec<SealingKey>,
 }
 
 impl TlsSettings {
@@ -97,7 +101,8 @@ impl TlsSettings {
             let notes = secret::warnings(&files.trusted, &origin);
             let client = harden_client(client);
             let server = Some(harden_server(server));
-            return Ok((RustlsConfigs { client, server, members: None }, notes));
+            let sealing = secret::sealing_keys(&files.trusted, &origin)?;
+            return Ok((RustlsConfigs { client, server, members: None, sealing }, notes));
         };
         let mut roots = RootCertStore::empty();
         for (index, authority) in certificates(path, &files.trusted)?.into_iter().enumerate() {
@@ -125,7 +130,7 @@ impl TlsSettings {
         else {
             let client = harden_client(client.with_no_client_auth());
             return Ok((
-                RustlsConfigs { client, server: None, members: Some(members) },
+                RustlsConfigs { client, server: None, members: Some(members), sealing: Vec::new() },
                 Vec::new(),
             ));
         };
@@ -144,7 +149,8 @@ impl TlsSettings {
             .with_client_cert_verifier(clients)
             .with_cert_resolver(shown);
         let server = Some(harden_server(server));
-        Ok((RustlsConfigs { client: harden_client(client), server, members: Some(members) }, notes))
+        let client = harden_client(client);
+        Ok((RustlsConfigs { client, server, members: Some(members), sealing: Vec::new() }, notes))
     }
 
     /// Fails if members or clients would refuse our own certificate for any reason other than its validity period.

@@ -13,7 +13,9 @@ use super::files::bad_option;
 use super::keys;
 use super::provider::provider;
 use crate::error::Result;
+use crate::wire::sealing_key::SealingKey;
 use ring::hkdf;
+use std::path::Path;
 use std::sync::Arc;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::client::danger::{
@@ -41,6 +43,7 @@ const ADVICE: &str = "make one with `quorate secret` or `openssl rand -hex 32`";
 /// With another salt or label, the same secret would give another key than in other versions.
 const SALT: &[u8] = b"quorate group secret";
 const LABEL: &[u8] = b"Ed25519 key for TLS 1.3";
+const ANCHOR_LABEL: &[u8] = b"key for the anchor";
 
 /// Builds the configurations from a list of secrets. `origin` names the list in errors.
 pub(super) fn configs(list: &[u8], origin: &str) -> Result<(ClientConfig, ServerConfig)> {
@@ -114,11 +117,46 @@ fn split(list: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-fn derive(secret: &str) -> Option<Arc<CertifiedKey>> {
-    let mut seed = [0; 32];
+/// Blocks. The error leaves the path out if that is a secret in the wrong option.
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
+    std::fs::read(path).map_err(|error| {
+        let name = path.as_os_str().as_encoded_bytes();
+        bad_option(match split(name).is_ok() && warnings(name, "").is_empty() {
+            true => format!(
+                "cannot read the file with the secret, whose name looks like a secret itself: \
+                 {error}. For that text, use the option without _FILE"
+            ),
+            false => format!("cannot read {}: {error}", path.display()),
+        })
+    })
+}
+
+/// The keys for the anchor, from a list of secrets. `origin` names the list in errors.
+pub(super) fn sealing_keys(list: &[u8], origin: &str) -> Result<Vec<SealingKey>> {
+    let secrets = split(list).map_err(|why| bad_option(format!("{origin} {why}")))?;
+    let keys = secrets.iter().map(|secret| expand(secret, ANCHOR_LABEL).map(SealingKey));
+    keys.collect::<Option<_>>().ok_or_else(|| bad_option(format!("{origin} gives no key")))
+}
+
+/// Reads the option `anchor_key`. A secret gives the same key there, so that a group can move to
+/// certificates and keep its anchor.
+#[cfg(feature = "node")]
+pub(crate) fn read_anchor_key(list: &[u8], origin: &str) -> Result<Vec<SealingKey>> {
+    if !warnings(list, origin).is_empty() {
+        return Err(bad_option(format!("{origin} is a path, or can be guessed: {ADVICE}")));
+    }
+    sealing_keys(list, origin)
+}
+
+fn expand(secret: &str, label: &[u8]) -> Option<[u8; 32]> {
+    let mut key = [0; 32];
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, SALT).extract(secret.as_bytes());
-    extracted.expand(&[LABEL], hkdf::HKDF_SHA256).ok()?.fill(&mut seed).ok()?;
-    let key = keys::from_seed(&seed)?;
+    extracted.expand(&[label], hkdf::HKDF_SHA256).ok()?.fill(&mut key).ok()?;
+    Some(key)
+}
+
+fn derive(secret: &str) -> Option<Arc<CertifiedKey>> {
+    let key = keys::from_seed(&expand(secret, LABEL)?)?;
     let public = key.public_key()?.to_vec();
     Some(Arc::new(CertifiedKey::new(vec![public.into()], key)))
 }
@@ -275,6 +313,13 @@ mod tests {
             let error = split(list.replace('S', SECRET).as_bytes()).unwrap_err();
             assert!(error.contains(cause) && !error.contains("0123"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_secret_in_place_of_its_file_is_not_quoted() {
+        let error = |path: &str| read_file(path.as_ref()).unwrap_err().to_string();
+        assert!(!error(SECRET).contains("0123"));
+        assert!(error("/run/secrets/quorate/missing-secret").contains("missing-secret"));
     }
 
     #[test]

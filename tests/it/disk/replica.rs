@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 async fn start(folder: &Path, anchor: &MemoryAnchor) -> Replica {
-    let node = builder(folder).listen(&*free_address()).group_name("shop");
+    let node = builder(folder).listen(&*free_address()).group_name("shop").plaintext();
     node.autopilot(Autopilot::anchor(anchor.clone())).await.unwrap()
 }
 
 async fn new_anchor() -> MemoryAnchor {
     let anchor = MemoryAnchor::default();
-    StoredGroup::new(anchor.clone(), "shop").end_wait().await.unwrap();
+    StoredGroup::new(anchor.clone(), "shop").plaintext().end_wait().await.unwrap();
     anchor
 }
 

@@ -53,7 +53,7 @@ impl Anchored {
         let builder = Node::builder(self.folder.path().join(folder.to_string()));
         let builder = builder.listen(free_address()).group_name("jobs").heartbeat(HEARTBEAT);
         let autopilot = Autopilot::anchor(self.store.clone()).permit(self.permit).learners(0);
-        builder.open_replica(autopilot).await.unwrap()
+        builder.open_replica(autopilot.anchor_key(quorate_test_kit::SECRET)).await.unwrap()
     }
 
     /// Starts three voters on the folders 0 to 2.

@@ -11,3 +11,6 @@ pub use ports::{free_address, free_addresses, free_port};
 pub use postgres::Postgres;
 pub use process::{ChildProcess, Signal};
 pub use waiting::{Condition, PATIENCE, eventually, until, wait_for};
+
+/// A group's secret, or the key of an anchor.
+pub const SECRET: &str = "5f1c9e0b7a3d48621fe0c4b8d97a35e2";

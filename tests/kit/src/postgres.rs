@@ -45,14 +45,36 @@ impl Postgres {
 
     /// Starts a standby. From now on, each commit of this server waits for the standby's disk.
     pub async fn add_synchronous_standby(&self) -> Self {
-        let standby = Self::unstarted(self.folder().parent().unwrap(), self.syncs);
-        let options = ["--write-recovery-conf", "--checkpoint=fast", "--dbname", &self.url()];
-        let standby = standby.filled_by("pg_basebackup", &options).await;
+        let standby = self.add_standby().await;
         self.execute("ALTER SYSTEM SET synchronous_standby_names = '*'");
         self.execute("SELECT pg_reload_conf()");
         let state = || self.value("SELECT sync_state FROM pg_stat_replication");
         until("the standby is synchronous", || state() == "sync").await;
         standby
+    }
+
+    /// Starts a standby for which no commit waits.
+    pub async fn add_standby(&self) -> Self {
+        let standby = Self::unstarted(self.folder().parent().unwrap(), self.syncs);
+        let options = ["--write-recovery-conf", "--checkpoint=fast", "--dbname", &self.url()];
+        standby.filled_by("pg_basebackup", &options).await
+    }
+
+    /// Makes this standby miss all further commits of its primary.
+    pub async fn stop_replication(&self) {
+        self.execute("ALTER SYSTEM SET primary_conninfo = ''");
+        self.execute("SELECT pg_reload_conf()");
+        let receivers = || self.value("SELECT count(*) FROM pg_stat_wal_receiver");
+        until("the replication ends", || receivers() == "0").await;
+    }
+
+    pub fn promote(&self) {
+        assert_eq!(self.value("SELECT pg_promote()"), "t");
+    }
+
+    /// One of PostgreSQL's own programs, such as `pg_dump`.
+    pub fn program(&self, name: &str) -> Command {
+        self.as_owner(programs().join(name))
     }
 
     fn unstarted(parent: &Path, syncs: bool) -> Self {
@@ -127,6 +149,7 @@ impl Postgres {
 
     fn psql(&self, statement: &str) -> Result<String, String> {
         let mut command = Command::new(programs().join("psql"));
+        command.env("PGOPTIONS", "-c search_path=public,quorate");
         let ran = command.args(["-XAt", "-c", statement, &self.url()]).output().unwrap();
         let text = String::from_utf8_lossy(&ran.stdout).trim().to_owned();
         ran.status.success().then_some(text).ok_or_else(|| format!("{ran:?}"))

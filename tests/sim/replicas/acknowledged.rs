@@ -12,7 +12,6 @@ use super::anchored_work::AnchoredWork;
 use super::process::{HEARTBEAT, Process};
 use super::store::{StoreClient, StoreFault};
 use crate::history::Moment;
-use quorate::admin::StoredGroup;
 use quorate::{Client, Error, KeyValue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,7 +137,7 @@ impl AnchoredWork {
             process.book.violation(format!("lost writes: the record does not count {key}"));
         }
         let store = StoreClient { host: process.host, store: Arc::clone(&self.store) };
-        let contents = StoredGroup::new(store, "sim").contents().await?;
+        let contents = self.stored_group(store).contents().await?;
         let bytes = contents.bytes.unwrap_or_default();
         let lacks_key = !String::from_utf8_lossy(&bytes).contains(&key);
         if is_judged() && (lacks_key || contents.fault.is_some()) {

@@ -64,6 +64,10 @@ pub fn run_lasting(seed: u64, root: &Path, book: &Book) -> Report {
     run_one_of(&super::lasting::PLOTS, seed, root, book)
 }
 
+pub fn run_failover(seed: u64, root: &Path, book: &Book) -> Report {
+    run_one_of(&super::failover::PLOTS, seed, root, book)
+}
+
 pub fn run_slow(seed: u64, root: &Path, book: &Book) -> Report {
     run_one_of(&super::slow::PLOTS, seed, root, book)
 }
@@ -83,11 +87,14 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
         is_tool: false,
         is_old: false,
         holds_level: run.dice.percent(10),
+        has_key: run.dice.fork("key").percent(70),
         has_settings: matches!(
             std::env::var("SCENARIO").unwrap_or_default().trim(),
             "settings" | "slow"
         ),
     });
+    let has_key = run.work().has_key;
+    run.store().is_sealed_only = has_key;
     plot(&mut run);
     run.await_healing();
     run.check_origins();
@@ -167,13 +174,14 @@ impl Run {
         }
     }
 
-    fn vanish(&mut self) {
+    pub(super) fn vanish(&mut self) {
         self.fleet.hosts().into_iter().for_each(|host| self.fleet.remove(host, End::PowerLoss));
     }
 
     /// New replicas replace those of the release before. All may vanish in between.
     fn upgrade(&mut self) {
         self.work().is_old = true;
+        self.store().is_sealed_only = false;
         self.work().done.lock().unwrap().has_old_replicas = true;
         let count = self.dice.within(1, 3) as usize;
         let old = self.found(count);
@@ -364,6 +372,7 @@ impl Run {
     fn mend(&mut self) {
         self.fleet.heal();
         self.store().faults.clear();
+        self.store().on_old_primary.clear();
     }
 
     fn await_healing(&mut self) {
@@ -375,11 +384,15 @@ impl Run {
         let limit = work.permit * 2 + work.ttl + Duration::from_secs(5);
         let since = self.fleet.now;
         let works = |it: &Fleet| it.all_write(since) && work.done.lock().unwrap().held.1 > since;
-        self.fleet.require(
-            limit.div_duration_f64(HEARTBEAT) as u64,
-            "no work after the faults",
-            works,
-        );
+        let beats = limit.div_duration_f64(HEARTBEAT) as u64;
+        // Replicas that have had data found no empty group, until an operator accepts the loss.
+        if work.done.lock().unwrap().is_wiped && self.store().data_is_missing() {
+            self.fleet.until(beats, works);
+            if self.store().data_is_missing() {
+                self.run_tool();
+            }
+        }
+        self.fleet.require(beats, "no work after the faults", works);
         // The write in progress may first wait for two timeouts.
         work.done.lock().unwrap().acknowledged.only_puts = true;
         let saves = |_: &Fleet| work.done.lock().unwrap().acknowledged.latest_start >= since;

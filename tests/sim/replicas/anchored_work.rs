@@ -1,6 +1,7 @@
 //! The application in a replica with an anchor. It holds a lock, runs a job, and saves writes.
 
 use super::acknowledged::Acknowledged;
+use super::anchored::PERMIT;
 use super::process::{Ack, HEARTBEAT, Process};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
@@ -8,8 +9,10 @@ use crate::group::OLDEST;
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::future::OptionFuture;
+use quorate::admin::StoredGroup;
 use quorate::recipes::Schedule;
 use quorate::{Autopilot, Client, Error, ErrorKind};
+use quorate_test_kit::SECRET;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -40,6 +43,8 @@ pub struct AnchoredWork {
     pub is_old: bool,
     /// Whether the replicas keep the group at the level of that release.
     pub holds_level: bool,
+    /// Whether the processes have a key for the anchor, unless they act as the release before.
+    pub has_key: bool,
 }
 
 #[derive(Default)]
@@ -65,8 +70,11 @@ impl AnchoredWork {
         if self.is_tool {
             return self.run_tool(store, process, folder).await;
         }
-        let autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
-        let mut builder = process.builder(folder);
+        let mut autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
+        if self.has_key && !self.is_old {
+            autopilot = autopilot.anchor_key(SECRET);
+        }
+        let mut builder = process.builder(folder).plaintext();
         if self.is_old {
             builder = builder.highest_format_level(OLDEST);
         }
@@ -104,8 +112,15 @@ impl AnchoredWork {
         );
     }
 
+    pub fn stored_group(&self, store: StoreClient) -> StoredGroup {
+        let group = StoredGroup::new(store, "sim").permit(PERMIT).plaintext();
+        if self.has_key { group.key(SECRET).unwrap() } else { group }
+    }
+
     async fn run_tool(&self, store: StoreClient, process: Process, folder: PathBuf) {
-        let ended = match super::saves::change_anchor(store, &process, &folder).await {
+        let ended = match super::saves::change_anchor(self.stored_group(store), &process, &folder)
+            .await
+        {
             Ok(ack) => {
                 process.shared.lock().unwrap().acks.push(ack.clone());
                 self.done.lock().unwrap().saved.push(ack);

@@ -391,6 +391,8 @@ impl Fleet {
     /// Resumes a replica whose time has come, and handles the end of its process.
     fn supervise(&mut self, host: HostId) {
         let now = self.now;
+        let is_wiped =
+            self.anchored.as_ref().is_some_and(|work| work.done.lock().unwrap().is_wiped);
         // Only worker threads can stall. So the test write of a stalled disk finds it full.
         if self.pods[&host].with(Replica::member_id) == Some(None)
             && self.traps.state().stalled.contains(&host)
@@ -413,6 +415,9 @@ impl Fleet {
         match ended {
             None => match failure {
                 Some(health) if may_miss_backup && health.contains("backup is missing") => {
+                    self.restart(host, 0)
+                }
+                Some(health) if is_wiped && health.contains("has had data") => {
                     self.restart(host, 0)
                 }
                 Some(health) => {

@@ -10,7 +10,7 @@
 use super::anchored::PERMIT;
 use super::fleet::{End, Fleet};
 use super::process::{Ack, HEARTBEAT, Process};
-use super::store::{StoreClient, StoreFault};
+use super::store::StoreFault;
 use super::traps::Effect;
 use super::{Plot, READY_BEATS, Run};
 use crate::history::Moment;
@@ -46,6 +46,9 @@ struct Changes {
 impl Run {
     fn lossy_store(&mut self) {
         self.store().bytes_max = BYTES_MAX;
+        // The check of the health looks for keys in the store.
+        self.work().has_key = false;
+        self.store().is_sealed_only = false;
         // Only the release before lets the data grow too large.
         let is_old = self.dice.percent(35);
         self.work().is_old = is_old;
@@ -203,7 +206,7 @@ impl Run {
         self.wait(5, 20);
     }
 
-    fn run_tool(&mut self) {
+    pub(super) fn run_tool(&mut self) {
         self.work().is_tool = true;
         let host = self.fleet.add();
         self.work().is_tool = false;
@@ -213,12 +216,12 @@ impl Run {
 
 /// Adds a key to the anchor's data, as the command line does while no member serves it.
 pub(super) async fn change_anchor(
-    store: StoreClient,
+    group: StoredGroup,
     process: &Process,
     folder: &Path,
 ) -> Result<Ack, Error> {
     let start = process.book.stamp();
-    let takeover = StoredGroup::new(store, "sim").permit(PERMIT).take_over(true).await?;
+    let takeover = group.take_over(true).await?;
     let file = folder.with_extension("backup");
     let written = takeover.contents().bytes.as_ref().map(|it| std::fs::write(&file, it).unwrap());
     let draft = takeover.draft(written.map(|()| &*file), folder).await?;

@@ -6,9 +6,11 @@ use crate::history::Moment;
 use crate::net::HostId;
 use futures::FutureExt;
 use quorate::admin::LostWrites;
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
+use quorate::anchor::{
+    Anchor, AnchorFuture, AnchorSlot, SEALED_PREFIXES, StoreTimeline, StoredObject, SwapOutcome,
+};
 use quorate::testing::MemoryAnchor;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -52,6 +54,13 @@ pub struct Swap {
 pub struct Store {
     pub objects: MemoryAnchor,
     pub standby: MemoryAnchor,
+    /// That of `objects`. `None` if the replicas cannot read it.
+    pub timeline: Option<StoreTimeline>,
+    /// The primary before the latest promotion, and the hosts that still write to it.
+    pub old_primary: MemoryAnchor,
+    pub on_old_primary: BTreeSet<HostId>,
+    /// Whether unencrypted data is a violation.
+    pub is_sealed_only: bool,
     pub bytes_max: usize,
     pub changes_bytes_max: usize,
     /// Whether a plot has deleted an object, or put an older one back.
@@ -71,8 +80,14 @@ pub struct Store {
 impl Store {
     pub fn new(mut dice: Dice, book: Book) -> Self {
         let (objects, faults, late, losses, phases) = Default::default();
+        let mut of_timeline = dice.fork("timeline");
+        let timeline = StoreTimeline { system: of_timeline.roll(1 << 60), number: 1 };
         Self {
             objects,
+            timeline: of_timeline.percent(80).then_some(timeline),
+            old_primary: MemoryAnchor::default(),
+            on_old_primary: BTreeSet::new(),
+            is_sealed_only: false,
             standby: MemoryAnchor::default(),
             bytes_max: quorate::limits::ANCHOR_BYTES_MAX,
             // The small limits cause frequent whole saves.
@@ -95,6 +110,19 @@ impl Store {
         parts.concat()
     }
 
+    /// Whether the record names another group than that of `standby`.
+    pub fn has_new_group(&self, standby: &MemoryAnchor) -> bool {
+        let [new, old] = [&self.objects, standby].map(|objects| {
+            let bytes = objects.get(AnchorSlot::Record).unwrap();
+            serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["record"]["group"].take()
+        });
+        new != old
+    }
+
+    pub fn data_is_missing(&self) -> bool {
+        self.objects.get(AnchorSlot::Backup).is_none()
+    }
+
     pub fn copy_to(&self, copy: &MemoryAnchor) {
         for slot in [AnchorSlot::Record, AnchorSlot::Backup] {
             self.objects.get(slot).into_iter().for_each(|bytes| copy.put(slot, bytes));
@@ -103,6 +131,15 @@ impl Store {
             let Some(record) = at_once(copy.read(AnchorSlot::Record)) else { return };
             at_once(copy.append(record.version, record.bytes, number, change));
         }
+    }
+
+    /// Makes `standby` the primary. Only the hosts `on_old_primary` go on with the old one.
+    pub fn promote(&mut self, standby: MemoryAnchor, on_old_primary: &[HostId]) {
+        self.book.say(|| format!("a standby is promoted, and {on_old_primary:?} miss that"));
+        self.old_primary = std::mem::replace(&mut self.objects, standby);
+        self.on_old_primary = on_old_primary.iter().copied().collect();
+        self.timeline.iter_mut().for_each(|timeline| timeline.number += 1);
+        self.late.clear();
     }
 
     /// Whether the record has a saved position, by which a successor would miss the backup.
@@ -121,6 +158,14 @@ impl Store {
     fn apply(&mut self, swap: Swap) -> io::Result<bool> {
         let sealed = serde_json::from_slice::<serde_json::Value>(&swap.new);
         let before = self.saved();
+        let backup = (swap.slot == AnchorSlot::Backup).then_some(&swap.new);
+        let data = backup.or(swap.change.as_ref().map(|(_, change)| change));
+        let is_plain = |data: &Vec<u8>| {
+            !data.is_empty() && !SEALED_PREFIXES.iter().any(|prefix| data.starts_with(*prefix))
+        };
+        if self.is_sealed_only && data.is_some_and(is_plain) {
+            self.book.violation("leak: the store gets unencrypted data".to_owned());
+        }
         let is_written = swap.apply_to(&self.objects);
         if self.saved().is_some() && self.saved() < before {
             self.book.violation(format!("lost writes: the record has gone back from {before:?}"));
@@ -245,10 +290,17 @@ impl Anchor for StoreClient {
         }))
     }
 
+    fn timeline(&self, version: &str) -> Option<StoreTimeline> {
+        serde_json::from_str(version.split_once('/')?.1).unwrap()
+    }
+
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
         Box::pin(self.call(|store| match store.faults.get(&self.host) {
             Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
-            _ => Ok(at_once(self.objects_in(store).interrupt())),
+            _ => {
+                at_once(self.objects_in(store).interrupt());
+                self.read_in(store, AnchorSlot::Record)
+            }
         }))
     }
 }
@@ -257,12 +309,27 @@ impl StoreClient {
     fn objects_in<'a>(&self, store: &'a Store) -> &'a MemoryAnchor {
         match store.faults.get(&self.host) {
             Some(StoreFault::UsesStandby) => &store.standby,
+            _ if store.on_old_primary.contains(&self.host) => &store.old_primary,
             _ => &store.objects,
         }
     }
 
+    /// What follows the number in each version that this replica reads.
+    fn version_suffix(&self, store: &Store) -> String {
+        let mut timeline = store.timeline;
+        if store.faults.get(&self.host) == Some(&StoreFault::UsesStandby) {
+            // That store is a copy without the history of this one.
+            timeline = None;
+        } else if store.on_old_primary.contains(&self.host) {
+            timeline.iter_mut().for_each(|timeline| timeline.number -= 1);
+        }
+        format!("/{}", serde_json::json!(timeline))
+    }
+
     fn read_in(&self, store: &Store, slot: AnchorSlot) -> io::Result<Option<StoredObject>> {
-        self.objects_in(store).read(slot).now_or_never().unwrap()
+        let mut found = at_once(self.objects_in(store).read(slot));
+        found.iter_mut().for_each(|object| object.version += &self.version_suffix(store));
+        Ok(found)
     }
 
     /// An adapter need not tell the version, so a fifth of the answers lack it.
@@ -277,8 +344,14 @@ impl StoreClient {
         }))
     }
 
-    fn try_swap(&self, store: &mut Store, swap: Swap) -> io::Result<bool> {
+    fn try_swap(&self, store: &mut Store, mut swap: Swap) -> io::Result<bool> {
         let slot = swap.slot;
+        if let Some(old) = &mut swap.old {
+            let Some(number) = old.strip_suffix(&self.version_suffix(store)) else {
+                return Ok(false);
+            };
+            *old = number.to_owned();
+        }
         match store.faults.get(&self.host) {
             Some(StoreFault::Late) => {
                 let delay = Duration::from_millis(store.dice.within(0, 15_000));
@@ -290,6 +363,7 @@ impl StoreClient {
                 Err(io::ErrorKind::StorageFull.into())
             }
             Some(StoreFault::UsesStandby) => Ok(swap.apply_to(&store.standby)),
+            _ if store.on_old_primary.contains(&self.host) => Ok(swap.apply_to(&store.old_primary)),
             Some(StoreFault::LastAnswerIsSlow) if is_renewal(store, &swap) => {
                 store.faults.insert(self.host, StoreFault::AnswersSlowly);
                 store.apply(swap)

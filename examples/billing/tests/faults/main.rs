@@ -91,7 +91,7 @@ impl Service {
             false if self.peers.len() == 1 => command.env("QUORATE_SOLO", "true"),
             false => command.env("QUORATE_PEERS", self.peers.join(",")),
         };
-        command.env("QUORATE_LISTEN", address);
+        command.env("QUORATE_LISTEN", address).env("QUORATE_ANCHOR_KEY", quorate_test_kit::SECRET);
         command.env("QUORATE_DATA_DIR", &folder);
         Pod { process: ChildProcess::with_log(&mut command, &folder.with_extension("log")), http }
     }

@@ -46,6 +46,7 @@ impl Deployment {
         command.env_clear().env("RELEASE", release.to_string());
         command.env("DATABASE_URL", self.postgres.url());
         command.env("QUORATE_ANCHOR", self.postgres.url()).env("QUORATE_PERMIT", "6s");
+        command.env("QUORATE_ANCHOR_KEY", quorate_test_kit::SECRET);
         command.env("QUORATE_LISTEN", &address).env("QUORATE_DATA_DIR", &folder);
         let child = ChildProcess::with_log(&mut command, &folder.with_extension("log"));
         until("the process is ready", || child.log().contains("the rollout may go on")).await;

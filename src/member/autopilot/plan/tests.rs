@@ -20,7 +20,8 @@ fn group(members: &str) -> Situation {
             lacks_store: text.contains('s'),
             lacks_disk: false,
         };
-        let anchor = Some(AnchorReport { permit_left: seconds(9), nonces: Vec::new() });
+        let anchor =
+            Some(AnchorReport { permit_left: seconds(9), nonces: Vec::new(), timeline: None });
         let details = ReplicaDetails { host, faults, anchor, ..Default::default() };
         Seat {
             id,

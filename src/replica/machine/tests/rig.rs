@@ -306,8 +306,11 @@ impl Transcript {
     fn answer(&self, mut replica: Described) -> Located {
         if let Some(report) = &mut replica.answer.callee.replica {
             let nonces = Vec::from_iter(replica.offered);
-            report.details.anchor =
-                self.rules.as_ref().map(|_| AnchorReport { permit_left: PERMIT, nonces });
+            report.details.anchor = self.rules.as_ref().map(|_| AnchorReport {
+                permit_left: PERMIT,
+                nonces,
+                timeline: None,
+            });
             report.leaderless_for = self.now - self.leaderless_since.unwrap_or(self.now);
         }
         replica.answer

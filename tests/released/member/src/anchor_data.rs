@@ -46,7 +46,7 @@ pub(crate) async fn start_on_anchor(
     builder: NodeBuilder,
 ) -> Result<Replica> {
     let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(permit);
-    let replica = builder.group_name(GROUP_NAME).autopilot(autopilot).await?;
+    let replica = builder.group_name(GROUP_NAME).plaintext().autopilot(autopilot).await?;
     replica.ready().await?;
     Ok(replica)
 }

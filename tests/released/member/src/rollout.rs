@@ -41,7 +41,7 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
         let text = tokio::fs::read_to_string(peers.clone());
         async { text.await.map(|text| text.lines().map(str::to_owned).collect()) }
     };
-    let builder = Node::builder(shared.join(name)).listen(address).group_name("rolled");
+    let builder = Node::builder(shared.join(name)).listen(address).group_name("rolled").plaintext();
     let autopilot = by_name(name, Autopilot::from_fn(list, 3), shared);
     let replica = builder.autopilot(autopilot).await?;
     let client = replica.client();

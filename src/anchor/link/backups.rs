@@ -1,0 +1,130 @@
+//! Reads and writes the backup, without the changes that follow it.
+
+use super::AnchorLink;
+use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::{AnchorSlot, SwapOutcome};
+use crate::api::level::Level;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+/// The backup in the store, as a writer needs to know it.
+#[derive(Default)]
+pub(crate) struct FoundBackup {
+    /// `None` if the object is missing.
+    pub(crate) version: Option<String>,
+    /// `None` if the object is missing or damaged.
+    pub(crate) position: Option<CopyPosition>,
+    /// Also `None` if the secrets of this process no longer open it.
+    pub(crate) opened: Option<AnchorBackup>,
+}
+
+impl AnchorLink {
+    /// Fails if this replica has other secrets than the backup needs. Its start then ends, and so
+    /// does its rollout. It would otherwise show that only as the last replica that is left.
+    pub(super) async fn check_keys(&self, record: &AnchorRecord) -> Result<(), AnchorError> {
+        if !self.keys.needs_check(record.saved.is_some(), self.short_permit())? {
+            return Ok(());
+        }
+        match self.fetch_backup().await {
+            Err(AnchorError::OtherSecret) => Err(AnchorError::OtherSecret),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn read_backup_alone(
+        &self,
+    ) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
+        Box::pin(async move {
+            let found = self.fetch_backup().await?;
+            match found {
+                FoundBackup { version: None, .. } | FoundBackup { opened: Some(_), .. } => {}
+                FoundBackup { position: None, .. } => return Err(AnchorError::DamagedBackup),
+                FoundBackup { .. } => return Err(AnchorError::OtherSecret),
+            }
+            self.rules().note_backup(found.position.map(|position| position.group));
+            Ok(found.opened)
+        })
+    }
+
+    pub(crate) async fn backup_version(&self) -> Result<Option<String>, AnchorError> {
+        self.call(self.store.read_version(AnchorSlot::Backup)).await
+    }
+
+    /// Fails for a backup that this process may not replace.
+    pub(crate) fn fetch_backup(&self) -> BoxFuture<'_, Result<FoundBackup, AnchorError>> {
+        Box::pin(async move {
+            let Some(object) = self.fetch(AnchorSlot::Backup).await? else {
+                self.keys.note_missing_backup();
+                return Ok(FoundBackup::default());
+            };
+            let damaged = FoundBackup { version: Some(object.version), ..FoundBackup::default() };
+            let (stored, form) = match AnchorBackup::decode(&object.bytes, &self.name) {
+                Err(AnchorError::DamagedBackup) => return Ok(damaged),
+                decoded => decoded?,
+            };
+            let position = Some(stored.position);
+            self.keys.refresh().await;
+            match self.keys.open_backup(stored, form) {
+                Ok(backup) => Ok(FoundBackup { position, opened: Some(backup), ..damaged }),
+                Err(AnchorError::DamagedBackup) => Ok(damaged),
+                Err(AnchorError::OtherSecret) if self.keys.may_replace_sealed() => {
+                    Ok(FoundBackup { position, ..damaged })
+                }
+                Err(error) => Err(error),
+            }
+        })
+    }
+
+    pub(crate) fn backup_at(&self, position: CopyPosition, data: Bytes) -> AnchorBackup {
+        AnchorBackup { name: self.name.clone(), position, data }
+    }
+
+    /// `level` is that of the data.
+    pub(crate) async fn swap_backup(
+        &self,
+        version: Option<String>,
+        new: &AnchorBackup,
+        level: Level,
+    ) -> Result<SwapOutcome, AnchorError> {
+        let (bytes, seal) = self.keys.seal_backup(new, level)?;
+        let outcome = self.call(self.store.swap(AnchorSlot::Backup, version, bytes)).await?;
+        if outcome.is_written() {
+            self.keys.note_written(seal);
+        }
+        Ok(outcome)
+    }
+
+    /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
+    /// backup of a group replaces one of the same position, which may lack the sessions.
+    /// Returns the version of its write, if it has written and the store tells that.
+    pub(crate) fn store_backup<'a>(
+        &'a self,
+        new: &'a AnchorBackup,
+        level: Level,
+        is_last: bool,
+    ) -> BoxFuture<'a, Result<Option<String>, AnchorError>> {
+        Box::pin(async move {
+            let FoundBackup { version, position, opened } = self.fetch_backup().await?;
+            if position.is_some_and(|old| old.group > new.position.group) {
+                let text = "the anchor has the backup of a later group, which may still run: if \
+                            this lasts, check that no other environment uses this anchor";
+                return Err(AnchorError::Refused(text.to_owned()));
+            }
+            if position > Some(new.position) {
+                return Ok(None);
+            }
+            let backup = match opened.as_ref().filter(|old| old.position == new.position) {
+                // The stored one may be a last backup, so only its seal may change.
+                Some(old) if !is_last && self.keys.is_seal_outdated(level) => old,
+                Some(_) if !is_last => return Ok(None),
+                _ => new,
+            };
+            match self.swap_backup(version, backup, level).await? {
+                SwapOutcome::Written(version) => Ok(version),
+                SwapOutcome::Refused => {
+                    Err(AnchorError::Away("another replica writes the backup too".to_owned()))
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! The data with which a successor may begin.
+
+use super::{AnchorRules, ClaimReason, ClaimSource};
+use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
+use crate::api::founding::{LeaseDeadlines, Tail};
+use crate::fault::{Bug, bug};
+
+impl AnchorRules {
+    /// Fails if the anchor is empty, although this replica knows that it has had data. Call it only
+    /// if the replica has no data either.
+    pub(crate) fn check_empty_start(&self) -> Result<(), AnchorError> {
+        let is_blank = self.record().is_some_and(|record| record.group.is_none());
+        // A first founder that has crashed before its first save has retired files too.
+        let has_had_data = self.has_had_data || (self.has_retired_files && is_blank);
+        if !has_had_data || self.is_adopting {
+            return Ok(());
+        }
+        let text = "this replica has had data, but the anchor is empty, as after a dropped table or \
+                    with a wrong address: correct the address, restore the store, or start a \
+                    replica that still has its copy. A folder retired-<time> in a replica's data \
+                    directory may have the data: see \"Data is missing\" in the manual. To go on \
+                    without it, run `quorate anchor accept-loss`";
+        Err(AnchorError::Refused(text.to_owned()))
+    }
+
+    /// Whether the anchor has no backup, and no group renews the record and could write one.
+    pub(crate) fn is_left_empty(&self) -> bool {
+        self.current().is_some_and(|seen| seen.backup == Some(None) && seen.is_unrenewed())
+    }
+}
+
+/// Rule 4: chooses the newer of the claimant's copy and the backup. The backup has to be read after
+/// `record`. Fails if both lack a saved write.
+pub(crate) fn choose_source(
+    record: &AnchorRecord,
+    own: Option<CopyPosition>,
+    backup: Result<Option<CopyPosition>, AnchorError>,
+) -> Result<ClaimSource, AnchorError> {
+    if bug(Bug::ClaimsWithOlderCopy) {
+        // Any copy of the claimant wins, however old.
+        if own.is_some() {
+            return Ok(ClaimSource::OwnCopy);
+        }
+    }
+    let has_saved_writes = record.saved.is_some() && own >= record.saved;
+    let backup = match backup {
+        Err(AnchorError::DamagedBackup) if has_saved_writes => None,
+        backup => backup?,
+    };
+    if own.max(backup) < record.saved {
+        let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
+                    replica that still has its folder, or go on without those writes with \
+                    `quorate anchor accept-loss`. After a shutdown, a replica's folder \
+                    retired-<time> may have them: see \"Data is missing\" in the manual";
+        return Err(AnchorError::Refused(text.to_owned()));
+    }
+    Ok(match backup {
+        _ if own > backup => ClaimSource::OwnCopy,
+        Some(_) => ClaimSource::Backup,
+        None => ClaimSource::Empty,
+    })
+}
+
+/// What a successor does with the tail of the claimant's log, which belongs to `group`.
+///
+/// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
+/// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
+/// the log has that position. [`choose_source`] refuses any other copy.
+pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
+    match reason {
+        ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),
+        ClaimReason::NeededVoter | ClaimReason::Closed => Tail::Keep,
+    }
+}
+
+/// What a successor does with the deadlines of leases, if [`choose_source`] has accepted its data.
+pub(crate) fn lease_deadlines(reason: ClaimReason, record: &AnchorRecord) -> LeaseDeadlines {
+    match reason {
+        ClaimReason::NeededVoter | ClaimReason::Closed => LeaseDeadlines::Keep,
+        ClaimReason::Expired if record.saved.is_some() => LeaseDeadlines::KeepIfSaved,
+        // The record was deleted, so nothing shows that the data has the latest save.
+        ClaimReason::Expired => LeaseDeadlines::Restart,
+    }
+}

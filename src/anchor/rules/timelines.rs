@@ -1,0 +1,91 @@
+//! Rules 16 and 17: a failover of the store can lose a claim, or leave two writable primaries.
+//!
+//! ```text
+//! timeline 1   closed ─▶ claimed by A ─▶ renewed ─▶ …      the old primary, if it stays writable
+//!                 ╰─ the standby lacks the rest
+//! timeline 2   closed, with the stamp of timeline 1        a claim at once would make two groups
+//! ```
+//!
+//! Each write with a new nonce *stamps* the record with the store's [`StoreTimeline`]. Notes and saves
+//! keep the stamp, or they would make a stale record look new.
+
+use super::{AnchorRules, CLOCK_PART, SeenRecord};
+use crate::api::locate::AnchorReport;
+use crate::fault::{Bug, bug};
+use crate::types::StoreTimeline;
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl SeenRecord {
+    /// Whether another timeline may name a later group. Its tokens may then be above those of the
+    /// recorded group, and its permit may last.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        self.record.is_stale() || self.is_superseded || self.has_rival
+    }
+}
+
+impl AnchorRules {
+    /// The timeline on which the replica has last read the record.
+    pub(crate) fn timeline(&self) -> Option<StoreTimeline> {
+        self.record()?.read_on
+    }
+
+    /// Rule 17: takes the report of another replica of the same name.
+    pub(crate) fn note_other_replica(&mut self, now: Instant, report: &AnchorReport) {
+        let (Some(own), Some(its)) = (self.timeline(), report.timeline) else { return };
+        // A clone from a dump is another system, and a service of its own.
+        if own.system != its.system {
+            return;
+        }
+        if its.number > own.number {
+            self.note_later_timeline();
+        }
+        if bug(Bug::ClaimsBesideOtherPrimary) {
+            return;
+        }
+        // The renewals of that replica's group may go to a primary that this one does not read.
+        let Some(seen) = &mut self.seen else { return };
+        let left = report.permit_left;
+        if (its.number != own.number || seen.record.is_stale()) && !left.is_zero() {
+            seen.has_rival = true;
+            let ends = now.checked_add(left.saturating_add(left / CLOCK_PART));
+            self.rivals_permit_ends = self.rivals_permit_ends.max(ends);
+        }
+    }
+
+    /// The replica reads the old primary, so only a replica of the new one may found a successor.
+    pub(super) fn note_later_timeline(&mut self) {
+        if bug(Bug::OldPrimaryFounds) {
+            return;
+        }
+        if let Some(seen) = &mut self.seen {
+            seen.is_superseded = true;
+        }
+    }
+
+    /// For how long rule 17 forbids a claim at least.
+    pub(super) fn held_back_for(&self, now: Instant) -> Duration {
+        // The replicas of the new primary may be down now, and resume their group later.
+        if self.seen.as_ref().is_some_and(|seen| seen.is_superseded) {
+            return self.permit;
+        }
+        self.rivals_permit_ends.map_or(Duration::ZERO, |ends| ends.saturating_duration_since(now))
+    }
+
+    /// Whether only the replicas on another primary keep this one from a claim.
+    pub(crate) fn has_two_primaries(&self, now: Instant) -> bool {
+        let has_expired = |seen: &SeenRecord| seen.watched > seen.record.permit();
+        self.current().is_some_and(has_expired) && self.held_back_for(now) > self.period * 2
+    }
+
+    /// Whether `group` may not write the record again, and has to be replaced by a successor.
+    pub(crate) fn forbids_resuming(&self, now: Instant, group: u128) -> bool {
+        if bug(Bug::ResumesAfterFailover) {
+            return false;
+        }
+        // The peers of an adopting replica may serve without any permit.
+        !self.is_adopting
+            && self.seen.as_ref().is_some_and(SeenRecord::is_doubtful)
+            && self.permit_left(now, group).is_zero()
+    }
+}

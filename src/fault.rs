@@ -127,7 +127,7 @@ named! {
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
         JobStartIsNotSaved, WatchesAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
         MovedCopyStaysHidden, StaleRecordIsTrusted, WatchOutlivesTimeline,
-        ResumesAfterFailover, ClaimsBesideOtherPrimary, OldPrimaryFounds,
+        ResumesAfterFailover, ClaimsBesideOtherPrimary, OldPrimaryFounds, ResumesWithoutAsking,
         JointStepIsSkipped,
         // The leader's backups, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,

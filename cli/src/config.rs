@@ -1,7 +1,8 @@
 //! `config`: reads and changes a shared configuration, and goes back to an earlier value.
 //!
-//! The command line has neither the application's type nor its check. So it never adds to the history, which is in
-//! `quorate/config/<escaped key>/<revision>`: the application's processes add a value there once they have accepted it.
+//! The command line has neither the application's type nor its check. So it never adds to the
+//! history, which is in `quorate/config/<escaped key>/<revision>`: the application's processes add
+//! a value there once they have accepted it.
 
 mod changes;
 mod document;

@@ -101,8 +101,9 @@ pub trait Anchor: Send + Sync + 'static {
     }
 
     /// The library calls this before its first write, if it has a key for the anchor. A backup or
-    /// a change in a new anchor then begins with one of [`SEALED_PREFIXES`](super::SEALED_PREFIXES),
-    /// or is empty. An adapter that enforces that need not hide them from readers of the store.
+    /// a change in a new anchor then begins with one of
+    /// [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. An adapter that enforces that need
+    /// not hide them from readers of the store.
     fn expect_sealed(&self) {}
 
     /// Tells an operator where an object is, such as "the Lease billing-anchor".

@@ -219,7 +219,8 @@ impl Request {
     }
 
     /// How many bytes at the end of the body are the flags of proposals, or a replica's timeline.
-    /// A connection below [`Level::SAVED_WRITES`](super::level::Level::SAVED_WRITES) leaves them out.
+    /// A connection below [`Level::SAVED_WRITES`](super::level::Level::SAVED_WRITES) leaves them
+    /// out.
     pub(crate) fn flag_bytes(&self) -> usize {
         match self {
             #[cfg(feature = "node")]

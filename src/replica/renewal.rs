@@ -5,13 +5,16 @@ use super::saver::save_while_leading;
 use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::MissingData;
+use crate::api::locate::Locate;
 use crate::backoff::random;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
+use crate::member::addresses::locator::Locator;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, select_biased};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -155,6 +158,15 @@ impl<'a> RecordTask<'a> {
             self.roster.own().read_cut_off = Some(Instant::now());
         }
         let is_resuming = own.is_some() && anchor.permit_left(group.id).is_zero();
+        // A founder has asked just before its claim, and silent addresses would delay its start.
+        let is_new_claim = anchor.rules().is_new_claim(Instant::now());
+        if let Some(record) = &own
+            && is_resuming
+            && record.read_on.is_some()
+            && !is_new_claim
+        {
+            self.compare_timelines(leader, record).await;
+        }
         // Replicas without an anchor may have renewed sessions for longer than a permit.
         let ends_sessions =
             !anchor.is_adopting && own.is_some_and(|own| own.has_only_dead_sessions());
@@ -182,6 +194,22 @@ impl<'a> RecordTask<'a> {
         anchor.rules().note_permit(group.id, began + anchor.permit);
         anchor.saving.send_modify(|progress| progress.renewals += 1);
         Ok(true)
+    }
+
+    /// Rule 17: while the group had no permit, one of its replicas may have founded a successor on
+    /// a promoted standby. The old primary's record would not show that.
+    async fn compare_timelines(&self, leader: &MemberContext, record: &AnchorRecord) {
+        if bug(Bug::ResumesWithoutAsking) {
+            return;
+        }
+        let all = BTreeSet::from_iter(record.addresses().cloned().chain(leader.other_addresses()));
+        let own = leader.addresses.own();
+        let others = all.into_iter().filter(|address| Some(address) != own.as_ref());
+        let requests = others.map(|address| (address, Locate::default())).collect();
+        let mut locator = Locator::new(leader.security.clone(), leader.timing);
+        for (_, answer) in locator.ask(requests, &mut |_| false).await {
+            answer.iter().for_each(|located| self.roster.compare_timelines(&located.callee));
+        }
     }
 
     /// Whether the confirmed `leader` has all that its group has written into `record`. Raft cannot

@@ -171,8 +171,8 @@ impl Tls {
     }
 
     /// Encrypts with a secret that all members and clients share, and needs no certificates.
-    /// **Each holder of the secret counts as a member, and may do everything.** Replicas also encrypt
-    /// their [anchor](crate::_docs::anchor#encryption) with it.
+    /// **Each holder of the secret counts as a member, and may do everything.** Replicas also
+    /// encrypt their [anchor](crate::_docs::anchor#encryption) with it.
     ///
     /// A secret has at least 32 random characters, as from `quorate secret`. While a group
     /// [changes its secret](crate::_docs::tls#change-the-secret), list both, with a comma or a line

@@ -254,6 +254,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::WatchOutlivesTimeline
         | Bug::ResumesAfterFailover
         | Bug::ClaimsBesideOtherPrimary
+        | Bug::ResumesWithoutAsking
         | Bug::OldPrimaryFounds => "failover",
         _ => "",
     }

@@ -72,7 +72,8 @@ BEGIN
     IF :is_sealed THEN
         EXECUTE 'GRANT SELECT ON ' || target || ' TO PUBLIC';
         -- In a schema of the service, this right would open its functions too.
-        IF is_new_schema OR (place ~ '^quorate(_|$)' AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
+        IF is_new_schema
+            OR (place ~ '^quorate(_|$)' AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
                 WHERE refobjid = quote_ident(place)::regnamespace AND objid <> target::regclass
                     AND refclassid = 'pg_catalog.pg_namespace'::regclass)) THEN
             EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', place);

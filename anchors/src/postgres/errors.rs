@@ -118,8 +118,8 @@ fn explain_denial(error: &DbError) -> Option<String> {
         _ if POOLER_DENIALS.iter().any(|words| is_of_pooler(error, words)) => of_login,
         SqlState::INSUFFICIENT_PRIVILEGE => {
             "the user needs CREATE on the schema, or for a table that another user has made, USAGE \
-             on the schema and `GRANT SELECT, INSERT, UPDATE ON quorate_anchor TO <user>`. A separate \
-             service needs schema=<name> in its address"
+             on the schema and `GRANT SELECT, INSERT, UPDATE ON quorate_anchor TO <user>`. \
+             A separate service needs schema=<name> in its address"
         }
         _ => return None,
     };

@@ -1,4 +1,5 @@
-//! A marker is stored as a value, a setting and a password, and is then sought where it must not be.
+//! A marker is stored as a value, a setting and a password, and is then sought where it must not
+//! be.
 
 use crate::kit::{self, Running, copy_environment, quorate, run, run_with_input};
 use quorate_test_kit::{Postgres, SECRET, free_address};

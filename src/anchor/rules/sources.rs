@@ -15,8 +15,8 @@ impl AnchorRules {
         if !has_had_data || self.is_adopting {
             return Ok(());
         }
-        let text = "this replica has had data, but the anchor is empty, as after a dropped table or \
-                    with a wrong address: correct the address, restore the store, or start a \
+        let text = "this replica has had data, but the anchor is empty, as after a dropped table \
+            or         with a wrong address: correct the address, restore the store, or start a \
                     replica that still has its copy. A folder retired-<time> in a replica's data \
                     directory may have the data: see \"Data is missing\" in the manual. To go on \
                     without it, run `quorate anchor accept-loss`";

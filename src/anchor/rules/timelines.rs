@@ -6,10 +6,11 @@
 //! timeline 2   closed, with the stamp of timeline 1        a claim at once would make two groups
 //! ```
 //!
-//! Each write with a new nonce *stamps* the record with the store's [`StoreTimeline`]. Notes and saves
-//! keep the stamp, or they would make a stale record look new.
+//! Each write with a new nonce *stamps* the record with the store's [`StoreTimeline`]. Notes and
+//! saves keep the stamp, or they would make a stale record look new.
 
 use super::{AnchorRules, CLOCK_PART, SeenRecord};
+use crate::anchor::objects::RecordPhase;
 use crate::api::locate::AnchorReport;
 use crate::fault::{Bug, bug};
 use crate::types::StoreTimeline;
@@ -76,6 +77,13 @@ impl AnchorRules {
     pub(crate) fn has_two_primaries(&self, now: Instant) -> bool {
         let has_expired = |seen: &SeenRecord| seen.watched > seen.record.permit();
         self.current().is_some_and(has_expired) && self.held_back_for(now) > self.period * 2
+    }
+
+    /// Whether the record is a claim that the replica has known for less than a permit.
+    pub(crate) fn is_new_claim(&self, now: Instant) -> bool {
+        self.seen.as_ref().is_some_and(|seen| {
+            seen.record.phase == RecordPhase::Claimed && now < seen.since + self.permit
+        })
     }
 
     /// Whether `group` may not write the record again, and has to be replaced by a successor.

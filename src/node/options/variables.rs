@@ -131,8 +131,9 @@ pub(super) fn clean_name(name: &str) -> String {
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
 }
 
-/// Returns the option that `name` was probably meant to be. The comparison ignores letter case, underscores and
-/// [`ADDED_WORDS`]. It allows one typing error, or two if the option's name has at least eight characters.
+/// Returns the option that `name` was probably meant to be. The comparison ignores letter case,
+/// underscores and [`ADDED_WORDS`]. It allows one typing error, or two if the option's name has at
+/// least eight characters.
 fn near_miss(name: &str, naming: &Naming) -> Option<&'static str> {
     // Do not warn about a line that is commented out in a `.env` file.
     if name.starts_with('#') {

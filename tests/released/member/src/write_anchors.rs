@@ -39,7 +39,8 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
 async fn create(store: &Path) -> Result<(), Box<dyn Error>> {
     let scratch = store.join("draft");
     fs::create_dir_all(&scratch)?;
-    let group = StoredGroup::new(FolderAnchor(store.to_owned()), GROUP_NAME).permit(PERMIT);
+    let group =
+        StoredGroup::new(FolderAnchor(store.to_owned()), GROUP_NAME).plaintext().permit(PERMIT);
     let draft = group.take_over(false).await?.draft(None, &scratch).await?;
     let (key, value) = FIRST_VALUE;
     let written = draft.node().client().put(key, value).await?;

@@ -1,7 +1,8 @@
 //! Reads the keys that are attached to a lease.
 
-use super::read::{LISTED_KEY_BYTES, Reader, RowCursor};
+use super::read::{LISTED_KEY_BYTES, Reader};
 use super::records::Table;
+use super::row_cursor::RowCursor;
 use super::tables;
 use crate::error::Fault;
 use crate::types::LeaseId;

@@ -41,7 +41,9 @@
 //!   a lookup hashes its key only once.
 
 use super::records::{Image, LeaseRow, StoredValue};
-use super::versioned_map::{MapEntry, Range, VersionedMap, pack_slot, unpack_slot};
+use super::versioned_map::{
+    Range, ScanOrder, VersionedEntry, VersionedMap, pack_slot, unpack_slot,
+};
 use crate::api::Position;
 use crate::fault::{Bug, bug, has_hook};
 use bytes::Bytes;
@@ -52,7 +54,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering as Memory};
 
 /// The approximate memory that each memtable entry takes in addition to the bytes of its key and its values.
-const ENTRY_BYTES: usize = size_of::<MapEntry<MemtableChange>>() + 32;
+const ENTRY_BYTES: usize = size_of::<VersionedEntry<MemtableChange>>() + 32;
 
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
@@ -285,46 +287,61 @@ impl<'a> Memtables<'a> {
     }
 
     /// The newest change of each changed key of a range, in key order.
-    pub(super) fn changes(self, bounds: Bounds<'_>) -> MergedRange<'a, MemtableChange> {
-        self.merge(|it, lengths| it.changes.range(bounds, lengths.changes, |_, _| false))
+    pub(super) fn changes(
+        self,
+        bounds: Bounds<'_>,
+        order: ScanOrder,
+    ) -> MergedRange<'a, MemtableChange> {
+        self.merge(order, |it, lengths| {
+            it.changes.range(bounds, order, lengths.changes, |_, _| false)
+        })
     }
 
     /// Like `changes`, but omits keys that were created and then deleted within one memtable, as lock keys often are.
     /// Such a key hides no older value, so a read of the newest revision does not need it.
-    pub(super) fn lasting_changes(self, bounds: Bounds<'_>) -> MergedRange<'a, MemtableChange> {
+    pub(super) fn lasting_changes(
+        self,
+        bounds: Bounds<'_>,
+        order: ScanOrder,
+    ) -> MergedRange<'a, MemtableChange> {
         let skips = |first: &MemtableChange, newest: &MemtableChange| {
             newest.new.is_none() && first.prev.is_none()
         };
-        self.merge(|it, lengths| it.changes.range(bounds, lengths.changes, skips))
+        self.merge(order, |it, lengths| it.changes.range(bounds, order, lengths.changes, skips))
     }
 
     /// All changed leases, in ascending order.
     pub(super) fn leases(self) -> MergedRange<'a, Option<LeaseRow>> {
         let all = (Bound::Unbounded, Bound::Unbounded);
-        self.merge(|it, lengths| it.leases.range(all, lengths.leases, |_, _| false))
+        let order = ScanOrder::Ascending;
+        self.merge(order, |it, lengths| it.leases.range(all, order, lengths.leases, |_, _| false))
     }
 
     /// The changed (lease, key) pairs, in order, each with `true` if the key was attached to the lease and `false` if
     /// it was detached. `bounds` is a range of row keys of the table `lease_keys`.
     pub(super) fn attachments(self, bounds: Bounds<'_>) -> MergedRange<'a, bool> {
-        self.merge(|it, lengths| it.attachments.range(bounds, lengths.attachments, |_, _| false))
+        let order = ScanOrder::Ascending;
+        self.merge(order, |it, lengths| {
+            it.attachments.range(bounds, order, lengths.attachments, |_, _| false)
+        })
     }
 
     fn merge<V>(
         self,
+        order: ScanOrder,
         range: impl Fn(&'a Memtable, MemtableLengths) -> Range<'a, V>,
     ) -> MergedRange<'a, V> {
         let of = |which: usize| {
             self.0[which].map(|(memtable, lengths)| range(memtable, lengths).peekable())
         };
-        MergedRange([of(0), of(1)])
+        MergedRange([of(0), of(1)], order)
     }
 }
 
 type Bounds<'key> = (Bound<&'key [u8]>, Bound<&'key [u8]>);
 
 /// The entries of both memtables in key order. If both contain a key, the newer entry is returned.
-pub(super) struct MergedRange<'a, V>([Option<Peekable<Range<'a, V>>>; 2]);
+pub(super) struct MergedRange<'a, V>([Option<Peekable<Range<'a, V>>>; 2], ScanOrder);
 
 impl<'a, V> Iterator for MergedRange<'a, V> {
     type Item = (&'a Bytes, &'a V);
@@ -335,7 +352,7 @@ impl<'a, V> Iterator for MergedRange<'a, V> {
             range.as_mut().and_then(|range| range.peek()).map(|(_, entry)| &entry.key)
         };
         let order = match (key(newer), key(older)) {
-            (Some(one), Some(two)) => one.cmp(two),
+            (Some(one), Some(two)) => self.1.compare(one, two),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
@@ -461,7 +478,7 @@ impl IndexedMemtable {
 }
 
 impl IndexedFlushes {
-    fn entry(&self, number: u32) -> Option<&MapEntry<MemtableChange>> {
+    fn entry(&self, number: u32) -> Option<&VersionedEntry<MemtableChange>> {
         let part = self.parts.partition_point(|part| part.begin <= number).checked_sub(1)?;
         let part = self.parts.get(part)?;
         part.memtable.changes.entry(number - part.begin)

@@ -49,7 +49,7 @@
 //! | `auth`, `policy`, `policy_changes`, `rights`, `tokens` | users, roles and tokens, and the right that each operation needs |
 //! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
-//! | `view`, `read`, `page`, `events`, `lease_keys` | reads and watches |
+//! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify` | checks of a whole state |
 //! | `snapshot`, `backup`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
 //! | `generation` | the folders of several states next to each other |
@@ -82,6 +82,7 @@ mod records;
 mod renumber;
 mod restore;
 mod rights;
+mod row_cursor;
 mod snapshot;
 mod store;
 mod tables;

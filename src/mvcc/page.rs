@@ -10,10 +10,11 @@
 //!
 //! `count` is the number of keys in the range, regardless of filters and limits. To count them, the scan must go to the
 //! end of the range. A caller that reads page by page can ask for the entries without the count ([`Shows::Entries`]).
-//! If such a page is sorted by ascending key, the scan stops at the end of the page.
+//! If such a page is sorted by key, the scan stops at the end of the page.
 
 use super::read::{Reader, ScanLimit, key_value};
 use super::records::Image;
+use super::versioned_map::ScanOrder;
 use crate::error::Fault;
 use crate::types::{KeyValue, Page, RangeOp, Revision, Shows, SortBy, limits};
 use bytes::Bytes;
@@ -52,8 +53,12 @@ impl Reader<'_> {
         scan_limit: &ScanLimit,
     ) -> Result<(Listing<'op, 'op>, u64), Fault> {
         let mut count = 0;
-        let mut listing = Listing::new(op, self);
-        self.scan_within(&op.range, op.at, scan_limit, &mut |key, found| {
+        // A write counts the keys that it scans, and members of all versions have to count alike.
+        // So only a scan without a limit may run backwards, and stop early.
+        let is_backwards = op.sort == SortBy::Key && op.descending && scan_limit.is_unlimited();
+        let order = if is_backwards { ScanOrder::Descending } else { ScanOrder::Ascending };
+        let mut listing = Listing::new(op, self, order);
+        self.scan_in_order(&op.range, order, op.at, scan_limit, &mut |key, found| {
             count += u64::from(op.shows != Shows::Entries);
             if op.shows != Shows::Count && !listing.is_decided() {
                 let image = found.image(key)?;
@@ -79,6 +84,8 @@ impl Reader<'_> {
 struct Listing<'op, 'txn> {
     op: &'op RangeOp,
     reader: &'op Reader<'txn>,
+    /// Whether the scan finds the entries in the order of the page.
+    is_in_order: bool,
     kept: Vec<Entry>,
     kept_bytes: usize,
     /// The first entry in sort order that was dropped because it did not fit. The page ends before this entry.
@@ -94,13 +101,15 @@ struct Entry {
 }
 
 impl<'op, 'txn> Listing<'op, 'txn> {
-    fn new(op: &'op RangeOp, reader: &'op Reader<'txn>) -> Self {
-        Self { op, reader, kept: Vec::new(), kept_bytes: 0, next: None }
+    fn new(op: &'op RangeOp, reader: &'op Reader<'txn>, order: ScanOrder) -> Self {
+        let is_in_order =
+            op.sort == SortBy::Key && op.descending == (order == ScanOrder::Descending);
+        Self { op, reader, is_in_order, kept: Vec::new(), kept_bytes: 0, next: None }
     }
 
-    /// Whether the page is final: it is full and sorted by ascending key, so no key that is scanned later can enter it.
+    /// Whether the page is final: it is full, and no key that is scanned later can enter it.
     fn is_decided(&self) -> bool {
-        self.next.is_some() && self.op.sort == SortBy::Key && !self.op.descending
+        self.next.is_some() && self.is_in_order
     }
 
     fn add(&mut self, key: &[u8], image: Image) -> Result<(), Fault> {
@@ -118,9 +127,9 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         }
         self.kept_bytes += bytes;
         self.kept.push(entry);
-        // Trim as soon as a limit is exceeded if the page is in ascending key order, which is the order of the scan.
+        // Trim as soon as a limit is exceeded if the page has the order of the scan.
         // For any other order each `trim` must reorder the entries, so wait until they exceed twice the limit.
-        let slack = if self.op.sort == SortBy::Key && !self.op.descending { 1 } else { 2 };
+        let slack = if self.is_in_order { 1 } else { 2 };
         if self.kept.len() > self.entries_max().saturating_mul(slack)
             || self.kept_bytes > limits::PAGE_BYTES_MAX * slack
         {

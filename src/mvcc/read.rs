@@ -34,14 +34,15 @@
 
 use super::memtable::{ChangeRef, MemtableChange, Memtables, RecentFlushes};
 use super::records::{Image, KeyChange, LeaseRow, StoredValue, Table, TableRow, Tombstone};
-use super::tables::{self, RawRow, RawRows, Tables};
+use super::row_cursor::RowCursor;
+use super::tables::{self, Tables};
+use super::versioned_map::ScanOrder;
 use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision, limits};
 use bytes::Bytes;
 use heed::RoTxn;
 use std::cell::Cell;
-use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
 
@@ -197,20 +198,38 @@ impl<'a> Reader<'a> {
         scan_limit: &ScanLimit,
         visit: &mut Visit<'_>,
     ) -> Result<(), Fault> {
+        self.scan_in_order(range, ScanOrder::Ascending, at, scan_limit, visit)
+    }
+
+    /// Like [`scan_within`](Self::scan_within), in either direction.
+    pub(super) fn scan_in_order(
+        &self,
+        range: &KeyRange,
+        order: ScanOrder,
+        at: Option<Revision>,
+        scan_limit: &ScanLimit,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fault> {
         match self.past(at) {
-            None => self.scan_latest(range, &mut |key, found| match scan_limit.count_key() {
-                ControlFlow::Continue(()) => visit(key, found),
-                enough @ ControlFlow::Break(()) => Ok(enough),
-            }),
-            Some(at) => self.scan_past(range, at, scan_limit, visit),
+            None => {
+                self.scan_latest(range, order, &mut |key, found| match scan_limit.count_key() {
+                    ControlFlow::Continue(()) => visit(key, found),
+                    enough @ ControlFlow::Break(()) => Ok(enough),
+                })
+            }
+            Some(at) => self.scan_past(range, order, at, scan_limit, visit),
         }
     }
 
     /// Scans the newest revision: the rows of `latest`, overridden by the changes in the memtables.
-    fn scan_latest(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), Fault> {
-        let (start, end) = tables::bounds(range);
-        let mut rows = RowCursor::new(self.tables.range(self.txn, Table::Latest, start, end)?)?;
-        for (key, made) in self.memtables.lasting_changes((start, end)) {
+    fn scan_latest(
+        &self,
+        range: &KeyRange,
+        order: ScanOrder,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fault> {
+        let mut rows = self.cursor(Table::Latest, range, order)?;
+        for (key, made) in self.memtables.lasting_changes(tables::bounds(range), order) {
             while let Some((row_key, row)) = rows.take_below(key)? {
                 if visit(row_key, Scanned::RawRow(row))?.is_break() {
                     return Ok(());
@@ -229,6 +248,22 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(())
+    }
+
+    fn cursor(
+        &self,
+        table: Table,
+        range: &KeyRange,
+        order: ScanOrder,
+    ) -> Result<RowCursor<'a>, Fault> {
+        let (start, end) = tables::bounds(range);
+        match order {
+            ScanOrder::Ascending => RowCursor::new(self.tables.range(self.txn, table, start, end)?),
+            ScanOrder::Descending => {
+                let rows = self.tables.reverse_range(self.txn, table, (start, end))?;
+                RowCursor::reversed(rows)
+            }
+        }
     }
 
     /// Whether a key counts towards the limit in a scan of an old revision: it exists now, or its tombstone is not
@@ -255,18 +290,19 @@ impl<'a> Reader<'a> {
     fn scan_past(
         &self,
         range: &KeyRange,
+        order: ScanOrder,
         at: Revision,
         scan_limit: &ScanLimit,
         visit: &mut Visit<'_>,
     ) -> Result<(), Fault> {
-        let (start, end) = tables::bounds(range);
-        let mut now = RowCursor::new(self.tables.range(self.txn, Table::Latest, start, end)?)?;
-        let mut tombstones =
-            RowCursor::new(self.tables.range(self.txn, Table::Tombstones, start, end)?)?;
-        let mut here = self.memtables.changes((start, end)).map(|(key, _)| key).peekable();
+        let mut now = self.cursor(Table::Latest, range, order)?;
+        let mut tombstones = self.cursor(Table::Tombstones, range, order)?;
+        let changes = self.memtables.changes(tables::bounds(range), order);
+        let mut here = changes.map(|(key, _)| key).peekable();
         loop {
             let heads = [now.key(), tombstones.key(), here.peek().map(|key| &***key)];
-            let Some(key) = heads.into_iter().flatten().min().map(Bytes::copy_from_slice) else {
+            let first = heads.into_iter().flatten().min_by(|one, two| order.compare(one, two));
+            let Some(key) = first.map(Bytes::copy_from_slice) else {
                 return Ok(());
             };
             let is_in_memtable = here.next_if(|next| **next == key).is_some();
@@ -300,53 +336,6 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
         }
-    }
-}
-
-/// An iterator over a range of a table that can peek at the key of the next row without consuming the row.
-pub(super) struct RowCursor<'a> {
-    rows: RawRows<'a>,
-    next: Option<RawRow<'a>>,
-}
-
-impl<'a> RowCursor<'a> {
-    pub(super) fn new(mut rows: RawRows<'a>) -> Result<Self, Fault> {
-        let next = rows.next().transpose()?;
-        Ok(Self { rows, next })
-    }
-
-    /// The key of the next row.
-    pub(super) fn key(&self) -> Option<&'a [u8]> {
-        self.next.map(|(key, _)| key)
-    }
-
-    pub(super) fn take(&mut self) -> Result<Option<RawRow<'a>>, Fault> {
-        let taken = self.next;
-        if taken.is_some() {
-            self.next = self.rows.next().transpose()?;
-        }
-        Ok(taken)
-    }
-
-    /// Takes the next row if its key is lower than `key`.
-    pub(super) fn take_below(&mut self, key: &[u8]) -> Result<Option<RawRow<'a>>, Fault> {
-        match self.key().map(|next| next.cmp(key)) {
-            Some(Ordering::Less) => self.take(),
-            _ => Ok(None),
-        }
-    }
-
-    /// Takes the next row if its key is `key`, and returns its content.
-    pub(super) fn take_at(&mut self, key: &[u8]) -> Result<Option<&'a [u8]>, Fault> {
-        match self.key() {
-            Some(next) if next == key => Ok(self.take()?.map(|(_, row)| row)),
-            _ => Ok(None),
-        }
-    }
-
-    /// Skips the next row if its key is `key`.
-    pub(super) fn skip(&mut self, key: &[u8]) -> Result<(), Fault> {
-        self.take_at(key).map(drop)
     }
 }
 

@@ -59,6 +59,7 @@ pub(super) type RawRow<'txn> = (&'txn [u8], &'txn [u8]);
 
 /// The rows of a range of a table, in order.
 pub(super) type RawRows<'txn> = heed::RoRange<'txn, Raw, Raw>;
+pub(super) type ReversedRows<'txn> = heed::RoRevRange<'txn, Raw, Raw>;
 
 impl Tables {
     /// The number of tables.
@@ -168,6 +169,16 @@ impl Tables {
             start => start,
         };
         Ok(self.rows(table).range(txn, &(start, end))?)
+    }
+
+    /// Like [`range`](Self::range), from the last row backwards.
+    pub(super) fn reverse_range<'txn>(
+        &self,
+        txn: &'txn RoTxn<'_>,
+        table: Table,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> Result<ReversedRows<'txn>, Fault> {
+        Ok(self.rows(table).rev_range(txn, &bounds)?)
     }
 
     /// The first row at or after a key. Does not verify its checksum.

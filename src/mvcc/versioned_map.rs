@@ -34,16 +34,33 @@ const CHUNK: usize = 64;
 /// How many sizes of chunk groups and of hash tables there are. Sizes double, so 27 suffice for `u32::MAX` entries.
 const DOUBLINGS: usize = 27;
 
+/// The order in which a scan visits keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScanOrder {
+    Ascending,
+    Descending,
+}
+
+impl ScanOrder {
+    /// `Less` if the scan reaches `one` first.
+    pub(super) fn compare(self, one: &[u8], other: &[u8]) -> std::cmp::Ordering {
+        match self {
+            Self::Ascending => one.cmp(other),
+            Self::Descending => other.cmp(one),
+        }
+    }
+}
+
 /// An append-only ordered map whose older versions stay readable. A newer entry of a key hides its older entries.
 #[derive(Debug)]
 pub(super) struct VersionedMap<V> {
-    entries: ChunkedList<MapEntry<V>>,
+    entries: ChunkedList<VersionedEntry<V>>,
     index: HashIndex,
     order: ArcSwap<KeyOrder>,
 }
 
 #[derive(Debug)]
-pub(super) struct MapEntry<V> {
+pub(super) struct VersionedEntry<V> {
     pub(super) key: Bytes,
     pub(super) value: V,
     back: Option<BackLinks>,
@@ -92,7 +109,7 @@ impl<V> VersionedMap<V> {
         let key_hash = self.index.key_hash(&key);
         let (slot, before) = self.index.slot(&self.entries, key_hash, &key);
         let back = before.map(|before| self.back_to(before));
-        self.entries.push(MapEntry { key, value, back, newest: number.into() });
+        self.entries.push(VersionedEntry { key, value, back, newest: number.into() });
         slot.store(pack_slot(key_hash, number), Memory::Release);
         match back.and_then(|back| self.entry(back.first)) {
             Some(first) => first.newest.store(number, Memory::Release),
@@ -116,7 +133,7 @@ impl<V> VersionedMap<V> {
     }
 
     /// The entry with this number. Entries are numbered from 0 in the order in which they were added.
-    pub(super) fn entry(&self, number: u32) -> Option<&MapEntry<V>> {
+    pub(super) fn entry(&self, number: u32) -> Option<&VersionedEntry<V>> {
         self.entries.get(number)
     }
 
@@ -181,11 +198,12 @@ impl<V> VersionedMap<V> {
     pub(super) fn range(
         &self,
         (start, end): (Bound<&[u8]>, Bound<&[u8]>),
+        order: ScanOrder,
         version: u32,
         skips: fn(&V, &V) -> bool,
     ) -> Range<'_, V> {
         let version = version.min(self.len());
-        let mut range = Range { map: self, version, skips, runs: Vec::new() };
+        let mut range = Range { map: self, order, version, skips, runs: Vec::new() };
         for run in &self.ordered(version).runs {
             let key = |number: &u32| &*self.entries.get(*number).expect("it was sorted").key;
             let begin = run.partition_point(|number| is_before(key(number), start));
@@ -197,7 +215,9 @@ impl<V> VersionedMap<V> {
 
     /// All keys in order.
     pub(super) fn all(&self) -> Range<'_, V> {
-        self.range((Bound::Unbounded, Bound::Unbounded), u32::MAX, |_, _| false)
+        self.range((Bound::Unbounded, Bound::Unbounded), ScanOrder::Ascending, u32::MAX, |_, _| {
+            false
+        })
     }
 
     /// Returns the keys of `version` in sorted runs, after sorting any keys that are not in a run yet. The result can
@@ -234,6 +254,7 @@ fn is_behind(key: &[u8], end: Bound<&[u8]>) -> bool {
 /// Iterates over a range in key order. For each key, yields the key's first value and its newest entry in `version`.
 pub(super) struct Range<'a, V> {
     map: &'a VersionedMap<V>,
+    order: ScanOrder,
     version: u32,
     skips: fn(&V, &V) -> bool,
     /// One tuple for each sorted run that has keys left: its next item, the run, and the positions that remain in it.
@@ -241,18 +262,22 @@ pub(super) struct Range<'a, V> {
 }
 
 type Positions = std::ops::Range<usize>;
-type RangeItem<'a, V> = (&'a V, &'a MapEntry<V>);
+type RangeItem<'a, V> = (&'a V, &'a VersionedEntry<V>);
 
 impl<V> Range<'_, V> {
     /// Advances `left` to the next key of `run` that is in `version` and not skipped, and queues the run for merging.
     fn add(&mut self, run: Arc<[u32]>, mut left: Positions) {
-        let Self { map, version, skips, .. } = *self;
-        let next = left.find_map(|at| {
+        let Self { map, order, version, skips, .. } = *self;
+        let item = |at: usize| {
             let first = map.entry(run[at])?;
             // Skip a key that was first added after `version`: that version has no entry for the key.
             let newest = map.entry(map.in_version(first.newest.load(Memory::Acquire), version)?)?;
             (!skips(&first.value, &newest.value)).then_some((&first.value, newest))
-        });
+        };
+        let next = match order {
+            ScanOrder::Ascending => left.find_map(item),
+            ScanOrder::Descending => left.by_ref().rev().find_map(item),
+        };
         self.runs.extend(next.map(|next| (next, run, left)));
     }
 }
@@ -262,8 +287,10 @@ impl<'a, V> Iterator for Range<'a, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         // Each key is in only one run, so there are no duplicates to skip.
-        let least = (0..self.runs.len()).min_by_key(|at| &self.runs[*at].0.1.key)?;
-        let (item, run, left) = self.runs.swap_remove(least);
+        let key = |at: &usize| &self.runs[*at].0.1.key;
+        let first =
+            (0..self.runs.len()).min_by(|one, two| self.order.compare(key(one), key(two)))?;
+        let (item, run, left) = self.runs.swap_remove(first);
         self.add(run, left);
         Some(item)
     }
@@ -382,7 +409,7 @@ impl HashIndex {
     /// The slot of a key, and the number of its newest entry if the key exists.
     fn slot<V>(
         &self,
-        entries: &ChunkedList<MapEntry<V>>,
+        entries: &ChunkedList<VersionedEntry<V>>,
         key_hash: u32,
         key: &[u8],
     ) -> (&AtomicU64, Option<u32>) {
@@ -431,7 +458,7 @@ mod tests {
     const ALL: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Unbounded);
 
     fn all(map: &VersionedMap<u32>, version: u32) -> Vec<(Bytes, u32)> {
-        let all = map.range(ALL, version, |_, _| false);
+        let all = map.range(ALL, ScanOrder::Ascending, version, |_, _| false);
         all.map(|(_, entry)| (entry.key.clone(), entry.value)).collect()
     }
 
@@ -460,8 +487,12 @@ mod tests {
                 let version = version as u32;
                 let range = [one.min(two)].to_vec()..[one.max(two)].to_vec();
                 let (start, end) = (Bound::Included(&*range.start), Bound::Excluded(&*range.end));
-                let found = map.range((start, end), version, |_, _| false);
-                let found: Vec<_> = found.map(|(_, it)| (it.key.clone(), it.value)).collect();
+                let scan = |order| -> Vec<_> {
+                    let found = map.range((start, end), order, version, |_, _| false);
+                    found.map(|(_, it)| (it.key.clone(), it.value)).collect()
+                };
+                let found = scan(ScanOrder::Ascending);
+                prop_assert!(scan(ScanOrder::Descending).iter().rev().eq(&found));
                 let expected = model.iter().filter(|(key, _)| range.contains(&key.to_vec()));
                 let expected: Vec<_> = expected.map(|(key, value)| (key.clone(), *value)).collect();
                 prop_assert_eq!(found, expected);
@@ -507,7 +538,8 @@ mod tests {
                                 (0..version).rev().find(|put| put % 5000 == number % 5000);
                             assert_eq!(map.get(&key, version).copied(), expected);
                         }
-                        let first = map.range(ALL, version, |_, _| false).count();
+                        let first =
+                            map.range(ALL, ScanOrder::Ascending, version, |_, _| false).count();
                         assert_eq!(first as u32, version.min(5000));
                         if version == PUTS {
                             return;

@@ -68,6 +68,7 @@ run-examples:
 	$(DEBUG)/examples/takeover 1 > target/takeover.log
 	$(DEBUG_PROGRAMS)
 	$(DEBUG)/quorate-example-balance > target/balance.log
+	$(DEBUG)/quorate-example-placement > target/placement.log
 	tests/remote/run $(DEBUG)/quorate
 
 BASE ?= HEAD
@@ -346,9 +347,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover puts fleet overload shards test-groups
+## Repeat measurements of the manual: takeover puts maps fleet overload shards test-groups
 measure:
-	$(call parts,takeover puts fleet overload shards test-groups)
+	$(call parts,takeover puts maps fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -365,6 +366,9 @@ $(NETWORK) --ttl 5 --rounds $(ROUNDS) c-return c-panic
 $(RELEASE)/quorate-bench compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 endef
 
+# Pages, mirrors and typed changes of large maps.
+measure.maps.build = $(BENCH_BUILD)
+measure.maps.run = $(RELEASE)/quorate-bench maps $(OPTIONS)
 # Puts that wait for an anchor in PostgreSQL. `quorate-bench puts --help` explains OPTIONS.
 measure.puts.build = $(BENCH_BUILD)
 measure.puts.run = $(RELEASE)/quorate-bench puts $(OPTIONS)

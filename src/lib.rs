@@ -51,7 +51,7 @@
 //!
 //! - [`recipes`] has locks, elections, shards, jobs, configuration, service discovery and more.
 //! - [`Client`], from [`App::client`], reads and writes keys. [`client`] has its requests.
-//! - [`Watch`] yields changes of keys. [`Map`] is a key prefix with values of one type.
+//! - [`Watch`] yields changes of keys. [`Map`] is a [typed store](_docs::maps) below a key prefix.
 //! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
 //! - [`limits`] lists the limits of keys, values and requests.
 #![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test.")]
@@ -157,13 +157,14 @@ mod world;
 
 #[cfg(any(unix, not(feature = "node")))]
 pub use app::{App, AppBuilder, GroupEvents, Owner};
-pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
+pub use client::{Client, ClientBuilder, Codec, Map, MapEntry, MapPage, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{Node, NodeBuilder, NodeOptions, SecretText};
+pub use recipes::{MapChange, MapCursor};
 #[cfg(all(feature = "node", unix))]
 pub use replica::{Autopilot, Replica};
 pub use types::{

@@ -38,6 +38,7 @@ documents! {
     commands: "docs/commands.md",
     configuration: "docs/configuration.md",
     core: "docs/core.md",
+    maps: "docs/maps.md",
     deployment: "docs/deployment.md",
     discovery: "docs/discovery.md",
     election: "docs/election.md",

@@ -32,6 +32,15 @@ pub(crate) fn system_time() -> std::time::SystemTime {
     std::time::SystemTime::now()
 }
 
+/// The time that a test group has let its expiring keys skip.
+pub(crate) fn skipped_time() -> std::time::Duration {
+    #[cfg(feature = "testing")]
+    if let Some(world) = network::entered() {
+        return world.skipped_time();
+    }
+    std::time::Duration::ZERO
+}
+
 /// Whether the calling code is part of a test group. Its members never lose power, and so do not sync their files.
 pub(crate) fn skips_syncs() -> bool {
     #[cfg(feature = "testing")]

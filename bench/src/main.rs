@@ -22,6 +22,7 @@ mod group;
 mod job;
 mod limit;
 mod locks;
+mod maps;
 mod measure;
 mod meter;
 mod orders;
@@ -79,6 +80,8 @@ enum Command {
     Locks(locks::Options),
     /// Put through `App` with an anchor, beside an UPDATE in PostgreSQL and the puts of etcd.
     Puts(puts::Options),
+    /// Measure pages, mirrors and typed changes of maps of several sizes.
+    Maps(maps::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
     Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
@@ -176,6 +179,7 @@ fn main() -> ExitCode {
         // Both sides get the runtime of `#[tokio::main]`, which a service has.
         Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
         Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
+        Command::Maps(options) => run(Builder::new_multi_thread(), maps::maps(options)),
         Command::LocksReplica => run(Builder::new_multi_thread(), locks::replica()),
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),

@@ -3,6 +3,7 @@
 use super::participant::{AnyParticipant, Participant};
 use crate::client::Client;
 use crate::client::group_events::GroupEvents;
+use crate::client::relay::Relay;
 use crate::error::{Error, Reason, Result};
 use crate::logging::Awaited;
 use crate::node::{Node, NodeOptions};
@@ -123,6 +124,12 @@ impl Participant for OwnNode {
             let Some(own) = Arc::into_inner(self) else { return Ok(()) };
             own.node.shutdown().await
         })
+    }
+
+    /// The relay gets a client of its own. The watches of locks and elections then stay on the
+    /// node's runtime, where a blocked application does not delay them.
+    fn serve(&self, relay: &Relay) {
+        relay.pass_to(&self.node.client(), self.group());
     }
 
     fn name(&self) -> String {

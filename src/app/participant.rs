@@ -2,6 +2,7 @@
 
 use crate::backoff::Backoff;
 use crate::client::group_events::GroupEvents;
+use crate::client::relay::Relay;
 use crate::client::{Client, ClientBuilder};
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
@@ -35,6 +36,13 @@ pub(super) trait Participant: Any + Send + Sync {
     /// The id of the group.
     fn group(&self) -> u128 {
         self.status().map_or(0, |status| status.group)
+    }
+
+    /// Lets the participant serve the client that the application has had since its start.
+    fn serve(&self, relay: &Relay) {
+        let client = self.client();
+        client.share_watches_of(&relay.client);
+        relay.pass_to(&client, self.group());
     }
 
     /// The default for the address of the application.

@@ -286,7 +286,7 @@ impl RunningApp {
         state.settings.address.get_or_init(|| participant.name());
         let client = participant.client();
         if let Some(relay) = &self.relay {
-            relay.pass_to(&client, participant.group());
+            participant.serve(relay);
         }
         let gives_up = state.settings.gives_up_when_frozen;
         let holders = if gives_up { vec![client.clone(), state.client.clone()] } else { vec![] };

@@ -9,13 +9,18 @@
 //!        value  {"on":true}
 //! ```
 
+mod range;
+
+pub use range::{MapPage, MapRange};
+
 use super::answers::with_total_wait;
-use super::value::{Codec, wrong_type};
-use super::{Client, Watch};
+use super::value::{Codec, Overwrite, wrong_type};
+use super::{Client, Commit};
 use crate::backoff::Backoff;
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result};
 use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
+use futures::TryFutureExt;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::marker::PhantomData;
@@ -26,6 +31,7 @@ use tokio::time::Instant;
 ///
 /// Values are stored as JSON, unless another [codec](Self::codec) is set. A write fails if the value could not be read
 /// back unchanged, for example an infinite number in JSON. See [`Codec`] for what each codec can store.
+/// [The typed store](crate::_docs::maps) shows pages, expiry, changes, mirrors and indexes.
 ///
 /// ```
 /// # #[tokio::main]
@@ -54,7 +60,21 @@ pub struct Map<T> {
     prefix: Bytes,
     codec: Codec,
     keeps_unknown_fields: bool,
+    ttl: Option<Duration>,
     _of: PhantomData<fn() -> T>,
+}
+
+/// An entry of a [`Map`], with the revision of its last write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct MapEntry<T> {
+    /// The key, without the prefix of the map.
+    pub key: String,
+    /// The value.
+    pub value: T,
+    /// The revision of the last write. It serves as an ETag: [`Map::update_if`] and
+    /// [`Map::delete_if`] change the entry only while it has this revision.
+    pub revision: Revision,
 }
 
 impl<T> Clone for Map<T> {
@@ -91,6 +111,7 @@ impl Client {
             prefix,
             codec: Codec::default(),
             keeps_unknown_fields: true,
+            ttl: None,
             _of: PhantomData,
         }
     }
@@ -109,8 +130,23 @@ impl<T> Map<T> {
         Self { codec, ..self }
     }
 
-    /// Lets [`update`](Self::update) and [`put_in`](Self::put_in) replace a value whole, as
-    /// [`put`](Self::put) does. Use it for a migration that removes a field.
+    /// Returns a map that gives each key which it creates or [puts](Self::put) a time to live, in
+    /// the same write. An edit keeps the expiry that its key has.
+    /// [`Put::ttl`](super::Put::ttl) has the guarantees and the errors.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let attempts = client.map::<u32>("logins/").ttl(std::time::Duration::from_secs(60));
+    /// let in_this_minute = attempts.update("ada", |count| Some(count.unwrap_or(0) + 1)).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn ttl(&self, time: impl Into<Option<Duration>>) -> Self {
+        Self { ttl: time.into(), ..self.clone() }
+    }
+
+    /// Lets an edit such as [`update`](Self::update) store the whole value, as [`put`](Self::put)
+    /// does. The expiry stays. Use it for a migration that removes a field, or stores a default.
     #[must_use]
     pub fn drop_unknown_fields(self) -> Self {
         Self { keeps_unknown_fields: false, ..self }
@@ -119,6 +155,24 @@ impl<T> Map<T> {
     /// The client, the prefix and the codec of the map.
     pub(crate) fn parts(&self) -> (&Client, &[u8], Codec) {
         (&self.client, &self.prefix, self.codec)
+    }
+
+    pub(super) fn default_ttl(&self) -> Option<Duration> {
+        self.ttl
+    }
+
+    pub(super) fn key(&self, key: &str) -> Vec<u8> {
+        [&self.prefix, key.as_bytes()].concat()
+    }
+
+    /// The key without the prefix. A key that is not UTF-8 is escaped, as in `\xff`. So it can get
+    /// the same name as a key with these four characters.
+    pub(crate) fn name_of(&self, key: &[u8]) -> String {
+        let rest = &key[self.prefix.len().min(key.len())..];
+        match str::from_utf8(rest) {
+            Ok(name) => name.to_owned(),
+            Err(_) => rest.escape_ascii().to_string(),
+        }
     }
 }
 
@@ -138,8 +192,32 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
-    /// Replaces the whole value, and returns the revision of the write. [`update`](Self::update)
-    /// keeps the fields that `T` does not know.
+    /// Like [`get`](Self::get), with the revision of the entry.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn entry(&self, key: &str) -> Result<Option<MapEntry<T>>> {
+        let found = self.client.get(self.key(key)).await?;
+        found.map(|kv| self.entry_of(&kv)).transpose()
+    }
+
+    /// The time until a key expires. Returns `None` if the key does not exist, or never expires.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn time_to_live(&self, key: &str) -> Result<Option<Duration>> {
+        let found = self.client.get(self.key(key)).await?;
+        let Some(lease) = found.and_then(|kv| kv.lease) else { return Ok(None) };
+        let status = self.client.lease_time_to_live(lease).without_keys().await?;
+        // The lease may have ended since the read.
+        Ok(Some(status.map_or(Duration::ZERO, |status| status.remaining)))
+    }
+
+    /// Replaces the whole entry, and returns the revision of the write. The key then has the map's
+    /// [time to live](Self::ttl), or none. [`update`](Self::update) keeps the expiry, and the
+    /// fields that `T` does not know.
     ///
     /// # Errors
     ///
@@ -151,8 +229,71 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// If the future is dropped, the write may still happen.
     pub async fn put(&self, key: &str, value: &T) -> Result<Revision> {
-        let (key, value) = (self.key(key), self.codec.encode_readable(value)?);
-        self.client.put(key, value).await
+        let put = self.client.put(self.key(key), self.codec.encode_readable(value)?);
+        self.ttl.into_iter().fold(put, super::Put::ttl).await
+    }
+
+    /// Like [`put`](Self::put), but writes nothing and returns `None` if the key exists.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn put_if_absent(&self, key: &str, value: &T) -> Result<Option<Revision>> {
+        let put = self.client.put_if_absent(self.key(key), self.codec.encode_readable(value)?);
+        self.ttl.into_iter().fold(put, super::PutIf::ttl).await
+    }
+
+    /// Edits an entry as [`update`](Self::update) does, if its last write was at `revision`.
+    /// Returns the new revision, or `None` if the entry has been written or deleted since.
+    /// Revision 0 stands for a key that does not exist.
+    ///
+    /// ```
+    /// # async fn f(seats: quorate::Map<u32>) -> quorate::Result<()> {
+    /// if let Some(entry) = seats.entry("row 7").await? {
+    ///     let is_written = seats.update_if("row 7", entry.revision, &12).await?.is_some();
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`get`](Self::get) and [`put`](Self::put).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn update_if(
+        &self,
+        key: &str,
+        revision: Revision,
+        value: &T,
+    ) -> Result<Option<Revision>> {
+        let key = self.key(key);
+        let found = self.client.get(&key).await?;
+        if found.as_ref().map_or(0.into(), |kv| kv.mod_revision) != revision {
+            return Ok(None);
+        }
+        if let Some(kv) = &found {
+            // An edit of a value that this release cannot read would replace all of it.
+            self.codec.decode::<T>(&key, &kv.value)?;
+        }
+        self.put_over(&key, found.as_ref(), value)?.await
+    }
+
+    /// The request that writes `value` if the key is still as it was `found`.
+    fn put_over(
+        &self,
+        key: &[u8],
+        found: Option<&KeyValue>,
+        value: &T,
+    ) -> Result<super::PutIf<'_>> {
+        let Some(kv) = found else {
+            let put = self.client.put_if_absent(key, self.codec.encode_readable(value)?);
+            return Ok(self.ttl.into_iter().fold(put, super::PutIf::ttl));
+        };
+        let value = self.encode_change(key, value, &kv.value)?;
+        let put = self.client.update_if(key, kv.mod_revision, value);
+        Ok(if kv.lease.is_some() { put.ignore_lease() } else { put })
     }
 
     /// Writes a value, and attaches its key to a lease. The key is deleted when the lease ends.
@@ -204,9 +345,11 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// it tries again with the new value, until the timeout of the client. Returns the value that was written.
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
-    /// so it must not have side effects. The key stays attached to its lease.
-    /// Stored fields that `T` does not know are kept, unless the new value no longer has the object
-    /// around them.
+    /// so it must not have side effects.
+    ///
+    /// The write changes only what `edit` has changed. The key keeps its expiry, and the stored
+    /// JSON keeps the fields that `T` does not know, and those that it reads with a loss.
+    /// [Changing a record's type](crate::_docs::maps#change-a-records-type) has the limits.
     ///
     /// # Errors
     ///
@@ -229,15 +372,16 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// assert_eq!(count, Some(1));
     /// # Ok(()) }
     /// ```
-    pub async fn update(
+    pub fn update(
         &self,
         key: &str,
         mut edit: impl FnMut(Option<T>) -> Option<T> + Send,
-    ) -> Result<Option<T>> {
-        self.edit(key, |old| Ok(edit(old))).await
+    ) -> Commit<impl Future<Output = Result<(Option<T>, Revision)>>> {
+        Commit::new(self.edit(key, move |old| Ok(edit(old))))
     }
 
-    /// Like [`update`](Self::update), but `edit` can fail with [any error](Work). If it fails, nothing is written.
+    /// Like [`update`](Self::update), but `edit` can fail with [any error](crate::Work). If it
+    /// fails, nothing is written.
     ///
     /// # Cancel safety
     ///
@@ -254,15 +398,15 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         &self,
         key: &str,
         mut edit: impl FnMut(Option<T>) -> Result<Option<T>, E> + Send,
-    ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
-        Work::new(self.edit(key, move |old| edit(old).map_err(Error::of_work)))
+    ) -> Commit<impl Future<Output = Result<(Option<T>, Revision)>> + DefaultsTo<AnyError>, E> {
+        Commit::new(self.edit(key, move |old| edit(old).map_err(Error::of_work)))
     }
 
     async fn edit(
         &self,
         key: &str,
         mut edit: impl FnMut(Option<T>) -> Result<Option<T>> + Send,
-    ) -> Result<Option<T>> {
+    ) -> Result<(Option<T>, Revision)> {
         let key = self.key(key);
         self.client.sender().await_first_group(None).await?;
         let (began, all) = (Instant::now(), self.client.sender().timeout());
@@ -276,36 +420,23 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
             if left().is_zero() {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
-            let written = match (&found, &new) {
-                // The key may be absent through a delete that the anchor lacks. Only the answer to
-                // a write waits for that save.
-                (None, None) => {
-                    let delete = self
-                        .client
-                        .txn()
-                        .when(Compare::absent(&key[..]))
-                        .then(Op::delete(&key[..]));
-                    delete.timeout(left()).await.map_err(of_all)?.succeeded
-                }
-                (None, Some(new)) => {
-                    let put = self.client.put_if_absent(&key, self.codec.encode_readable(new)?);
-                    put.timeout(left()).await.map_err(of_all)?.is_some()
-                }
-                (Some(kv), Some(new)) => {
-                    let value = self.encode_change(&key, new, &kv.value)?;
-                    let mut put = self.client.update_if(&key, kv.mod_revision, value);
-                    if let Some(lease) = kv.lease {
-                        put = put.lease(lease);
-                    }
-                    put.timeout(left()).await.map_err(of_all)?.is_some()
-                }
-                (Some(kv), None) => {
-                    let delete = self.client.delete_if(&key, kv.mod_revision);
-                    delete.timeout(left()).await.map_err(of_all)?
+            let put =
+                new.as_ref().map(|new| self.put_over(&key, found.as_ref(), new)).transpose()?;
+            let written = match put {
+                Some(put) => put.timeout(left()).await.map_err(of_all)?,
+                // This also deletes an absent key. That may be absent through a delete that the
+                // anchor lacks, and only the answer to a write waits for that save.
+                None => {
+                    let seen = found.map_or(0.into(), |kv| kv.mod_revision);
+                    let delete =
+                        self.client.txn().when(Compare::mod_revision(&key[..]).equals(seen));
+                    let delete = delete.then(Op::delete(&key[..])).timeout(left());
+                    let outcome = delete.await.map_err(of_all)?;
+                    outcome.succeeded.then_some(outcome.revision)
                 }
             };
-            if written {
-                return Ok(new);
+            if let Some(revision) = written {
+                return Ok((new, revision));
             }
             let pause = backoff.next();
             if left() <= pause {
@@ -320,53 +451,43 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the key may still be deleted.
-    pub async fn delete(&self, key: &str) -> Result<bool> {
-        Ok(self.client.delete(self.key(key)).await? > 0)
+    pub fn delete(&self, key: &str) -> Commit<impl Future<Output = Result<(bool, Revision)>>> {
+        let delete = self.client.delete(self.key(key)).with_revision();
+        Commit::new(delete.map_ok(|(count, revision)| (count > 0, revision)))
     }
 
-    /// Reads all keys and values at one revision, in key order. The keys are returned without the prefix.
+    /// Deletes an entry if its last write was at `revision`, and returns whether it was deleted.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the key may still be deleted.
+    pub fn delete_if(
+        &self,
+        key: &str,
+        revision: Revision,
+    ) -> Commit<impl Future<Output = Result<(bool, Revision)>>> {
+        Commit::new(self.client.delete_if(self.key(key), revision).with_revision())
+    }
+
+    /// Reads all keys and values at one revision, in key order. The keys are returned without the
+    /// prefix.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
     pub async fn entries(&self) -> Result<Vec<(String, T)>> {
         let (entries, _) = self.client.range(KeyRange::prefix(&self.prefix)).read_all().await?;
-        let named = entries.iter().map(|kv| {
-            let name = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
-                .map_err(|error| wrong_type(&kv.key, &error))?;
-            Ok((name, self.decode_entry(kv)?))
-        });
-        named.collect()
-    }
-
-    /// Watches all keys of the map from now on. The events contain the keys with the prefix, and the encoded values.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let ports = client.map::<u16>("ports/");
-    /// let mut watch = ports.watch().await?;
-    /// ports.put("http", &80).await?;
-    /// assert_eq!(watch.recv().await?.events[0].key(), "ports/http");
-    /// # Ok(()) }
-    /// ```
-    pub async fn watch(&self) -> Result<Watch> {
-        self.client.watch(KeyRange::prefix(&self.prefix)).await
-    }
-
-    fn key(&self, key: &str) -> Vec<u8> {
-        [&self.prefix, key.as_bytes()].concat()
+        entries.iter().map(|kv| self.entry_of(kv).map(|entry| (entry.key, entry.value))).collect()
     }
 }
 
-impl<T: Serialize + DeserializeOwned> Map<T> {
+impl<T: DeserializeOwned> Map<T> {
+    fn entry_of(&self, kv: &KeyValue) -> Result<MapEntry<T>> {
+        let key = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
+            .map_err(|error| wrong_type(&kv.key, &error))?;
+        Ok(MapEntry { key, value: self.decode_entry(kv)?, revision: kv.mod_revision })
+    }
+
     /// `put` does not read the stored value, so the read before it has to warn.
     pub(super) fn decode_entry(&self, kv: &KeyValue) -> Result<T> {
         let message = "an entry has unknown fields, which `put` drops and `update` keeps";
@@ -384,9 +505,12 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         Ok(value)
     }
 
-    pub(super) fn encode_change(&self, key: &[u8], value: &T, stored: &[u8]) -> Result<Bytes> {
+    pub(super) fn encode_change(&self, key: &[u8], value: &T, stored: &[u8]) -> Result<Bytes>
+    where
+        T: Serialize,
+    {
         let stored = if self.keeps_unknown_fields { stored } else { b"" };
-        let (encoded, dropped) = self.codec.encode_over(value, stored)?;
+        let (encoded, dropped) = self.codec.encode_over(value, stored, Overwrite::Changes)?;
         if !dropped.is_empty() {
             self.warn_of_fields("a write drops unknown fields of an entry", key, &dropped);
         }

@@ -42,6 +42,7 @@
 pub(crate) mod answers;
 pub(crate) mod auth;
 mod background;
+mod commit;
 #[cfg(test)]
 #[path = "../tooling/fake_group/mod.rs"]
 pub(crate) mod fake;
@@ -73,10 +74,11 @@ mod watch;
 mod writes;
 
 pub use background::Task;
+pub use commit::Commit;
 pub use lease::{
     LeaseGrant, LeaseGranted, LeaseKeepAlive, LeaseList, LeaseRevoke, LeaseTimeToLive,
 };
-pub use map::Map;
+pub use map::{Map, MapEntry, MapPage, MapRange};
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
 pub use reads::{Get, RangeRead, StatusRead};
@@ -91,7 +93,7 @@ pub use session::Session;
 pub use session::keys::KeySuffix;
 pub use transact::Transaction;
 pub use value::Codec;
-pub(crate) use value::check_json_syntax;
+pub(crate) use value::{Overwrite, check_json_syntax};
 pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
@@ -183,7 +185,7 @@ struct ClientTasks {
     sender: RequestSender,
     /// Chooses the member that receives each request. `None` for the client of a node in this process.
     router: Option<Router>,
-    multiplexer: OnceLock<WatchMultiplexer>,
+    multiplexer: OnceLock<Arc<WatchMultiplexer>>,
     keep_alive: OnceLock<KeepAliveTask>,
 }
 
@@ -345,9 +347,18 @@ impl Client {
         &self.shared.sender
     }
 
-    fn multiplexer(&self) -> &WatchMultiplexer {
+    fn multiplexer(&self) -> &Arc<WatchMultiplexer> {
         let tasks = &self.shared.tasks;
-        tasks.multiplexer.get_or_init(|| WatchMultiplexer::start(tasks.sender.clone()))
+        tasks.multiplexer.get_or_init(|| Arc::new(WatchMultiplexer::start(tasks.sender.clone())))
+    }
+
+    /// Lets the task of `other` fetch the changes for this client, which has had no watch yet.
+    ///
+    /// A member keeps one stream of watches for each connection. Two clients on one connection
+    /// would replace each other's stream again and again.
+    pub(crate) fn share_watches_of(&self, other: &Self) {
+        let shared = Arc::clone(other.multiplexer());
+        self.shared.tasks.multiplexer.get_or_init(|| shared);
     }
 
     /// Marks all present sessions of this client as lost, and revokes them in the background.

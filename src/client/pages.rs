@@ -199,7 +199,7 @@ impl Order {
 }
 
 /// Returns the smallest key that is greater than `key`.
-fn first_after(key: &[u8]) -> Bytes {
+pub(super) fn first_after(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

@@ -210,6 +210,12 @@ impl RangeRead<'_> {
         self
     }
 
+    /// Lets the member stop at the end of the page. The count is then 0.
+    pub(super) fn without_count(mut self) -> Self {
+        self.op.shows = Shows::Entries;
+        self
+    }
+
     /// Sets the order of the entries. The default is the order of keys.
     pub fn sort(mut self, by: SortBy) -> Self {
         self.op.sort = by;
@@ -217,11 +223,6 @@ impl RangeRead<'_> {
     }
 
     /// Returns the entries in descending order.
-    ///
-    /// A member can scan keys only in ascending order, so for each descending page it scans all keys of the range that
-    /// have not been returned yet. A descending [`stream`](Self::stream) therefore takes quadratic time: ten times as
-    /// many keys take a hundred times as long. For a large range, set a [`limit`](Self::limit), or read it in ascending
-    /// order and reverse it.
     pub fn descending(mut self) -> Self {
         self.op.descending = true;
         self

@@ -51,6 +51,7 @@ impl Relay {
         Self { client, route }
     }
 
+    /// `other` must not fetch watches by itself, because its member keeps one stream for both.
     pub(crate) fn pass_to(&self, other: &Client, group: u128) {
         let runtime = self.client.sender().runtime();
         let sender = other.sender();

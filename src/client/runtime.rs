@@ -450,7 +450,7 @@ impl RuntimeHandle {
 ///
 /// `tokio::task::yield_now` could hang here: it defers the wake-up until the worker thread returns to tokio's
 /// scheduler, which never happens if that thread waits for this future in another executor's `block_on`.
-pub(super) async fn yield_now() {
+pub(crate) async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
         true => Poll::Ready(()),

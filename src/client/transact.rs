@@ -19,16 +19,17 @@ mod read_set;
 mod typed;
 mod write_set;
 
-use super::Client;
 use super::answers::{malformed, single_result, with_total_wait};
 use super::pages::Pages;
 use super::sender::{Freshness, RequestSender};
+use super::writes::ttl::{check_time, with_leases};
+use super::{Client, Commit};
 use crate::api;
 use crate::backoff::Backoff;
-use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result};
 use crate::types::{
-    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, PutOp, RangeOp,
-    Revision, TxnOp, limits,
+    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp, Revision,
+    TxnOp, limits,
 };
 use bytes::Bytes;
 use read_set::{ReadSet, Seen};
@@ -36,11 +37,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
-use write_set::WriteSet;
+use write_set::{Expiry, WriteSet};
 
 impl Client {
     /// Reads keys, decides, and writes, as if no other client ran at the same time. Use it if a write depends on several
-    /// keys or on a whole range. Returns the result of the closure.
+    /// keys or on a whole range. Returns the result of the closure, and
+    /// [on request](Commit::with_revision) the revision of the commit.
     ///
     /// ```
     /// # #[tokio::main]
@@ -93,7 +95,7 @@ impl Client {
     /// Nothing was written, unless [`may_have_applied`](Error::may_have_applied) is true. In that case the writes of the
     /// closure's last run may have been applied.
     ///
-    /// - The error of the closure, which can be [any error](Work).
+    /// - The error of the closure, which can be [any error](crate::Work).
     /// - The error of a read, even if the closure has ignored it.
     /// - [`ConditionFailed`](Reason::ConditionFailed) if a [required](Transaction::require) condition is false.
     /// - [`TooManyOperations`](Reason::TooManyOperations) beyond the limits above, and the other errors of a
@@ -109,8 +111,8 @@ impl Client {
     pub fn transact<T, E: Into<AnyError>>(
         &self,
         work: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
-    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
-        Work::new(async move {
+    ) -> Commit<impl Future<Output = Result<(T, Revision)>> + DefaultsTo<AnyError>, E> {
+        Commit::new(async move {
             let (sender, mut backoff) = (self.sender(), Backoff::contention());
             sender.await_first_group(None).await?;
             let deadline = Instant::now() + sender.timeout();
@@ -118,10 +120,10 @@ impl Client {
             let mut longest = Duration::ZERO;
             loop {
                 runs += 1;
-                let (began, mut tx) = (Instant::now(), Transaction::new(sender.clone(), deadline));
+                let (began, mut tx) = (Instant::now(), Transaction::new(self.clone(), deadline));
                 let result = work.clone()(&mut tx).await.map_err(Error::of_work);
                 let cause = match tx.finish(result).await? {
-                    Attempt::Committed(value) => return Ok(value),
+                    Attempt::Committed(value, revision) => return Ok((value, revision)),
                     Attempt::Repeat(cause) => cause,
                 };
                 longest = longest.max(began.elapsed());
@@ -139,7 +141,7 @@ impl Client {
 
 /// The end of one run of the closure, unless the call ends with an error.
 enum Attempt<T> {
-    Committed(T),
+    Committed(T, Revision),
     /// Nothing was written, for the given cause, and another run may succeed.
     Repeat(&'static str),
 }
@@ -195,15 +197,15 @@ fn gave_up(waited: Duration, runs: u32, longest: Duration, cause: &str) -> Error
 /// # Ok(()) }
 /// ```
 pub struct Transaction {
-    sender: RequestSender,
+    client: Client,
     deadline: Instant,
     /// The revision of all reads. The first read sets it.
     revision: Option<Revision>,
     reads: ReadSet,
     writes: WriteSet,
     conditions: Vec<Compare>,
-    /// The values that maps have read, so that a write can keep their unknown fields.
-    typed_reads: BTreeMap<Bytes, Bytes>,
+    /// The entries that maps have read. A map's write of such a key is an edit.
+    typed_reads: BTreeMap<Bytes, KeyValue>,
     /// The first error of a read or of a delete. It prevents the commit.
     failure: Option<Error>,
 }
@@ -263,13 +265,46 @@ impl Transaction {
 
     /// Writes a key at the commit, and detaches it from its lease. The last put or delete of a key counts.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
-        self.writes.put(PutOp::new(Bytes::copy_from_slice(key.as_ref()), value.into()));
+        self.writes.put(key.as_ref(), value.into(), Expiry::Never);
     }
 
     /// Writes a key at the commit, and attaches it to a lease. The commit fails if the lease has ended.
     pub fn put_leased(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>, lease: LeaseId) {
-        let put = PutOp::new(Bytes::copy_from_slice(key.as_ref()), value.into());
-        self.writes.put(PutOp { lease: Some(lease), ..put });
+        self.writes.put(key.as_ref(), value.into(), Expiry::With(lease));
+    }
+
+    /// Lets a key expire `time` after the commit, or never if that is `None`. The value stays, and
+    /// may be one that the closure has just put. Returns `false` if the key does not exist.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let hour = std::time::Duration::from_secs(3600);
+    /// client
+    ///     .transact(async |tx| {
+    ///         tx.put("invitations/ada", "sent");
+    ///         tx.set_ttl("invitations/ada", hour).await
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`get`](Self::get), and of [`Put::ttl`](super::Put::ttl), which has the guarantees.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn set_ttl(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        time: impl Into<Option<Duration>>,
+    ) -> Result<bool> {
+        let time = time.into();
+        self.note(time.map_or(Ok(()), check_time))?;
+        let Some(entry) = self.get(key).await? else { return Ok(false) };
+        self.writes.put(&entry.key, entry.value, Expiry::after(time));
+        Ok(true)
     }
 
     /// Deletes a key or all keys of a range at the commit, except those that the closure puts afterwards.
@@ -299,10 +334,10 @@ impl Transaction {
         self.conditions.push(condition.into());
     }
 
-    fn new(sender: RequestSender, deadline: Instant) -> Self {
+    fn new(client: Client, deadline: Instant) -> Self {
         let (reads, writes, conditions, typed_reads) = Default::default();
         Self {
-            sender,
+            client,
             deadline,
             revision: None,
             reads,
@@ -313,9 +348,13 @@ impl Transaction {
         }
     }
 
+    fn sender(&self) -> &RequestSender {
+        self.client.sender()
+    }
+
     async fn read_key(&mut self, key: Bytes) -> Result<Option<KeyValue>> {
         let get = TxnOp::single(OpKind::Get(GetOp { key, at: self.revision }));
-        let outcome = self.sender.query(get, self.freshness(), self.time_left()?).await?;
+        let outcome = self.sender().query(get, self.freshness(), self.time_left()?).await?;
         let (revision, OpResult::Get(found)) = single_result(outcome)? else {
             return Err(malformed("outcome of a get"));
         };
@@ -328,7 +367,7 @@ impl Transaction {
         let op = RangeOp { at: self.revision, keys_only, ..RangeOp::new(range.clone()) };
         let read = match self.time_left() {
             Ok(left) => {
-                Pages::new(self.sender.clone(), op, self.freshness(), left).read_all().await
+                Pages::new(self.sender().clone(), op, self.freshness(), left).read_all().await
             }
             Err(late) => Err(late),
         };
@@ -351,12 +390,16 @@ impl Transaction {
     /// outcome.
     fn time_left(&self) -> Result<Option<Duration>> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() { Err(self.sender.late(self.sender.timeout())) } else { Ok(Some(left)) }
+        if left.is_zero() {
+            Err(self.sender().late(self.sender().timeout()))
+        } else {
+            Ok(Some(left))
+        }
     }
 
     /// Keeps the first error, so that the call sees it however the closure wraps or ignores it.
     fn note<T>(&mut self, result: Result<T>) -> Result<T> {
-        let result = result.map_err(|error| with_total_wait(error, self.sender.timeout()));
+        let result = result.map_err(|error| with_total_wait(error, self.sender().timeout()));
         if let Err(error) = &result {
             self.failure.get_or_insert_with(|| error.clone());
         }
@@ -372,42 +415,51 @@ impl Transaction {
             (None, Ok(value)) => value,
         };
         match self.commit().await {
-            Ok(true) => Ok(Attempt::Committed(value)),
-            Ok(false) => Ok(Attempt::Repeat(CONFLICT)),
+            Ok(Some(revision)) => Ok(Attempt::Committed(value, revision)),
+            Ok(None) => Ok(Attempt::Repeat(CONFLICT)),
             Err(error) if is_compacted(&error) && !error.may_have_applied() => {
                 Ok(Attempt::Repeat(COMPACTION))
             }
-            Err(error) => Err(with_total_wait(error, self.sender.timeout())),
+            Err(error) => Err(with_total_wait(error, self.sender().timeout())),
         }
     }
 
-    /// Returns false after a conflict.
-    async fn commit(&mut self) -> Result<bool> {
-        let (mut then, conditions) = (self.writes.take(), std::mem::take(&mut self.conditions));
-        if then.is_empty() && conditions.is_empty() {
+    /// Returns the revision of the commit, or `None` after a conflict.
+    async fn commit(&self) -> Result<Option<Revision>> {
+        if self.writes.len() == 0 && self.conditions.is_empty() {
             // The reads are those of one revision, which was the newest at some moment of the call.
-            return Ok(true);
+            return Ok(Some(self.revision.unwrap_or(0.into())));
         }
-        let mut when = conditions.clone();
+        let mut when = self.conditions.clone();
+        let mut history_check = None;
         if let Some(revision) = self.revision {
             when.extend(self.reads.comparisons(revision));
-            then.extend(self.reads.history_check(revision));
+            history_check = self.reads.history_check(revision);
         }
+        let operations = self.writes.len() + usize::from(history_check.is_some());
         check_length(when.len(), "comparisons for its reads: read a range instead of its keys")?;
-        check_length(then.len(), "operations for its writes: delete a range instead of its keys")?;
-        if self.send(TxnOp { when, then, otherwise: Vec::new() }).await? {
-            return Ok(true);
+        check_length(operations, "operations for its writes: delete a range instead of its keys")?;
+        let send = |leases: &[LeaseId], left| {
+            let mut then = self.writes.operations(leases);
+            then.extend(history_check.clone());
+            let txn = TxnOp { when: when.clone(), then, otherwise: Vec::new() };
+            self.sender().txn(txn, Freshness::default(), left)
+        };
+        let outcome = match &self.writes.times()[..] {
+            [] => send(&[], self.time_left()?).await?,
+            times => Box::pin(with_leases(&self.client, times, self.time_left()?, send)).await?,
+        };
+        if outcome.succeeded {
+            return Ok(Some(outcome.revision));
+        }
+        if self.conditions.is_empty() {
+            return Ok(None);
         }
         // The answer does not say which comparison was false.
-        let conditions = TxnOp { when: conditions, ..TxnOp::default() };
-        match conditions.when.is_empty() || self.send(conditions).await? {
-            true => Ok(false),
-            false => Err(Error::new(Reason::ConditionFailed)),
-        }
-    }
-
-    async fn send(&self, txn: TxnOp) -> Result<bool> {
-        Ok(self.sender.txn(txn, Freshness::default(), self.time_left()?).await?.succeeded)
+        let conditions = TxnOp { when: self.conditions.clone(), ..TxnOp::default() };
+        let outcome =
+            self.sender().txn(conditions, Freshness::default(), self.time_left()?).await?;
+        if outcome.succeeded { Ok(None) } else { Err(Error::new(Reason::ConditionFailed)) }
     }
 }
 

@@ -5,22 +5,27 @@
 //! | [`Codec::Json`] | yes | yes, with a default | each value contains the field names |
 //! | [`Codec::Bincode`] | no | no: use another key | only the values |
 
+mod edit;
 mod parts;
+mod read_back;
 mod scan;
 mod text;
+mod two_names;
 mod unknown;
 
 use crate::codec::{self, GuardedWriter, TOO_DEEP, Unfit};
 use crate::error::{Error, Reason, Result};
 use crate::types::read_in_any_form;
 use bytes::Bytes;
+use parts::DECODINGS_MAX;
 use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::any::type_name;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use unknown::DECODINGS_MAX;
+
+pub(crate) use edit::Overwrite;
 
 /// How typed values are stored.
 ///
@@ -49,6 +54,9 @@ pub enum Codec {
     ///
     /// JSON has no NaN and no infinity, it has a single `null` for `None` and `Some(None)`, and its keys are text. A
     /// write fails if the value would lose something, or if it is nested deeper than 127 levels.
+    /// It also fails if the type would read other fields back than it has written. The order of
+    /// sets and maps may change, and a type may normalize what it reads, as by trimming a text.
+    /// Two variants of an untagged enum that write the same JSON cannot be told apart.
     ///
     /// An error never has the text of a type's own `Deserialize`, which could repeat a secret. To
     /// tell an operator why a configuration is refused, check it with `validate`.
@@ -115,13 +123,16 @@ impl Codec {
         };
         let again = read(&bytes)?;
         if self == Self::Json && scan.findings.is_empty() {
-            return Ok(bytes);
+            return self.unless_changed(bytes, &again);
         }
         let read_back_scan = self.scan(&again)?;
         if let Some(finding) = scan.first_lost_in(&read_back_scan) {
             return Err(self.refuse::<T>(&finding.path, finding.loss.text()));
         }
-        if self == Self::Json || scan.shape == read_back_scan.shape {
+        if self == Self::Json {
+            return self.unless_changed(bytes, &again);
+        }
+        if scan.shape == read_back_scan.shape {
             return Ok(bytes);
         }
         // The value that was read back has another shape: its parts differ in type or length. There are two possible
@@ -139,6 +150,20 @@ impl Codec {
             (_, Some(finding)) => Err(self.refuse::<T>(&finding.path, finding.loss.text())),
             _ => Err(self.refuse::<T>("", READ_AS_ANOTHER_VALUE)),
         }
+    }
+
+    /// Returns `json`, unless `again`, the value that was read from it, has lost or gained a part.
+    fn unless_changed<T: Serialize + DeserializeOwned>(
+        self,
+        json: Bytes,
+        again: &T,
+    ) -> Result<Bytes> {
+        if let (Ok(written), Some(back)) = (str::from_utf8(&json), to_json(again))
+            && let Some((path, why)) = read_back::changed_part(written, &back, round_trip::<T>)
+        {
+            return Err(self.refuse::<T>(&path, why));
+        }
+        Ok(json)
     }
 
     /// Whether the codec can encode the value at all, even if a part of the value would be lost.
@@ -184,17 +209,19 @@ impl Codec {
         self,
         stored: &[u8],
     ) -> Vec<String> {
-        let unread = self.json_text(stored).map(|it| unknown::unread_fields(&it, round_trip::<T>));
-        let listed = BTreeSet::from_iter(unread.iter().flatten().cloned());
+        let text = self.json_text(stored).unwrap_or_default();
+        let unread = unknown::unread_fields(&text, round_trip::<T>);
+        let unread = Vec::from_iter(unread.into_iter().map(|field| field.path));
+        let listed = BTreeSet::from_iter(unread.iter().cloned());
         let mut paths = self.decode_with_ignored::<T>(b"", stored).map_or(Vec::new(), |it| it.1);
         paths.retain(|it| !listed.contains(it));
-        [paths, unread.unwrap_or_default()].concat()
+        [paths, unread].concat()
     }
 
-    /// Encodes a value that replaces `stored`, and keeps the fields of `stored` that `T` does not
-    /// know. The result has all fields of `value`, and decodes as `value` alone would.
-    /// Also returns the paths of the unknown fields that are dropped, for example because `value`
-    /// no longer has the object around them, or `stored` is no `T`.
+    /// Encodes a value that replaces `stored`, and keeps what `overwrite` leaves of that. The
+    /// result decodes as `value` alone would. Also returns the paths of the unknown fields that are
+    /// dropped, for example because `value` no longer has the object around them, or `stored` is no
+    /// `T`.
     ///
     /// # Errors
     ///
@@ -203,54 +230,37 @@ impl Codec {
         self,
         value: &T,
         stored: &[u8],
+        overwrite: Overwrite,
     ) -> Result<(Bytes, Vec<String>)> {
         let new = self.encode_readable(value)?;
-        let (Some(old), Ok(text)) = (self.json_text(stored), str::from_utf8(&new)) else {
+        let (Some(mut old), Ok(text)) = (self.json_text(stored), str::from_utf8(&new)) else {
             return Ok((new, Vec::new()));
         };
         let mut ignored = Vec::new();
-        let known = self.read::<T>(stored, READ_STACK_MAX, Some(&mut ignored));
-        let is_readable = known.is_ok();
-        ignored.retain(|_| is_readable);
-        let known = known.ok().and_then(|it| to_json(&it)).unwrap_or_else(|| text.to_owned());
-        let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
-        let mut lost = unknown::lost_fields(&old, &known, "");
-        lost.retain(|field| ignored.contains(&field.name) || !field.is_explained);
-        let address = |text: &str| text.as_ptr().addr();
-        // serde does not report a field in a part that it buffers, but the round trip loses it.
-        let unreported = lost.iter().filter(|field| is_readable && !ignored.contains(&field.name));
-        let mut unreported = BTreeSet::from_iter(unreported.map(|field| address(field.value)));
-        let meaning = |json: &str| round_trip::<T>(json).as_deref().map(unknown::unordered);
-        let texts = [old.as_str(), &known, text];
-        let (result, kept) = loop {
-            let mut kept = BTreeSet::new();
-            let mut copies = |name: &str, value: &str, count: usize| {
-                if !ignored.contains(name) && !unreported.contains(&address(value)) {
-                    return 0;
-                }
-                kept.insert(address(value));
-                if ignored.contains(name) { 1 } else { count }
-            };
-            let merged = unknown::merge(texts, &mut |name, value| copies(name, value, 1));
-            // The type may read such a field without writing it. It then refuses a second copy.
-            let checked = unknown::merge(texts, &mut |name, value| copies(name, value, 2));
-            // A field can have a meaning in the new value, as in another variant of an enum.
-            if !kept.is_empty() && meaning(&unknown::unmarked(&checked)) == meaning(text) {
-                break (merged.into(), kept);
-            }
-            if unreported.is_disjoint(&kept) {
-                break (new.clone(), BTreeSet::new());
-            }
-            unreported.clear();
+        let known = self.read::<T>(stored, READ_STACK_MAX, Some(&mut ignored)).ok();
+        let Some(known) = known.as_ref().and_then(to_json) else {
+            let lost = unknown::lost_fields(&old, text, "").into_iter();
+            let dropped =
+                lost.filter(|field| !field.is_explained).map(|field| field.path).collect();
+            return Ok((new, dropped));
         };
-        lost.retain(|field| !kept.contains(&address(field.value)));
-        Ok((result, lost.into_iter().map(|field| field.path).collect()))
+        // Of a field with two names, only the one that counts is written back.
+        if old.contains('\t') {
+            let (_, resolved) = from_json_with_two_names::<T>(old.as_bytes(), None);
+            old = String::from_utf8_lossy(&resolved).into_owned();
+        }
+        let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
+        let (merged, dropped) =
+            edit::merge([&old, &known, text], &ignored, overwrite, round_trip::<T>);
+        Ok((merged.into(), dropped))
     }
 
-    /// `None` unless `stored` is JSON that can have fields.
+    /// `None` unless `stored` may be JSON.
     fn json_text(self, stored: &[u8]) -> Option<String> {
-        let utf8 = (self == Self::Json && stored.contains(&b'{')).then(|| text::to_utf8(stored))?;
-        Some(str::from_utf8(utf8.trim_ascii()).ok()?.to_owned())
+        if self != Self::Json || stored.is_empty() {
+            return None;
+        }
+        Some(str::from_utf8(text::to_utf8(stored).trim_ascii()).ok()?.to_owned())
     }
 
     fn write<T: Serialize>(self, value: &T) -> Result<(Bytes, Scan)> {
@@ -353,10 +363,19 @@ pub(crate) fn check_json_syntax(json: &[u8]) -> Result<(), String> {
     Codec::Json.read::<serde::de::IgnoredAny>(json, READ_STACK_MAX, None).map(drop)
 }
 
-fn from_json<T: DeserializeOwned>(
-    json: &[u8],
+fn from_json<T: DeserializeOwned>(json: &[u8], ignored: IgnoredFields<'_>) -> Result<T, String> {
+    let (read, json) = from_json_with_two_names(json, ignored);
+    read.or_else(|error| {
+        let again = if NUMBERS_ARE_TEXT { from_plain_numbers(&json, &error) } else { None };
+        again.ok_or_else(|| text::describe_json_error(&json, &error))
+    })
+}
+
+/// Also returns the text that it has decoded, which lacks the outdated names of renamed fields.
+fn from_json_with_two_names<'a, T: DeserializeOwned>(
+    json: &'a [u8],
     mut ignored: IgnoredFields<'_>,
-) -> Result<T, String> {
+) -> (serde_json::Result<T>, Cow<'a, [u8]>) {
     let mut decode = |json: &[u8]| {
         let Some((ignored, text)) = ignored.as_mut().zip(str::from_utf8(json).ok()) else {
             return serde_json::from_slice(json);
@@ -371,20 +390,17 @@ fn from_json<T: DeserializeOwned>(
     let mut read = decode(json);
     let mut json = Cow::from(json);
     for _ in 0..DECODINGS_MAX {
-        let Some(name) = read.as_ref().err().and_then(unknown::duplicate_of) else { break };
+        let Some(name) = read.as_ref().err().and_then(two_names::duplicate_of) else { break };
         let Ok(text) = str::from_utf8(&json) else { break };
         let mut is_resolved = |text: &str| match decode(text.as_bytes()) {
             Ok(_) => true,
-            Err(error) => unknown::duplicate_of(&error).is_some_and(|other| other != name),
+            Err(error) => two_names::duplicate_of(&error).is_some_and(|other| other != name),
         };
-        let Some(newer) = unknown::without_outdated(text, &name, &mut is_resolved) else { break };
+        let Some(newer) = two_names::without_outdated(text, &name, &mut is_resolved) else { break };
         json = newer.into_bytes().into();
         read = decode(&json);
     }
-    read.or_else(|error| {
-        let again = if NUMBERS_ARE_TEXT { from_plain_numbers(&json, &error) } else { None };
-        again.ok_or_else(|| text::describe_json_error(&json, &error))
-    })
+    (read, json)
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {

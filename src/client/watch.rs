@@ -361,7 +361,11 @@ impl Watch {
 
     fn poll_recv(&self, context: &Context<'_>) -> Poll<Result<Changes, Error>> {
         let taken = self.client.multiplexer().poll_take(self.id, &self.buffer, context);
-        taken.map_ok(|changes| self.client.sender().namespace().changes(changes))
+        taken.map_ok(|changes| {
+            // The task that has fetched the changes may belong to another client.
+            self.client.sender().observe_revision(changes.revision);
+            self.client.sender().namespace().changes(changes)
+        })
     }
 }
 

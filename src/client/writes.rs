@@ -3,7 +3,7 @@
 //! Each of them is one entry in the log. A conditional write is sent as a transaction, so that its condition is checked
 //! when it is applied.
 
-mod ttl;
+pub(super) mod ttl;
 
 use super::Client;
 use super::answers::{malformed, single_result};
@@ -359,6 +359,12 @@ impl PutIf<'_> {
         self
     }
 
+    /// Keeps the current lease of the key, and so its expiry. The key must exist.
+    pub fn ignore_lease(mut self) -> Self {
+        self.op.ignore_lease = true;
+        self
+    }
+
     async fn send(self) -> Result<Option<Revision>> {
         let send = |put, timeout| {
             let then = vec![Op(OpKind::Put(put))];
@@ -401,8 +407,17 @@ impl<'a> Delete<'a> {
     }
 
     async fn send(self) -> Result<u64> {
+        Ok(self.with_revision().await?.0)
+    }
+
+    /// Deletes the keys. Returns their number, and the revision from which on they are absent.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the keys may still be deleted.
+    pub async fn with_revision(self) -> Result<(u64, Revision)> {
         match write(self.client, OpKind::Delete(self.op), self.timeout).await? {
-            (_, OpResult::Deleted { count, .. }) => Ok(count),
+            (revision, OpResult::Deleted { count, .. }) => Ok((count, revision)),
             _ => Err(malformed("outcome of a delete").unknown_outcome()),
         }
     }
@@ -467,12 +482,22 @@ request!(DeleteIf -> bool);
 
 impl DeleteIf<'_> {
     async fn send(self) -> Result<bool> {
+        Ok(self.with_revision().await?.0)
+    }
+
+    /// Sends the request. Returns whether it has deleted the key, and the revision after it.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the key may still be deleted.
+    pub async fn with_revision(self) -> Result<(bool, Revision)> {
         let Self { client, key, revision, timeout } = self;
         // A missing key has the mod revision 0. Without `exists`, `delete_if` with revision 0 would report that it
         // has deleted a missing key.
         let txn = Txn { timeout, ..client.txn() }.when(Compare::exists(&key));
         let txn = txn.when(Compare::mod_revision(&key).equals(revision)).then(Op::delete(&key));
-        Ok(txn.send().await?.succeeded)
+        let outcome = txn.send().await?;
+        Ok((outcome.succeeded, outcome.revision))
     }
 }
 

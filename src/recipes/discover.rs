@@ -3,10 +3,10 @@
 //! A tower load balancer stops working if its stream of changes fails or ends, so this stream never fails or ends.
 //! During an outage, and after the client was shut down, the balancer keeps the last known instances.
 
-use super::mirror::Mirror;
+use super::mirror::{Mirror, Snapshot};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tower::discover::Change;
 /// The state of the stream: the mirror's entries at the last comparison, and the changes that are not yielded yet.
 struct ChangeStream<T> {
     mirror: Mirror<T>,
-    known: Arc<BTreeMap<String, Arc<T>>>,
+    known: Snapshot<T>,
     changes: VecDeque<Change<String, Arc<T>>>,
     is_first: bool,
 }
@@ -49,7 +49,7 @@ impl<T: Send + Sync + 'static> Mirror<T> {
     pub fn changes(self) -> BoxStream<'static, Result<Change<String, Arc<T>>, Infallible>> {
         let first = ChangeStream {
             mirror: self,
-            known: Arc::default(),
+            known: Snapshot::default(),
             changes: VecDeque::new(),
             is_first: true,
         };
@@ -78,14 +78,11 @@ impl<T> ChangeStream<T> {
     }
 
     fn compare_with_mirror(&mut self) {
-        let now = self.mirror.snapshot();
-        let gone = self.known.keys().filter(|key| !now.contains_key(*key));
-        let new = now.iter().filter(|(key, value)| {
-            !self.known.get(*key).is_some_and(|known| Arc::ptr_eq(known, value))
-        });
-        self.changes.extend(gone.cloned().map(Change::Remove));
-        self.changes.extend(new.map(|(key, value)| Change::Insert(key.clone(), value.clone())));
-        self.known = now;
+        let differences = self.mirror.changes_since(&mut self.known);
+        self.changes.extend(differences.into_iter().map(|entry| match entry.new {
+            Some(value) => Change::Insert(entry.key, value),
+            None => Change::Remove(entry.key),
+        }));
     }
 }
 

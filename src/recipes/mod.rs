@@ -9,6 +9,7 @@
 //! | processes that wait for each other | [`barrier`] |
 //! | numbers | [`counter`], [`ids`], [`worker_id`] |
 //! | shared data in the memory of each process | [`config`], [`mirror`] |
+//! | the changes of a map, from a stored cursor | [`MapWatch`] |
 //! | the instances of a service | [`registry`] |
 //!
 //! An application can also [write its own](crate::_docs::recipes#write-your-own-recipe).
@@ -45,6 +46,7 @@ pub mod ids;
 pub mod job;
 pub mod lock;
 mod lost_session;
+mod map_watch;
 pub mod mirror;
 mod process_name;
 pub mod queue;
@@ -69,7 +71,8 @@ pub use ids::Ids;
 pub use job::{Job, JobRun, Missed, Schedule};
 pub use lock::LockGuard;
 pub(crate) use lost_session::{may_pass, revoke_lost};
-pub use mirror::Mirror;
+pub use map_watch::{MapBatch, MapChange, MapCursor, MapWatch, MapWatchBuilder};
+pub use mirror::{Index, Mirror, Snapshot};
 pub(crate) use process_name::process_name;
 pub use queue::{QueueTask, WorkQueue};
 pub use registry::Registration;

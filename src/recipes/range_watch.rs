@@ -10,9 +10,9 @@
 use crate::backoff::Backoff;
 use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::types::{Changes, KeyRange, KeyValue, Revision};
-use futures::FutureExt;
-use futures::future::select_all;
+use crate::types::{Changes, Consistency, KeyRange, KeyValue, Revision};
+use futures::future::{join_all, select_all};
+use futures::{FutureExt, select_biased};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -27,6 +27,7 @@ pub(super) struct RangeWatch {
     client: Client,
     ranges: Vec<KeyRange>,
     deletes_only: bool,
+    consistency: Consistency,
     /// Whether a call of the application waits for the changes. Such a call fails after a refusal.
     /// A local copy waits for the refusal to end, for example through a renewed certificate.
     has_caller: bool,
@@ -59,16 +60,22 @@ impl RangeWatch {
         client: &Client,
         range: KeyRange,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
-        Self::open_all(client, vec![range]).await
+        Self::open_all(client, vec![range], Consistency::Linearizable).await
     }
 
     pub(super) async fn open_all(
         client: &Client,
         ranges: Vec<KeyRange>,
+        consistency: Consistency,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
         let mut watch = Self::for_caller(client, ranges, Revision::from(0));
         watch.has_caller = false;
+        watch.consistency = consistency;
         let (entries, revision) = watch.read_and_watch().await?;
+        if consistency != Consistency::Linearizable {
+            // Only the member's first answer to the watch says whether these entries may be stale.
+            watch.watches[0].watch.progress().await?;
+        }
         Ok((watch, entries, revision))
     }
 
@@ -78,6 +85,7 @@ impl RangeWatch {
             client: client.clone(),
             ranges,
             deletes_only: false,
+            consistency: Consistency::Linearizable,
             has_caller: true,
             first,
             watches: Vec::new(),
@@ -114,6 +122,39 @@ impl RangeWatch {
                 return Ok(RangeUpdate::Reread(entries, revision));
             }
         }
+    }
+
+    /// Like [`next`](Self::next). But if the future of `pause` completes first, asks the member how
+    /// far the ranges are unchanged, and returns that revision without events.
+    pub(super) async fn next_or_progress<F: Future<Output = ()>>(
+        &mut self,
+        pause: impl Fn() -> F,
+    ) -> Result<RangeUpdate> {
+        loop {
+            let received = match self.receive().now_or_never() {
+                Some(received) => received,
+                None => Box::pin(self.receive_or_progress(pause())).await,
+            };
+            let error = match received {
+                Ok(changes) => return Ok(RangeUpdate::Changes(changes)),
+                Err(error) => error,
+            };
+            // A pause must not interrupt this, or a long read would never end.
+            if let Some((entries, revision)) = Box::pin(self.resume(error)).await? {
+                return Ok(RangeUpdate::Reread(entries, revision));
+            }
+        }
+    }
+
+    async fn receive_or_progress(&mut self, pause: impl Future<Output = ()>) -> Result<Changes> {
+        let reports = join_all(self.watches.iter().map(|open| open.watch.progress()));
+        select_biased! {
+            changes = self.receive().fuse() => return changes,
+            // Without an answer the position stays, which is still true.
+            _ = pause.then(|()| reports).fuse() => {}
+        }
+        let revision = self.position().get().saturating_sub(1).into();
+        Ok(Changes { revision, events: Vec::new() })
     }
 
     /// Waits for the next revision that changes a range, and returns its changes in all ranges.
@@ -191,12 +232,12 @@ impl RangeWatch {
     }
 
     /// Reads all ranges at one revision, and watches them from the next one.
-    async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
+    pub(super) async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
         let mut reads = 0;
         'again: loop {
             reads += 1;
-            let (mut entries, revision) =
-                self.client.range(self.ranges[0].clone()).read_all().await?;
+            let first = self.client.range(self.ranges[0].clone()).consistency(self.consistency);
+            let (mut entries, revision) = first.read_all().await?;
             for range in &self.ranges[1..] {
                 match self.client.range(range.clone()).at(revision).read_all().await {
                     Err(error) if error.kind() == ErrorKind::Compacted && reads < READS_MAX => {

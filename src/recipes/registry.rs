@@ -54,7 +54,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// The registration of a service instance. Made by [`Session::register`] and [`Session::register_with_health`].
 ///
@@ -471,9 +471,13 @@ impl Client {
         let [serving, down] = prefixes(service.as_ref());
         let watch = FallbackWatch::open(self, [&serving, &down]).await?;
         let (entries, revision) = watch.list();
-        let updates = stream::unfold(watch, async |mut watch| Some((watch.next().await, watch)));
+        let progress = Arc::new(Notify::new());
+        let next = async |(mut watch, asked): (FallbackWatch, Arc<Notify>)| {
+            Some((watch.next(&asked).await, (watch, asked)))
+        };
+        let updates = stream::unfold((watch, Arc::clone(&progress)), next);
         // The keys of these entries are the ids alone, so the mirror has no prefix to remove.
-        Ok(Mirror::follow(&self.map(""), (&entries, revision), updates.boxed()))
+        Mirror::follow(&self.map(""), (entries, revision), updates.boxed(), progress).await
     }
 }
 

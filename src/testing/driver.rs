@@ -12,8 +12,10 @@
 use super::anchor::MemoryAnchor;
 use super::clock::WallClock;
 use super::network::{TestNetwork, address_of};
-use super::process::{ServiceStarter, TaskStarter, TestFailure, TestProcess, until_open};
-use crate::app::AppBuilder;
+use super::process::{
+    ServiceRole, ServiceStarter, TaskStarter, TestFailure, TestProcess, until_open,
+};
+use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::Result;
 use crate::node::{Node, NodeBuilder};
@@ -46,8 +48,8 @@ pub(super) struct ProcessSlot {
     pub(super) clock: WallClock,
     pub(super) running: Option<TestProcess>,
     tasks: Vec<TaskStarter>,
-    /// Set if the process is a replica.
-    pub(super) service: Option<ServiceStarter>,
+    /// Set if the process runs an `App`.
+    pub(super) service: Option<(ServiceRole, ServiceStarter)>,
     /// Whether the next start of the service returns before it is ready.
     pub(super) skips_wait: bool,
 }
@@ -98,7 +100,7 @@ impl Driver {
         driver
     }
 
-    pub(super) fn add_slot(&mut self, service: Option<ServiceStarter>) {
+    pub(super) fn add_slot(&mut self, service: Option<(ServiceRole, ServiceStarter)>) {
         let clock = WallClock::new(self.clock.at(self.now()), self.now());
         self.slots.push(ProcessSlot {
             clock,
@@ -142,7 +144,8 @@ impl Driver {
             )]
             std::thread::sleep(length);
         }
-        let peers = self.replicas().into_iter().map(|it| address_of(it).to_string());
+        let peers =
+            self.running(ServiceRole::Replica).into_iter().map(|it| address_of(it).to_string());
         *self.peers.lock().ignore_poison() = peers.collect();
         let end = self.now() + length;
         for ProcessSlot { running, tasks, .. } in &mut self.slots {
@@ -176,12 +179,23 @@ impl Driver {
 
     /// Begins the start of a process that does not run.
     pub(super) fn launch(&mut self, index: usize) -> Result<()> {
-        if let Some(service) = self.slots[index].service.clone() {
-            return self.launch_replica(index, &service);
-        }
         let mut addresses = self.peers.lock().ignore_poison().clone();
         if addresses.is_empty() {
             addresses = Self::addresses(self.members);
+        }
+        if let Some((role, service)) = self.slots[index].service.clone() {
+            let builder = match role {
+                ServiceRole::Replica => self.replica(index),
+                ServiceRole::FixedMember => {
+                    let mut options = self.builder(index, "").0;
+                    options.form = Self::addresses(self.members);
+                    App::from_options("test", options)?
+                }
+                ServiceRole::RemoteClient => {
+                    App::from_client(Client::builder().endpoints(addresses))
+                }
+            };
+            return self.launch_service(index, &service, builder);
         }
         let member = (index < self.members).then(|| self.builder(index, ""));
         // After a restart the member may have no majority, until the test restarts another member.
@@ -208,7 +222,7 @@ impl Driver {
         builder.listen(address_of(index).to_string())
     }
 
-    fn launch_replica(&mut self, index: usize, service: &ServiceStarter) -> Result<()> {
+    fn replica(&self, index: usize) -> AppBuilder {
         let peers = Arc::clone(&self.peers);
         let list = move || ready(Ok::<_, Infallible>(peers.lock().ignore_poison().clone()));
         let listed = Autopilot::from_fn(list, self.members);
@@ -218,9 +232,16 @@ impl Driver {
         if self.anchor.is_some() && builder.0.security().is_loopback_only() {
             builder = builder.plaintext();
         }
-        let open = builder.open_replica(autopilot);
-        let builder =
-            AppBuilder::of_test_replica(Box::pin(open)).address(format!("process-{index}"));
+        AppBuilder::of_test_replica(Box::pin(builder.open_replica(autopilot)))
+    }
+
+    fn launch_service(
+        &mut self,
+        index: usize,
+        service: &ServiceStarter,
+        builder: AppBuilder,
+    ) -> Result<()> {
+        let builder = builder.address(format!("process-{index}"));
         let now = self.now();
         let slot = &mut self.slots[index];
         let world = self.network.of_process(index, slot.clock.clone());
@@ -237,10 +258,12 @@ impl Driver {
         Ok(())
     }
 
-    /// The indexes of the processes that run a service.
-    pub(super) fn replicas(&self) -> Vec<usize> {
+    /// The indexes of the processes that run a service in this role.
+    pub(super) fn running(&self, role: ServiceRole) -> Vec<usize> {
         let runs = |index: &usize| {
-            self.slots[*index].running.as_ref().is_some_and(TestProcess::has_service)
+            let ProcessSlot { service, running, .. } = &self.slots[*index];
+            service.as_ref().is_some_and(|(own, _)| *own == role)
+                && running.as_ref().is_some_and(TestProcess::has_service)
         };
         (0..self.slots.len()).filter(runs).collect()
     }

@@ -3,7 +3,9 @@
 use super::anchor::MemoryAnchor;
 use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup};
 use super::network::TestNetwork;
-use super::process::{ProcessEntry, ServiceStarter, TaskResult, TestFailure, TestProcess};
+use super::process::{
+    ProcessEntry, ServiceRole, ServiceStarter, TaskResult, TestFailure, TestProcess,
+};
 use super::turns::{GroupTurn, TURNS};
 use crate::client::Client;
 use crate::error::{Error, Fault, Reason, Result};
@@ -24,6 +26,8 @@ use tracing::subscriber::NoSubscriber;
 
 /// The default of [`GroupBuilder::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The time in which the leader notices a skip, and deletes the expired keys.
+const SKIP_SETTLES: Duration = Duration::from_millis(700);
 
 /// The options of a test group. Made by [`Group::builder`].
 #[must_use = "a builder does nothing until `start` is called"]
@@ -31,6 +35,7 @@ pub struct GroupBuilder {
     members: usize,
     setup: NodeSetup,
     pub(super) anchor: Option<MemoryAnchor>,
+    pub(super) role: ServiceRole,
     is_real_time: bool,
     timeout: Duration,
 }
@@ -102,9 +107,10 @@ impl GroupBuilder {
     }
 
     pub(super) async fn start_with(self, service: Option<ServiceStarter>) -> Result<Group> {
-        let Self { members, setup, anchor, is_real_time, timeout } = self;
-        if anchor.is_some() && service.is_none() {
-            let detail = "only replicas have an anchor: call start_service".to_owned();
+        let Self { members, setup, anchor, role, is_real_time, timeout } = self;
+        if anchor.is_some() && (service.is_none() || role != ServiceRole::Replica) {
+            let detail = "only replicas have an anchor: call start_service, without fixed_members"
+                .to_owned();
             return Err(Reason::BadOption { detail }.into());
         }
         if members == 0 {
@@ -134,7 +140,10 @@ impl GroupBuilder {
         let group = Group { driver, network, elapsed, members, processes, timeout, _turn: turn };
         let launch = move |driver: &mut Driver| {
             driver.anchor = anchor;
-            driver.slots.iter_mut().for_each(|slot| slot.service = service.clone());
+            driver
+                .slots
+                .iter_mut()
+                .for_each(|slot| slot.service = service.clone().map(|it| (role, it)));
             (0..members).try_for_each(|index| driver.launch(index))
         };
         group.ask(launch).await?;
@@ -168,6 +177,7 @@ impl Group {
             members,
             setup: Arc::new(|it| it),
             anchor: None,
+            role: ServiceRole::Replica,
             is_real_time: false,
             timeout: TIMEOUT,
         }
@@ -184,7 +194,7 @@ impl Group {
 
     pub(super) async fn add_process(
         &self,
-        service: Option<ServiceStarter>,
+        service: Option<(ServiceRole, ServiceStarter)>,
         skips_wait: bool,
     ) -> Result<usize> {
         let processes = Arc::clone(&self.processes);
@@ -279,6 +289,31 @@ impl Group {
     /// Moves the time on.
     pub async fn run_for(&self, time: Duration) {
         self.ask(move |driver| driver.run_until(time, |_| None::<()>)).await;
+    }
+
+    /// Lets days pass in a moment for keys with a time to live, and for the wall clocks. Keys
+    /// whose time is up are gone when this returns.
+    ///
+    /// Sessions stay, and timers do not notice the jump. It also runs the group for a second or
+    /// two, which is all that [`elapsed`](Self::elapsed) counts.
+    ///
+    /// # Panics
+    ///
+    /// If the group has no leader.
+    pub async fn skip(&self, time: Duration) {
+        // A leader answers this only when it measures the leases.
+        let count = async |client: Client| client.lease_list().without_keys().await.map(drop);
+        if let Err(error) = self.on(self.leader().await, count).await {
+            panic!("cannot skip the time: {error}");
+        }
+        self.run_for(SKIP_SETTLES).await;
+        self.network.skip(time);
+        let set = move |driver: &mut Driver| {
+            let (now, clocks) = (driver.now(), driver.slots.iter().map(|slot| &slot.clock));
+            clocks.chain([&driver.clock]).for_each(|clock| clock.set(clock.at(now) + time, now));
+        };
+        self.ask(set).await;
+        self.run_for(SKIP_SETTLES).await;
     }
 
     /// Moves the time on until `is_done` returns true. It is called at least every 10 ms of the group's time.

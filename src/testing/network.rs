@@ -18,6 +18,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
@@ -44,6 +45,8 @@ struct Links {
     /// The side of each process that was cut off. All other processes are on one side.
     sides: VecMap<usize, usize>,
     partitions: usize,
+    /// The sum of all calls of `Group::skip`. The network is what all processes share.
+    skipped: Duration,
 }
 
 #[derive(Debug)]
@@ -104,6 +107,10 @@ impl TestNetwork {
     /// The network as the process with this index uses it.
     pub(super) fn of_process(&self, index: usize, clock: WallClock) -> Arc<dyn World> {
         Arc::new(Interface { network: self.clone(), index, clock })
+    }
+
+    pub(super) fn skip(&self, time: Duration) {
+        self.links().skipped += time;
     }
 
     /// Puts these processes on a new side, on which they reach only each other.
@@ -190,6 +197,10 @@ struct Interface {
 impl World for Interface {
     fn system_time(&self) -> std::time::SystemTime {
         self.clock.at(tokio::time::Instant::now())
+    }
+
+    fn skipped_time(&self) -> Duration {
+        self.network.links().skipped
     }
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {

@@ -25,6 +25,13 @@ pub(super) type TaskStarter =
 /// Runs the service of the process with this index. The mutex only makes the closure `Sync`.
 pub(super) type ServiceStarter =
     Arc<Mutex<dyn Fn(usize, AppBuilder) -> LocalBoxFuture<'static, Result<()>> + Send>>;
+/// How a service takes part in the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ServiceRole {
+    Replica,
+    FixedMember,
+    RemoteClient,
+}
 /// The payload of a panic that has to fail the test.
 pub(super) type TestFailure = Box<dyn Any + Send>;
 
@@ -206,7 +213,7 @@ pub(super) async fn until_open(
 ) -> Result<(Client, Option<Node>)> {
     loop {
         let is_ready =
-            |app: &App| app.readiness().is_ok() && app.health().is_some_and(|it| it.is_ready);
+            |app: &App| app.readiness().is_ok() && app.health().is_none_or(|it| it.is_ready);
         if let Some(app) =
             app.get().filter(|it| !it.is_stopping() && (!waits_until_ready || is_ready(it)))
         {

@@ -1,9 +1,9 @@
-//! Runs a service of [`App`] as replicas of a test group, and replaces them in a rolling update.
+//! Runs a service of [`App`] in the processes of a test group, and replaces it by another release.
 
 use super::anchor::MemoryAnchor;
 use super::driver::Driver;
 use super::group::{Group, GroupBuilder};
-use super::process::ServiceStarter;
+use super::process::{ServiceRole, ServiceStarter};
 use crate::app::{App, AppBuilder};
 use crate::error::Result;
 use futures::FutureExt;
@@ -12,6 +12,13 @@ impl GroupBuilder {
     /// Gives the replicas of [`start_service`](Self::start_service) an anchor in place of a list.
     pub fn anchor(mut self, anchor: MemoryAnchor) -> Self {
         self.anchor = Some(anchor);
+        self
+    }
+
+    /// Lets [`start_service`](Self::start_service) run the service on fixed members, as
+    /// `QUORATE_FORM` does. They keep their directories, and need no anchor.
+    pub fn fixed_members(mut self) -> Self {
+        self.role = ServiceRole::FixedMember;
         self
     }
 
@@ -59,7 +66,7 @@ impl Group {
         &self,
         service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
     ) -> Result<usize> {
-        self.add_process(Some(starter(service)), false).await
+        self.add_process(Some((ServiceRole::Replica, starter(service))), false).await
     }
 
     /// Like [`add_replica`](Self::add_replica), but returns as soon as the service runs. Use it to
@@ -76,11 +83,60 @@ impl Group {
         &self,
         service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
     ) -> Result<usize> {
-        self.add_process(Some(starter(service)), true).await
+        self.add_process(Some((ServiceRole::Replica, starter(service))), true).await
+    }
+
+    /// Starts a process that runs `service` as a remote client, as `QUORATE_ENDPOINTS` does.
+    /// Returns its index when it is ready.
+    ///
+    /// # Errors
+    ///
+    /// The error of a service that fails before it is ready.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the process may still start.
+    pub async fn add_client_service(
+        &self,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<usize> {
+        self.add_process(Some((ServiceRole::RemoteClient, starter(service))), false).await
+    }
+
+    /// Shuts a process down, and starts `service` in its place, with the same index and directory.
+    /// Returns when that is ready. Later restarts also run `service`.
+    ///
+    /// # Errors
+    ///
+    /// The error of a service that fails before it is ready.
+    ///
+    /// # Panics
+    ///
+    /// If the process was not started with a service.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future can leave the process stopped.
+    pub async fn upgrade(
+        &self,
+        index: usize,
+        service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
+    ) -> Result<()> {
+        self.shutdown(index).await;
+        let next = starter(service);
+        let replace = move |driver: &mut Driver| {
+            let slot = &mut driver.slots[index];
+            slot.skips_wait = false;
+            slot.service.as_mut().map(|(_, service)| *service = next).is_some()
+        };
+        assert!(self.ask(replace).await, "process {index} runs no service");
+        self.restart(index).await
     }
 
     /// Replaces each running replica by one that runs `service`, with a new index and an empty
     /// folder. An old replica is shut down when its successor is ready. Returns the new indexes.
+    ///
+    /// Fixed members are [upgraded](Self::upgrade) in place instead, one after the other.
     ///
     /// # Errors
     ///
@@ -93,8 +149,11 @@ impl Group {
         &self,
         service: impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send + 'static,
     ) -> Result<Vec<usize>> {
-        let mut indexes = Vec::new();
-        for old in self.ask(|driver| driver.replicas()).await {
+        let mut indexes = self.ask(|driver| driver.running(ServiceRole::FixedMember)).await;
+        for index in &indexes {
+            self.upgrade(*index, service.clone()).await?;
+        }
+        for old in self.ask(|driver| driver.running(ServiceRole::Replica)).await {
             indexes.push(self.add_replica(service.clone()).await?);
             self.shutdown(old).await;
         }

@@ -82,6 +82,15 @@ impl TryFrom<FencingToken> for i64 {
     }
 }
 
+/// Reads the decimal number that `Display` writes, as from an ETag.
+impl std::str::FromStr for Revision {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse::<u64>().map(Self::from)
+    }
+}
+
 impl Revision {
     /// The revision of an empty group.
     pub(crate) const FIRST: Self = Self(1);

@@ -28,6 +28,10 @@ pub trait World: Send + Sync + std::fmt::Debug + 'static {
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;
     /// The wall clock of the process that is running now.
     fn system_time(&self) -> std::time::SystemTime;
+    /// The time that has passed only for expiring keys.
+    fn skipped_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
 }
 
 thread_local! {

@@ -18,6 +18,7 @@ mod leftovers;
 mod lifecycle;
 mod log_dir;
 mod majority_lost;
+mod map_consumers;
 mod members;
 mod moves;
 mod new_groups;

@@ -346,7 +346,8 @@ async fn each_list_with_a_fallback_is_that_of_one_revision_also_after_outages() 
         let mut mirror = client.discover_or_all::<String>("mail").await?;
         loop {
             mirror.changed().await?;
-            sender.send(mirror.current())?;
+            let list = mirror.snapshot();
+            sender.send((list.clone(), list.revision()))?;
         }
     };
     group.spawn(remote, consume).await;

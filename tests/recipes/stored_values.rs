@@ -152,7 +152,7 @@ async fn a_write_of_the_same_bytes_repeats_a_build_that_has_failed() {
 }
 
 #[tokio::test]
-async fn a_read_decodes_once_and_a_type_sees_only_stored_values() {
+async fn a_read_decodes_once_and_a_write_drops_a_field_that_would_override_it() {
     static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
     #[derive(Serialize, Deserialize)]
     #[serde(from = "serde_json::Value")]
@@ -173,7 +173,6 @@ async fn a_read_decodes_once_and_a_type_sees_only_stored_values() {
         let switch = client.config("switch", Switch { enabled: false }).await?;
         switch.set(&Switch { enabled: false }).await?;
         assert_eq!(client.get("switch").await?.unwrap().value, new);
-        assert!(SEEN.lock().unwrap().iter().all(|it| it == old || it == new));
         Ok(())
     })
     .await;

@@ -30,6 +30,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("getrandom", &["anchor", "backoff", "member"]), // besides `backoff` only for keys and salts
     ("heed", &["lmdb", "mvcc"]),
     ("humantime", &["node", "recipes"]),
+    ("immutable_chunkmap", &["recipes"]),
     ("jiff", &["recipes"]),
     ("metrics", &["meters", "telemetry", "node"]), // in `node` only the tests use it
     ("openraft", &["raft", "member"]),
@@ -52,7 +53,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("smallvec", &["mvcc"]),
     ("socket2", &["wire"]),
     ("strsim", &["node"]),
-    ("sync_wrapper", &["client", "raft", "node"]),
+    ("sync_wrapper", &["client", "raft", "node", "recipes"]),
     ("tarpc", &["wire"]),
     (
         "tempfile",

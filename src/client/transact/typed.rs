@@ -1,12 +1,15 @@
 //! The reads and writes of a typed [`Map`] inside the closure of a transaction.
 
 use super::Transaction;
-use crate::client::Map;
+use super::write_set::Expiry;
 use crate::client::value::wrong_type;
+use crate::client::writes::ttl::check_time;
+use crate::client::{Commit, Map};
 use crate::error::{Reason, Result};
-use crate::types::KeyRange;
+use crate::types::{KeyRange, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use std::time::Duration;
 
 impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Like [`get`](Self::get), as part of a [transaction](crate::Client::transact).
@@ -42,7 +45,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Dropping the future has no effect.
     pub async fn get_in(&self, tx: &mut Transaction, key: &str) -> Result<Option<T>> {
         let found = tx.get(self.key_in(tx, key)?).await?;
-        tx.typed_reads.extend(found.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
+        tx.typed_reads.extend(found.iter().map(|kv| (kv.key.clone(), kv.clone())));
         found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
@@ -58,7 +61,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     pub async fn entries_in(&self, tx: &mut Transaction) -> Result<Vec<(String, T)>> {
         let prefix = self.key_in(tx, "")?;
         let entries = tx.range(KeyRange::prefix(&prefix)).await?;
-        tx.typed_reads.extend(entries.iter().map(|kv| (kv.key.clone(), kv.value.clone())));
+        tx.typed_reads.extend(entries.iter().map(|kv| (kv.key.clone(), kv.clone())));
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;
@@ -67,20 +70,65 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         named.collect()
     }
 
-    /// Like [`put`](Self::put), as part of a transaction. If the closure has read the key through a
-    /// map, the fields that `T` does not know are kept.
+    /// Writes a value as part of a transaction. If the closure has read the key through a map, this
+    /// is an edit as by [`update`](Self::update), which keeps the expiry and all that the value has
+    /// not changed. Otherwise it replaces the entry, as [`put`](Self::put) does.
     ///
     /// # Errors
     ///
     /// [`WrongType`](Reason::WrongType) as for `put`, and `BadOption` as for [`get_in`](Self::get_in).
     pub fn put_in(&self, tx: &mut Transaction, key: &str, value: &T) -> Result<()> {
-        let key = Bytes::from(self.key_in(tx, key)?);
-        let stored = match tx.writes.get(&key) {
-            Some(written) => written.map(|kv| kv.value),
-            None => tx.typed_reads.get(&key).cloned(),
+        let key = self.key_in(tx, key)?;
+        let edited = match tx.writes.put_of(&key) {
+            Some(written) => written.map(|put| (&put.value[..], put.expiry)),
+            None => tx.typed_reads.get(&key[..]).map(|kv| (&kv.value[..], Expiry::of(kv))),
         };
-        tx.put(&key, self.encode_change(&key, value, &stored.unwrap_or_default())?);
+        let (stored, expiry) = edited.unwrap_or((b"", Expiry::after(self.default_ttl())));
+        if let Expiry::After(time) = expiry {
+            check_time(time)?;
+        }
+        let value = self.encode_change(&key, value, stored)?;
+        tx.writes.put(&key, value, expiry);
         Ok(())
+    }
+
+    /// Like [`set_ttl`](Self::set_ttl), as part of a transaction. The value may be one that the
+    /// closure has just put.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Transaction::set_ttl`], and `BadOption` as for [`get_in`](Self::get_in).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn set_ttl_in(
+        &self,
+        tx: &mut Transaction,
+        key: &str,
+        time: impl Into<Option<Duration>>,
+    ) -> Result<bool> {
+        tx.set_ttl(self.key_in(tx, key)?, time).await
+    }
+
+    /// Lets a key expire `time` from now, or never if that is `None`. The value stays. Returns
+    /// `false` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Put::ttl`](crate::client::Put::ttl), which has the guarantees.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the time may still be set.
+    pub fn set_ttl(
+        &self,
+        key: &str,
+        time: impl Into<Option<Duration>>,
+    ) -> Commit<impl Future<Output = Result<(bool, Revision)>>> {
+        let (client, key, time) = (self.parts().0, self.key(key), time.into());
+        let set = async move |tx: &mut Transaction| tx.set_ttl(key, time).await;
+        Commit::new(client.transact(set).with_revision())
     }
 
     /// Deletes a key as part of a transaction.
@@ -97,7 +145,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     fn key_in(&self, tx: &Transaction, key: &str) -> Result<Vec<u8>> {
         let (client, prefix, _) = self.parts();
         let prefix = client.sender().namespace().key(Bytes::copy_from_slice(prefix));
-        let namespace = tx.sender.namespace().key(Bytes::new());
+        let namespace = tx.sender().namespace().key(Bytes::new());
         let prefix = prefix.strip_prefix(&namespace[..]).ok_or_else(|| Reason::BadOption {
             detail: format!(
                 "the map {:?} lies outside of the transaction's namespace {:?}: call `transact` on a client that sees the map",

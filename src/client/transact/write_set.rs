@@ -11,10 +11,11 @@
 //! Invariant: no two writes of the buffer have a key in common.
 
 use crate::erased::sort_by;
-use crate::types::{KeyRange, KeyValue, Op, OpKind, PutOp, Revision};
+use crate::types::{KeyRange, KeyValue, LeaseId, Op, OpKind, PutOp, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::time::Duration;
 
 /// The writes, by their first key.
 #[derive(Default)]
@@ -23,12 +24,40 @@ pub(super) struct WriteSet(BTreeMap<Bytes, BufferedWrite>);
 struct BufferedWrite {
     range: KeyRange,
     /// `None` if the range is deleted.
-    put: Option<PutOp>,
+    put: Option<BufferedPut>,
+}
+
+pub(super) struct BufferedPut {
+    pub(super) value: Bytes,
+    pub(super) expiry: Expiry,
+}
+
+/// When a key expires after the commit.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Expiry {
+    Never,
+    With(LeaseId),
+    /// The key keeps the lease that it has. Unlike `With`, that needs no right to use the lease.
+    Kept(LeaseId),
+    /// The commit finds a lease for this time to live.
+    After(Duration),
+}
+
+impl Expiry {
+    /// What an edit of a stored entry keeps.
+    pub(super) fn of(stored: &KeyValue) -> Self {
+        stored.lease.map_or(Self::Never, Self::Kept)
+    }
+
+    pub(super) fn after(time: Option<Duration>) -> Self {
+        time.map_or(Self::Never, Self::After)
+    }
 }
 
 impl WriteSet {
-    pub(super) fn put(&mut self, put: PutOp) {
-        self.insert(BufferedWrite { range: KeyRange::key(&put.key), put: Some(put) });
+    pub(super) fn put(&mut self, key: &[u8], value: Bytes, expiry: Expiry) {
+        let put = Some(BufferedPut { value, expiry });
+        self.insert(BufferedWrite { range: KeyRange::key(key), put });
     }
 
     /// The range must not be empty.
@@ -65,29 +94,69 @@ impl WriteSet {
 
     /// The state in which the writes leave a key. `None` if they do not touch it.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<KeyValue>> {
-        self.covering(key).map(|write| write.put.as_ref().map(entry))
+        self.covering(key).map(BufferedWrite::entry)
+    }
+
+    /// Like [`get`](Self::get), with the expiry.
+    pub(super) fn put_of(&self, key: &[u8]) -> Option<Option<&BufferedPut>> {
+        self.covering(key).map(|write| write.put.as_ref())
     }
 
     /// Turns the entries that the group has in `range` into those that it would have after the writes, in key order.
     pub(super) fn apply_to(&self, range: &KeyRange, mut entries: Vec<KeyValue>) -> Vec<KeyValue> {
         entries.retain(|kv| self.covering(&kv.key).is_none());
-        entries.extend(self.starting_in(range).filter_map(|write| write.put.as_ref().map(entry)));
+        entries.extend(self.starting_in(range).filter_map(BufferedWrite::entry));
         sort_by(&mut entries, |one, other| one.key.cmp(&other.key));
         entries
     }
 
-    /// Empties the buffer, and returns its operations in key order.
-    pub(super) fn take(&mut self) -> Vec<Op> {
-        let op = |write: BufferedWrite| match write.put {
-            Some(put) => Op(OpKind::Put(put)),
-            None => Op::delete(write.range),
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The times to live that need a lease, in the order of their keys.
+    pub(super) fn times(&self) -> Vec<Duration> {
+        let time = |write: &BufferedWrite| match write.put.as_ref()?.expiry {
+            Expiry::After(time) => Some(time),
+            _ => None,
         };
-        std::mem::take(&mut self.0).into_values().map(op).collect()
+        self.0.values().filter_map(time).collect()
+    }
+
+    /// The operations in key order. `leases` has a lease for each of [`times`](Self::times).
+    pub(super) fn operations(&self, leases: &[LeaseId]) -> Vec<Op> {
+        let mut leases = leases.iter().copied();
+        let operation = |write: &BufferedWrite| {
+            let Some(BufferedPut { value, expiry }) = &write.put else {
+                return Op::delete(write.range.clone());
+            };
+            let mut put = PutOp::new(write.range.start.clone(), value.clone());
+            match *expiry {
+                Expiry::Never => {}
+                Expiry::With(lease) => put.lease = Some(lease),
+                Expiry::Kept(_) => put.ignore_lease = true,
+                Expiry::After(_) => put.lease = leases.next(),
+            }
+            Op(OpKind::Put(put))
+        };
+        self.0.values().map(operation).collect()
     }
 }
 
-fn entry(put: &PutOp) -> KeyValue {
-    let (key, value, unknown) = (put.key.clone(), put.value.clone(), Revision::from(0));
-    let lease = put.lease;
-    KeyValue { key, value, create_revision: unknown, mod_revision: unknown, version: 0, lease }
+impl BufferedWrite {
+    fn entry(&self) -> Option<KeyValue> {
+        let BufferedPut { value, expiry } = self.put.as_ref()?;
+        let lease = match *expiry {
+            Expiry::With(lease) | Expiry::Kept(lease) => Some(lease),
+            Expiry::Never | Expiry::After(_) => None,
+        };
+        Some(KeyValue {
+            key: self.range.start.clone(),
+            value: value.clone(),
+            create_revision: Revision::from(0),
+            mod_revision: Revision::from(0),
+            version: 0,
+            lease,
+        })
+    }
 }

@@ -1,10 +1,12 @@
 //! Splits a JSON text into slices, so that long numbers and the order of fields stay unchanged.
 
-use crate::erased::sort_by_key;
+use crate::erased::{Gather, sort_by_key};
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 pub(super) const NAME_CHARS_MAX: usize = 40;
+/// How often one value is decoded again for a strict check, or for fields with two names.
+pub(super) const DECODINGS_MAX: usize = 64;
 
 /// The fields of an object by name, or the items of a list by index, in the order of the text.
 pub(super) fn parts(json: &str) -> Vec<(String, &str)> {
@@ -14,6 +16,49 @@ pub(super) fn parts(json: &str) -> Vec<(String, &str)> {
     let mut all = Vec::from_iter(items.chain(fields).map(|(name, it)| (name, it.get())));
     sort_by_key(&mut all, |it| it.1.as_ptr());
     all
+}
+
+pub(super) fn parts_by_name(json: &str) -> BTreeMap<String, &str> {
+    parts(json).gather()
+}
+
+/// The items of a list. Any other value has none.
+pub(super) fn items(json: &str) -> Vec<&str> {
+    let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
+    items.into_iter().map(RawValue::get).collect()
+}
+
+/// For each item of `new`, the index of an equal item of `old`.
+pub(super) fn matching_items(new: &[&str], old: &[&str]) -> Vec<Option<usize>> {
+    // Among equal items, prefer the one at the same index.
+    let stays = |at: &usize| new.get(*at) == old.get(*at);
+    let mut free = HashMap::<_, Vec<_>>::new();
+    for at in (0..old.len()).rev().filter(|at| !stays(at)) {
+        free.entry(unordered(old[at])).or_default().push(at);
+    }
+    let mut moved = |at: usize| free.get_mut(&unordered(new[at]))?.pop();
+    (0..new.len()).map(|at| if stays(&at) { Some(at) } else { moved(at) }).collect()
+}
+
+/// Like [`matching_items`], but also pairs the other items, in their order.
+pub(super) fn paired_items(new: &[&str], old: &[&str]) -> Vec<Option<usize>> {
+    let equal = matching_items(new, old);
+    let taken = BTreeSet::from_iter(equal.iter().flatten().copied());
+    let mut free = (0..old.len()).filter(|at| !taken.contains(at));
+    equal.into_iter().map(|at| at.or_else(|| free.next())).collect()
+}
+
+/// A text that ignores the order of fields and items, which is random in a `HashMap` or `HashSet`.
+pub(super) fn unordered(json: &str) -> String {
+    fn text(value: &serde_json::Value) -> String {
+        let fields =
+            value.as_object().into_iter().flatten().map(|it| format!("{:?}:{}", it.0, text(it.1)));
+        let items = value.as_array().into_iter().flatten().map(text);
+        let mut all = Vec::from_iter(items.chain(fields));
+        all.sort();
+        if all.is_empty() { value.to_string() } else { format!("({})", all.join(",")) }
+    }
+    serde_json::from_str(json).map_or_else(|_| json.to_owned(), |it| text(&it))
 }
 
 /// Shows only an index, or a name that looks like that of a field. The key of a map may be secret.

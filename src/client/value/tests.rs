@@ -373,6 +373,72 @@ fn the_round_trip_check_accepts_types_that_normalize_their_values() {
     }
 }
 
+#[test]
+fn json_refuses_a_value_whose_fields_would_come_back_changed() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Limit {
+        Rate { rate: u32 },
+        Burst { rate: u32, burst: u32 },
+        Share(f64),
+        Count(u64),
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default, rename_all(serialize = "camelCase"))]
+    struct Switches {
+        payouts_paused: bool,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        switches: Switches,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Zones {
+        #[serde(default = "all_zones", skip_serializing_if = "Vec::is_empty")]
+        zones: Vec<u8>,
+    }
+    fn all_zones() -> Vec<u8> {
+        vec![1, 2]
+    }
+    let limits = vec![Limit::Rate { rate: 1 }, Limit::Burst { rate: 1, burst: 5 }];
+    assert!(refusal(Codec::Json, &limits).contains("`1.burst`"));
+    assert!(refusal(Codec::Json, &Limit::Count(5)).contains("as a float"));
+    let paused = || Switches { payouts_paused: true };
+    assert!(refusal(Codec::Json, &paused()).contains("`payoutsPaused`"));
+    refusal(Codec::Json, &Flattened { switches: paused() });
+    assert!(refusal(Codec::Json, &Zones { zones: Vec::new() }).contains("`zones`"));
+    round_trip(Codec::Json, &(Switches::default(), Limit::Share(5.0), Zones { zones: vec![7] }))
+        .unwrap();
+}
+
+#[test]
+fn json_accepts_a_type_that_empties_sorts_or_completes_what_it_reads() {
+    #[derive(Serialize, Deserialize)]
+    struct Form {
+        #[serde(default, deserialize_with = "not_blank", skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+        #[serde(deserialize_with = "sorted")]
+        tags: Vec<u8>,
+        #[serde(deserialize_with = "headers")]
+        headers: HashMap<String, u8>,
+    }
+    fn not_blank<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+        Ok(Option::<String>::deserialize(from)?.filter(|text| !text.trim().is_empty()))
+    }
+    fn sorted<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        Ok(std::collections::BTreeSet::deserialize(from)?.into_iter().collect())
+    }
+    fn headers<'de, D: Deserializer<'de>>(from: D) -> Result<HashMap<String, u8>, D::Error> {
+        let given = HashMap::<String, u8>::deserialize(from)?.into_iter().filter(|it| it.1 > 0);
+        Ok(given.map(|(name, it)| (name.to_lowercase(), it)).chain([("host".into(), 1)]).collect())
+    }
+    let headers = [("Accept".to_owned(), 1), ("none".to_owned(), 0)].into();
+    let form = Form { note: Some(" ".to_owned()), tags: vec![3, 1, 3], headers };
+    let back = round_trip(Codec::Json, &form).unwrap();
+    assert_eq!((back.note, back.tags, back.headers.len()), (None, vec![1, 3], 2));
+}
+
 /// A list of lists, nested to any depth.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Nested(Vec<Nested>);

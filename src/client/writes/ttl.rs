@@ -20,40 +20,74 @@ pub(super) async fn put_for<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     let Some(ttl) = ttl else { return send(put, timeout).await };
     check(client, &put, ttl)?;
+    let with_lease =
+        |leases: &[LeaseId], left| send(PutOp { lease: Some(leases[0]), ..put.clone() }, left);
+    with_leases(client, &[ttl], timeout, with_lease).await
+}
+
+/// Calls `send` with a lease for each of `times`, and with the rest of the timeout. Calls it again
+/// if the group refuses one of these leases.
+pub(in crate::client) async fn with_leases<T, F: Future<Output = Result<T>>>(
+    client: &Client,
+    times: &[Duration],
+    timeout: Option<Duration>,
+    send: impl Fn(&[LeaseId], Option<Duration>) -> F,
+) -> Result<T> {
     let sender = client.sender();
     sender.await_first_group(timeout).await?;
     let total = timeout.unwrap_or(sender.timeout()).min(limits::CALL_TIMEOUT_MAX);
     let deadline = Instant::now() + total;
     let left = || deadline.saturating_duration_since(Instant::now());
-    let mut was_denied = false;
+    let mut denials = 0;
     loop {
-        let lease = select_biased! {
-            lease = find_lease(client, ttl, total).fuse() => lease,
-            () = sender.sleep_until(deadline).fuse() => Err(sender.late(total)),
-        };
-        // A grant with an unknown outcome has not written the key.
-        let lease =
-            lease.map_err(|error| sender.final_error(error, total).unknown_outcome_if(false))?;
-        let error = match send(PutOp { lease: Some(lease), ..put.clone() }, Some(left())).await {
+        let mut leases = Vec::new();
+        for time in times {
+            let lease = select_biased! {
+                lease = find_lease(client, *time, total).fuse() => lease,
+                () = sender.sleep_until(deadline).fuse() => Err(sender.late(total)),
+            };
+            // A grant with an unknown outcome has not written the key.
+            let failed = |error| sender.final_error(error, total).unknown_outcome_if(false);
+            leases.push(lease.map_err(failed)?);
+        }
+        let error = match send(&leases, Some(left())).await {
             Err(error) => error,
             written => return written,
         };
-        let needs_new_lease = match error.reason() {
-            Reason::LeaseNotFound { .. } | Reason::LeaseFull { .. } => true,
+        let refused = match *error.reason() {
+            Reason::LeaseNotFound { lease } | Reason::LeaseFull { lease, .. } => Some(lease),
             // The lease belongs to an earlier login of this client. A new lease belongs to the present one.
-            Reason::PermissionDenied { needs: MissingRight::Lease(_), .. } => {
-                !std::mem::replace(&mut was_denied, true)
+            Reason::PermissionDenied { needs: MissingRight::Lease(lease), .. }
+                if denials < times.len() =>
+            {
+                denials += 1;
+                Some(lease)
             }
-            _ => false,
+            _ => None,
         };
-        if !needs_new_lease || error.may_have_applied() {
-            return Err(sender.final_error(error, total));
+        // A transaction can also name leases of the application.
+        match refused {
+            Some(lease) if leases.contains(&lease) && !error.may_have_applied() => {
+                sender.shared_leases().forget(lease);
+            }
+            _ => return Err(sender.final_error(error, total)),
         }
-        sender.shared_leases().forget(lease);
         if left().is_zero() {
             return Err(sender.late(total));
         }
     }
+}
+
+/// Refuses a time to live that no key can have.
+pub(in crate::client) fn check_time(ttl: Duration) -> Result<()> {
+    if ttl.is_zero() {
+        let detail = "the time to live of a key is zero: set a longer one, or delete the key";
+        return Err(Reason::BadOption { detail: detail.to_owned() }.into());
+    }
+    if ttl > limits::TTL_MAX {
+        return Err(Reason::TtlTooLarge.into());
+    }
+    Ok(())
 }
 
 /// Refuses an invalid put before a lease is granted for it.
@@ -64,12 +98,7 @@ fn check(client: &Client, put: &PutOp, ttl: Duration) -> Result<()> {
             "`ttl` gives the key a lease of its own: leave out `lease` and `ignore_lease`, or `ttl`",
         );
     }
-    if ttl.is_zero() {
-        return bad("the time to live of a key is zero: set a longer one, or delete the key");
-    }
-    if ttl > limits::TTL_MAX {
-        return Err(Reason::TtlTooLarge.into());
-    }
+    check_time(ttl)?;
     let txn = client.sender().namespace().txn(TxnOp::single(OpKind::Put(put.clone())))?;
     Ok(crate::api::check_txn(&txn)?)
 }

@@ -18,6 +18,7 @@ use crate::api::{Call, Command, Request};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::local_member::LocalMember;
 use crate::types::LeaseId;
+use crate::world::skipped_time;
 use futures::future::BoxFuture;
 use futures::future::{join3, select};
 use openraft::async_runtime::WatchReceiver;
@@ -88,6 +89,7 @@ async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
 async fn run_lease_clock(local: &LocalMember, term: u64) {
     let (heartbeat, metrics) = (local.timing.heartbeat, local.raft.metrics());
     let mut last = None;
+    let mut skipped = skipped_time();
     loop {
         let (answered, is_alone) = {
             let metrics = metrics.borrow_watched();
@@ -102,6 +104,10 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         }
         if may_expire {
             local.state.lessor.run_clock(term, heartbeat * 2);
+        }
+        let before = std::mem::replace(&mut skipped, skipped_time());
+        if skipped > before {
+            local.state.lessor.skip(term, skipped - before, local.sessions());
         }
         local.cadence.next(heartbeat / 2).await;
     }

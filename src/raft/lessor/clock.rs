@@ -38,6 +38,11 @@ impl LeaseClock {
         *self = Self { reading: self.reading_at(since), since, runs_for: span };
     }
 
+    /// Only a test group lets the clock jump.
+    pub(super) fn skip(&mut self, time: Duration) {
+        self.reading += time;
+    }
+
     /// When the clock will show `reading`, or `None` if it stops before that.
     pub(super) fn instant_of(&self, reading: Duration) -> Option<Instant> {
         let ahead = reading.saturating_sub(self.reading);

@@ -166,6 +166,19 @@ impl Lessor {
         self.change(term, |term_leases| term_leases.clock.run_for(span));
     }
 
+    /// Lets `time` pass at once for each lease that is no session, as a test group asks.
+    pub(crate) fn skip(&self, term: u64, time: Duration, is_session: impl Fn(LeaseId) -> bool) {
+        self.change(term, |term_leases| {
+            let now = term_leases.clock.now();
+            let leases = term_leases.leases.iter().map(|(id, lease)| (*id, *lease));
+            let sessions = leases.filter(|(id, lease)| is_session(*id) && lease.is_alive(now));
+            for (id, lease) in Vec::from_iter(sessions) {
+                term_leases.put(id, Deadline { due: later(lease.due, time), ..lease });
+            }
+            term_leases.clock.skip(time);
+        });
+    }
+
     /// Shortens each session that this leader has not renewed, so that at most its time to live minus `none_for` is
     /// left. The caller must know that no earlier leader has acknowledged a renewal in the last `none_for`. This is
     /// then safe, because a session relies on its lease only for one time to live after the last acknowledged renewal.

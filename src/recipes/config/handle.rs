@@ -322,7 +322,7 @@ impl<T: Serialize> Config<T> {
     /// Stores the value, and returns the write's revision. [`get`](Self::get) then has the value, or
     /// a newer one. Other processes see it a moment later.
     ///
-    /// Stored fields that `T` does not know are kept, as by [`Map::update`](crate::Map::update).
+    /// Stored fields that `T` does not know are kept. Each field of `T` is written.
     /// If the same bytes are stored already, it returns their revision. It writes them again only
     /// if the key has a lease, or if an [anchor](crate::_docs::anchor) cannot confirm that it has them.
     ///

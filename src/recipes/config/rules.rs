@@ -1,6 +1,6 @@
 //! Decides whether a value of a configuration is good: it decodes, and it passes the application's checks.
 
-use crate::client::Codec;
+use crate::client::{Codec, Overwrite};
 use crate::error::{Reason, Result};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -41,7 +41,7 @@ impl<T> ValueRules<T> {
             key,
             checks,
             denies_unknown_fields,
-            encoder: |value, stored| Codec::Json.encode_over(value, stored),
+            encoder: |value, stored| Codec::Json.encode_over(value, stored, Overwrite::AllFields),
             find_unknown: |stored| Codec::Json.unknown_fields::<T>(stored),
             decoder: |key, stored| Codec::Json.decode_with_ignored(key, stored),
         }

@@ -30,20 +30,20 @@ async fn a_mirror_applies_puts_and_deletes_and_leaves_earlier_snapshots_unchange
     fake.put("other", "x");
     let mut mirror = fake.client().mirror::<u64>("n/").await.unwrap();
     assert_eq!(shown(&mirror), entries(&[("a", 1)]));
-    let (held, first) = mirror.current();
+    let held = mirror.snapshot();
     fake.commit(vec![Op::put("n/a", "2"), Op::put("n/b", "3")]);
     mirror.changed().await.unwrap();
     assert_eq!(shown(&mirror), entries(&[("a", 2), ("b", 3)]));
     assert_eq!(mirror.get("b").as_deref(), Some(&3));
     assert_eq!(*held["a"], 1, "a snapshot stays as it is");
-    assert!(first < mirror.revision() && mirror.current().1 == mirror.revision());
+    assert!(held.revision() < mirror.revision());
     let last = fake.delete("n/a");
     mirror.changed().await.unwrap();
     assert_eq!((shown(&mirror), mirror.revision()), (entries(&[("b", 3)]), last));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalid_entry_is_reported_and_keeps_its_last_valid_value() {
+async fn an_invalid_entry_is_absent_and_listed_until_it_is_repaired_or_deleted() {
     let fake = Fake::new();
     fake.put("n/a", "1");
     fake.put("n/bad", "one");
@@ -54,8 +54,14 @@ async fn an_invalid_entry_is_reported_and_keeps_its_last_valid_value() {
     fake.put("n/b", "2");
     mirror.changed().await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(shown(&mirror), entries(&[("a", 1), ("b", 2)]));
+    assert_eq!(shown(&mirror), entries(&[("b", 2)]));
+    assert!(mirror.snapshot().unreadable().map(|(key, _)| key).eq(["a", "bad"]));
     assert!(mirror.last_error().unwrap().to_string().contains("n/a"));
+    assert_eq!(mirror.snapshot(), fake.client().mirror("n/").await.unwrap().snapshot());
+    fake.put("n/a", "3");
+    mirror.wait_for(fake.delete("n/bad")).await.unwrap();
+    assert_eq!(shown(&mirror), entries(&[("a", 3), ("b", 2)]));
+    assert!(mirror.last_error().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,7 +83,7 @@ async fn a_mirror_keeps_its_entries_in_an_outage_and_reads_again_after_a_compact
     fake.next(Kind::Query, Fault::Hang);
     fake.outage(None);
     mirror.changed().await.unwrap();
-    let expected = [("b", 2), ("c", 3), ("d", 4), ("e", 5)];
+    let expected = [("c", 3), ("d", 4), ("e", 5)];
     assert_eq!((shown(&mirror), mirror.revision()), (entries(&expected), now));
     fake.put("n/b", "6");
     mirror.changed().await.unwrap();

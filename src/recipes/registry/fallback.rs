@@ -13,9 +13,10 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::recipes::range_copy::by_key;
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
-use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
+use crate::types::{Changes, Consistency, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use tokio::sync::Notify;
 
 /// The positions of the two ranges in each pair.
 const SERVING: usize = 0;
@@ -37,7 +38,8 @@ struct InstanceRange {
 impl FallbackWatch {
     pub(super) async fn open(client: &Client, prefixes: [&str; 2]) -> Result<Self> {
         let ranges = prefixes.map(KeyRange::prefix).to_vec();
-        let (watch, entries, revision) = RangeWatch::open_all(client, ranges).await?;
+        let (watch, entries, revision) =
+            RangeWatch::open_all(client, ranges, Consistency::Linearizable).await?;
         let ranges = prefixes.map(|prefix| InstanceRange::of(prefix, &entries));
         Ok(Self { watch, ranges, revision })
     }
@@ -53,8 +55,9 @@ impl FallbackWatch {
     }
 
     /// Waits for the next update, and retries during outages and transient refusals. A returned error is permanent.
-    pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        match self.watch.next().await? {
+    /// After `progress` is notified, an update may only tell the revision.
+    pub(super) async fn next(&mut self, progress: &Notify) -> Result<RangeUpdate> {
+        match self.watch.next_or_progress(|| progress.notified()).await? {
             RangeUpdate::Changes(changes) => Ok(RangeUpdate::Changes(self.apply(&changes))),
             RangeUpdate::Reread(entries, revision) => {
                 self.ranges =

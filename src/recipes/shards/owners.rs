@@ -109,7 +109,7 @@ impl ShardOwners {
     #[must_use]
     pub fn owner(&self, index: u32) -> Option<String> {
         let (prefix, all) = (owner_prefix(index), self.mirror.snapshot());
-        let (key, value) = all.range::<String, _>(&prefix..).next()?;
+        let (key, value) = all.range(prefix.as_str()..).next()?;
         match &**value {
             OwnerValue::Name(name) if key.starts_with(&prefix) => Some(name.clone()),
             _ => None,

@@ -10,7 +10,7 @@ mod corpus;
 mod folder;
 
 use crate::api::{self, Proposal, Request, Response};
-use crate::client::Codec;
+use crate::client::{Codec, Overwrite};
 use crate::codec::layout::Layout;
 use crate::error::Error;
 use crate::mvcc;
@@ -172,8 +172,11 @@ fn value(input: &[u8]) {
     }
     if let Ok(mut value) = Codec::Json.decode::<Nested>(b"key", input) {
         value.a.reverse();
-        let (merged, _) = Codec::Json.encode_over(&value, input).unwrap_or_default();
-        assert!(merged.is_empty() || Codec::Json.decode(b"key", &merged).ok() == Some(value));
+        for overwrite in [Overwrite::Changes, Overwrite::AllFields] {
+            let (merged, _) = Codec::Json.encode_over(&value, input, overwrite).unwrap_or_default();
+            let read = Codec::Json.decode::<Nested>(b"key", &merged).ok();
+            assert!(merged.is_empty() || read.as_ref() == Some(&value));
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the fields that a type does not know: they are found, and a write keeps them.
 
-use crate::client::Codec;
+use crate::client::{Codec, Overwrite};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -42,7 +42,8 @@ fn edited<T: Serialize + DeserializeOwned>(
 ) -> (String, Vec<String>) {
     let mut value = Codec::Json.decode(b"", stored.as_bytes()).unwrap();
     edit(&mut value);
-    let (new, dropped) = Codec::Json.encode_over(&value, stored.as_bytes()).unwrap();
+    let written = Codec::Json.encode_over(&value, stored.as_bytes(), Overwrite::AllFields);
+    let (new, dropped) = written.unwrap();
     (String::from_utf8(new.into()).unwrap(), dropped)
 }
 
@@ -91,7 +92,8 @@ fn unknown_fields_stay_with_their_item_or_are_named_as_dropped() {
     assert!(edited::<Vec<(Old, HashSet<u8>)>>(shuffled, |_| {}).0.contains("id"));
 
     let undecodable = br#"{"rate":"fast","burst":1}"#;
-    assert_eq!(Codec::Json.encode_over(&Old { rate: 1 }, undecodable).unwrap().1, ["burst"]);
+    let written = Codec::Json.encode_over(&Old { rate: 1 }, undecodable, Overwrite::AllFields);
+    assert_eq!(written.unwrap().1, ["burst"]);
 
     let plain = r#"{"kind":"Plain","rate":1,"key":2}"#;
     let secure = edited(plain, |it| *it = Tagged::Secure { key: None });

@@ -1,0 +1,199 @@
+//! Reads the entries of a [`Map`] in pages or as a stream, forwards or backwards from any key.
+
+use super::{Map, MapEntry};
+use crate::client::RangeRead;
+use crate::client::pages::first_after;
+use crate::client::value::wrong_type;
+use crate::error::{Error, Result};
+use crate::types::{Consistency, KeyRange, Revision};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Reads entries of a map. Returned by [`Map::range`].
+///
+/// Await it for one [`MapPage`], or call [`stream`](Self::stream) for all entries. A page costs
+/// only its own entries, wherever it begins.
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// let ports = client.map::<u16>("ports/");
+/// let first = ports.range().limit(100).await?;
+/// if let Some(last) = &first.next {
+///     let second = ports.range().after(last.as_str()).limit(100).await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct MapRange<'a, T> {
+    map: &'a Map<T>,
+    prefix: String,
+    start: Option<Start>,
+    is_descending: bool,
+    limit: u32,
+    at: Option<Revision>,
+    consistency: Consistency,
+}
+
+#[derive(Debug)]
+struct Start {
+    key: String,
+    is_included: bool,
+}
+
+/// Entries of a map at one revision. Returned by [`MapRange`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct MapPage<T> {
+    /// The entries, in the requested order.
+    pub entries: Vec<MapEntry<T>>,
+    /// The keys of this page whose values are no `T`, as when a newer release has written a new
+    /// variant. They count towards the limit, and serde leaves them out.
+    #[serde(skip)]
+    pub unreadable: Vec<(String, Error)>,
+    /// If further entries follow, pass this key to [`after`](MapRange::after).
+    pub next: Option<String>,
+    /// Pass this to [`at`](MapRange::at) to read the further pages from the same state.
+    pub revision: Revision,
+}
+
+impl<T> Map<T> {
+    /// Reads entries in the order of their keys. [`MapRange`] has an example.
+    pub fn range(&self) -> MapRange<'_, T> {
+        MapRange {
+            map: self,
+            prefix: String::new(),
+            start: None,
+            is_descending: false,
+            limit: 0,
+            at: None,
+            consistency: Consistency::default(),
+        }
+    }
+}
+
+impl<'a, T> MapRange<'a, T> {
+    /// Begins with the entry that follows `key` in the direction of the read. The key need not
+    /// exist. `None` begins with the first entry.
+    pub fn after<'k>(mut self, key: impl Into<Option<&'k str>>) -> Self {
+        self.start = key.into().map(|key| Start { key: key.to_owned(), is_included: false });
+        self
+    }
+
+    /// Like [`after`](Self::after), but includes `key` itself.
+    pub fn from(mut self, key: &str) -> Self {
+        self.start = Some(Start { key: key.to_owned(), is_included: true });
+        self
+    }
+
+    /// Reads only the keys that begin with `prefix`, which follows the prefix of the map.
+    pub fn prefix(mut self, prefix: &str) -> Self {
+        prefix.clone_into(&mut self.prefix);
+        self
+    }
+
+    /// Reads backwards, from the last key.
+    pub fn descending(mut self) -> Self {
+        self.is_descending = true;
+        self
+    }
+
+    /// Returns at most this many entries. Zero means no limit. A page also ends at
+    /// [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
+    pub fn limit(mut self, entries: u32) -> Self {
+        self.limit = entries;
+        self
+    }
+
+    /// Reads the entries as they were at `revision`.
+    pub fn at(mut self, revision: Revision) -> Self {
+        self.at = Some(revision);
+        self
+    }
+
+    /// Sets how fresh the answer must be. The default is [`Consistency::Linearizable`].
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency = consistency;
+        self
+    }
+
+    /// `None` if no key can match. A member would refuse such a range.
+    fn read(&self) -> Option<RangeRead<'a>> {
+        let mut keys = KeyRange::prefix(self.map.key(&self.prefix));
+        if let Some(Start { key, is_included }) = &self.start {
+            let key = self.map.key(key);
+            // A range includes its start and excludes its end.
+            let is_above_key = *is_included == self.is_descending;
+            let bound = if is_above_key { first_after(&key) } else { key.into() };
+            if self.is_descending {
+                keys.end = keys.end.into_iter().chain([bound]).min();
+            } else {
+                keys.start = keys.start.max(bound);
+            }
+        }
+        if keys.is_empty() {
+            return None;
+        }
+        let mut read = self.map.client.range(keys).without_count();
+        if self.is_descending {
+            read = read.descending();
+        }
+        if let Some(revision) = self.at {
+            read = read.at(revision);
+        }
+        Some(read.limit(self.limit).consistency(self.consistency))
+    }
+}
+
+impl<T: DeserializeOwned + Send + 'static> MapRange<'_, T> {
+    /// Returns all entries as they were at one revision, and holds one page in memory at a time.
+    ///
+    /// An entry that is no `T` yields [`WrongType`](crate::Reason::WrongType), and the stream goes
+    /// on. It ends after any other error, as [`RangeRead::stream`] does.
+    #[must_use = "a stream does nothing until it is polled"]
+    pub fn stream(self) -> BoxStream<'static, Result<MapEntry<T>>> {
+        let Some(read) = self.read() else { return stream::empty().boxed() };
+        let map = self.map.clone();
+        read.stream().map(move |kv| map.entry_of(&kv?)).boxed()
+    }
+}
+
+impl<T: DeserializeOwned> MapRange<'_, T> {
+    async fn page(self) -> Result<MapPage<T>> {
+        let Self { map, at, consistency, .. } = self;
+        let (mut entries, mut unreadable) = (Vec::new(), Vec::new());
+        let Some(read) = self.read() else {
+            let revision = at.unwrap_or(map.client.txn().consistency(consistency).await?.revision);
+            return Ok(MapPage { entries, unreadable, next: None, revision });
+        };
+        let page = read.await?;
+        for kv in &page.entries {
+            match map.entry_of(kv) {
+                Ok(entry) => entries.push(entry),
+                Err(error) => {
+                    map.client.warn("a page of a map lacks an entry that cannot be read", &error);
+                    unreadable.push((map.name_of(&kv.key), error));
+                }
+            }
+        }
+        let mut next = None;
+        if let (true, Some(last)) = (page.more, page.entries.last()) {
+            // An escaped key would begin the next page at another place.
+            let name = str::from_utf8(&last.key[map.prefix.len()..]);
+            next = Some(name.map_err(|error| wrong_type(&last.key, &error))?.to_owned());
+        }
+        Ok(MapPage { entries, unreadable, next, revision: at.unwrap_or(page.revision) })
+    }
+}
+
+impl<'a, T: DeserializeOwned + Send> IntoFuture for MapRange<'a, T> {
+    type Output = Result<MapPage<T>>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.page())
+    }
+}

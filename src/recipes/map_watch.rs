@@ -1,0 +1,348 @@
+//! The changes of a [`Map`] as a typed stream, which resumes from a stored cursor.
+//!
+//! ```text
+//! no cursor, or one that is not valid ─▶ [Reset, Put, Put, …] [Put, …, Synced] ─▶ [Put] [Delete] …
+//!                  a valid cursor ──────────────────────────────────────────────▶ [Put] [Delete] …
+//!                                        ▲                                          │
+//!                                        └──────── the history was compacted ◀──────┘
+//! ```
+//!
+//! Invariant: a consumer that applies each batch, and stores its cursor together with the result,
+//! ends with the entries of the map, wherever it stops and resumes.
+
+use super::range_watch::{RangeUpdate, RangeWatch};
+use crate::backoff::Backoff;
+use crate::client::runtime::yield_now;
+use crate::client::{Client, Map, MapEntry};
+use crate::error::{Error, Reason, Result};
+use crate::types::{Event, KeyRange, KeyValue, Revision};
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::pin::Pin;
+use std::str::FromStr;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use sync_wrapper::SyncWrapper;
+
+/// The most existing entries in one batch.
+const PART_ENTRIES: usize = 1000;
+/// After this time without a change, a batch without changes advances the cursor. The default
+/// history is far longer, so the stored cursor of a quiet map stays valid.
+const QUIET_TIME: Duration = Duration::from_secs(10);
+
+/// One step of a [`MapWatch`].
+#[derive(Clone, Debug)]
+pub enum MapChange<T> {
+    /// The watch begins afresh. Forget all entries: those that exist follow as puts.
+    Reset,
+    /// An entry exists, or was written.
+    Put(MapEntry<T>),
+    /// The entry with this key was deleted, or has expired.
+    Delete(String),
+    /// The value of this key is no `T`, as when a newer release has written a new variant. Do not
+    /// go on using its earlier value.
+    Unreadable(String, Error),
+    /// All entries that existed at the last `Reset` have been delivered.
+    Synced,
+}
+
+/// The changes of one revision, or a part of the existing entries. Yielded by [`MapWatch`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MapBatch<T> {
+    /// The changes, in order. There are none if the batch only advances the cursor.
+    pub changes: Vec<MapChange<T>>,
+    /// The revision of the changes, or at which the existing entries were read.
+    pub revision: Revision,
+    /// Store this together with what you have made of the changes.
+    pub cursor: MapCursor,
+}
+
+/// Where a [`MapWatch`] resumes. It names its group and its map.
+///
+/// serde, `Display` and `FromStr` write and read it as one short text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct MapCursor {
+    group: u128,
+    /// A hash of the map's prefix, with its namespace.
+    map: u32,
+    /// The first revision that was not delivered. It is 0 until all existing entries were.
+    next: u64,
+}
+
+/// Opens a [`MapWatch`]. Returned by [`Map::watch`].
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct MapWatchBuilder<T> {
+    map: Map<T>,
+    cursor: Option<MapCursor>,
+}
+
+/// Yields the entries of a map, and then their changes. Made by [`Map::watch`].
+///
+/// It is also a [`Stream`], which ends after its first error.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let client = node.client();
+/// use quorate::MapChange::{Delete, Put, Reset, Synced};
+///
+/// let ports = client.map::<u16>("ports/");
+/// ports.put("http", &80).await?;
+/// let existing = ports.watch().await?.recv().await?;
+/// assert!(matches!(&existing.changes[..], [Reset, Put(entry), Synced] if entry.value == 80));
+///
+/// ports.delete("http").await?;
+/// let later = ports.watch().resume(existing.cursor).await?.recv().await?;
+/// assert!(matches!(&later.changes[..], [Delete(key)] if key == "http"));
+/// # Ok(()) }
+/// ```
+#[must_use = "a watch that is dropped sees nothing"]
+pub struct MapWatch<T> {
+    batches: SyncWrapper<BoxStream<'static, Result<MapBatch<T>>>>,
+    client: Client,
+    end: Option<Error>,
+}
+
+struct Feed<T> {
+    map: Map<T>,
+    range: RangeWatch,
+    cursor: MapCursor,
+    existing: Option<ExistingEntries>,
+}
+
+/// The entries of a fresh start that have not been delivered.
+struct ExistingEntries {
+    entries: std::vec::IntoIter<KeyValue>,
+    revision: Revision,
+    has_begun: bool,
+}
+
+impl<T> Map<T> {
+    /// Yields the existing entries, and then each change, with decoded values and with keys
+    /// without the prefix. [`MapWatch`] has an example.
+    pub fn watch(&self) -> MapWatchBuilder<T> {
+        MapWatchBuilder { map: self.clone(), cursor: None }
+    }
+}
+
+impl<T> MapWatchBuilder<T> {
+    /// Continues after the batch that had this cursor. The watch begins afresh if there is none, if
+    /// the cursor belongs to another group or map, or if the history no longer reaches back to it.
+    pub fn resume(mut self, cursor: impl Into<Option<MapCursor>>) -> Self {
+        self.cursor = cursor.into();
+        self
+    }
+}
+
+impl<T: DeserializeOwned + Send + 'static> IntoFuture for MapWatchBuilder<T> {
+    type Output = Result<MapWatch<T>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let client = self.map.parts().0.clone();
+            let feed = Feed::open(self.map, self.cursor).await?;
+            let batches = stream::unfold(feed, async |mut feed| Some((feed.next().await, feed)));
+            Ok(MapWatch { batches: SyncWrapper::new(batches.boxed()), client, end: None })
+        })
+    }
+}
+
+impl<T> MapWatch<T> {
+    /// Waits for the next batch. During an outage it waits, and returns no error.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Watch::recv`](crate::Watch::recv), except `Compacted`. Each is final.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no batch.
+    pub async fn recv(&mut self) -> Result<MapBatch<T>> {
+        match self.next().await {
+            Some(batch) => batch,
+            None => Err(self.end.clone().unwrap_or_else(|| Reason::Closed.into())),
+        }
+    }
+
+    /// Whether changes may be missing at the moment, as for [`Watch`](crate::Watch::is_stale).
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.end.is_some() || self.client.has_stale_watches()
+    }
+}
+
+impl<T> Stream for MapWatch<T> {
+    type Item = Result<MapBatch<T>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.end.is_some() {
+            return Poll::Ready(None);
+        }
+        let item = self.batches.get_mut().poll_next_unpin(context);
+        if let Poll::Ready(Some(Err(error))) = &item {
+            self.end = Some(error.clone());
+        }
+        item
+    }
+}
+
+impl<T> fmt::Debug for MapWatch<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MapWatch").finish_non_exhaustive()
+    }
+}
+
+impl<T: DeserializeOwned> Feed<T> {
+    async fn open(map: Map<T>, stored: Option<MapCursor>) -> Result<Self> {
+        let (client, prefix, _) = map.parts();
+        let newest = client.txn().await?.revision;
+        let mut cursor = MapCursor {
+            group: client.status().await?.group,
+            map: crc32c::crc32c(&[&client.namespace_prefix(), prefix].concat()),
+            next: 0,
+        };
+        // The revisions of another group can look valid. A cursor ahead of its own group means that
+        // all members were set back to a copy of their files.
+        if let Some(stored) = stored
+            && (stored.group, stored.map) == (cursor.group, cursor.map)
+            && stored.next <= newest.next().get()
+        {
+            cursor = stored;
+        }
+        let ranges = vec![KeyRange::prefix(prefix)];
+        let mut range = RangeWatch::for_caller(client, ranges, cursor.next.into());
+        let mut existing = None;
+        if cursor.next == 0 {
+            let (entries, revision) = range.read_and_watch().await?;
+            existing = Some(ExistingEntries::new(entries, revision));
+        }
+        Ok(Self { map, range, cursor, existing })
+    }
+
+    async fn next(&mut self) -> Result<MapBatch<T>> {
+        loop {
+            if let Some(existing) = self.existing.take() {
+                // A consumer that never waits would hold its thread until the last entry.
+                yield_now().await;
+                return Ok(self.next_part(existing));
+            }
+            let client = self.map.parts().0;
+            match self.range.next_or_progress(|| client.sleep(QUIET_TIME)).await? {
+                RangeUpdate::Changes(changes) if changes.revision.get() < self.cursor.next => {}
+                RangeUpdate::Changes(changes) => {
+                    self.cursor.next = changes.revision.next().get();
+                    let decoded = changes.events.iter().map(|event| match event {
+                        Event::Put { kv, .. } => self.decode(kv),
+                        Event::Delete { key, .. } => MapChange::Delete(self.map.name_of(key)),
+                    });
+                    return Ok(self.batch(decoded.collect(), changes.revision));
+                }
+                RangeUpdate::Reread(entries, revision) => {
+                    // The client of a replica goes on with the group that replaces its own.
+                    self.cursor.group = Box::pin(group_of(client)).await?;
+                    self.existing = Some(ExistingEntries::new(entries, revision));
+                }
+            }
+        }
+    }
+
+    fn next_part(&mut self, mut existing: ExistingEntries) -> MapBatch<T> {
+        let mut changes = Vec::new();
+        if !std::mem::replace(&mut existing.has_begun, true) {
+            changes.push(MapChange::Reset);
+        }
+        changes.extend(existing.entries.by_ref().take(PART_ENTRIES).map(|kv| self.decode(&kv)));
+        let revision = existing.revision;
+        if existing.entries.len() == 0 {
+            changes.push(MapChange::Synced);
+            self.cursor.next = revision.next().get();
+        } else {
+            // A consumer that stops here lacks entries, and has to begin afresh.
+            self.cursor.next = 0;
+            self.existing = Some(existing);
+        }
+        self.batch(changes, revision)
+    }
+
+    fn batch(&self, changes: Vec<MapChange<T>>, revision: Revision) -> MapBatch<T> {
+        MapBatch { changes, revision, cursor: self.cursor }
+    }
+
+    fn decode(&self, kv: &KeyValue) -> MapChange<T> {
+        let key = self.map.name_of(&kv.key);
+        match self.map.parts().2.decode(&kv.key, &kv.value) {
+            Ok(value) => MapChange::Put(MapEntry { key, value, revision: kv.mod_revision }),
+            Err(error) => MapChange::Unreadable(key, error),
+        }
+    }
+}
+
+impl ExistingEntries {
+    fn new(entries: Vec<KeyValue>, revision: Revision) -> Self {
+        Self { entries: entries.into_iter(), revision, has_begun: false }
+    }
+}
+
+/// Waits through an outage, as the watch does.
+async fn group_of(client: &Client) -> Result<u128> {
+    let mut pauses = Backoff::outage();
+    loop {
+        match client.status().await {
+            Err(error) if error.is_retryable() => client.sleep(pauses.next()).await,
+            status => return Ok(status?.group),
+        }
+    }
+}
+
+impl fmt::Display for MapCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}-{:08x}-{:016x}", self.group, self.map, self.next)
+    }
+}
+
+impl FromStr for MapCursor {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let parse = || {
+            let [group, map, next] = text.trim().split('-').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            // A text that was cut off must not stand for an earlier revision.
+            if [group.len(), map.len(), next.len()] != [32, 8, 16] {
+                return None;
+            }
+            Some(Self {
+                group: u128::from_str_radix(group, 16).ok()?,
+                map: u32::from_str_radix(map, 16).ok()?,
+                next: u64::from_str_radix(next, 16).ok()?,
+            })
+        };
+        let advice = "the text is no cursor of a map: pass `None` to begin afresh";
+        parse().ok_or_else(|| super::bad_option(advice.to_owned()))
+    }
+}
+
+impl From<MapCursor> for String {
+    fn from(cursor: MapCursor) -> Self {
+        cursor.to_string()
+    }
+}
+
+impl TryFrom<String> for MapCursor {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self> {
+        text.parse()
+    }
+}

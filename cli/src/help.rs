@@ -14,7 +14,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Most services need", &["secret", "status", "work", "config", "elections", "locks"]),
     ("Monitoring", &["health", "events", "ui", "check"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "anchor", "refound", "recover"]),
-    ("Work and leases", &["jobs", "shards", "leases", "lock", "elect"]),
+    ("Work and leases", &["jobs", "shards", "services", "leases", "lock", "elect"]),
     ("Keys", &["get", "put", "delete", "watch", "txn", "export", "import", "compact"]),
     ("Members", &["serve", "members", "promote", "replace", "remove", "move-leader"]),
     ("Users and roles", &["user", "role", "auth"]),

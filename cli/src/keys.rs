@@ -3,9 +3,10 @@
 //! Keys and values are bytes, and are used exactly as they are given. Nothing is trimmed from them.
 
 use crate::connection::Connection;
+use crate::expiries::Expiries;
 use crate::failure::{Exit, Failure};
 use crate::ids::TypedLease;
-use crate::output::{Output, Table, counted, or_dash, rounded};
+use crate::output::{Output, Table, counted, millis, or_dash, rounded};
 use crate::{escape, histories, hook, progress, typed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -244,22 +245,20 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
         };
     }
     let entries = match (first.more, args.limit) {
-        // A member would scan the whole rest of the range for each descending page.
-        (true, None) if is_descending => {
-            let (ascending, _) = read(Some(revision)).read_all().await?;
-            stream::iter(ascending.into_iter().rev()).map(Ok).boxed()
-        }
-        (true, None) => read(Some(revision)).stream(),
+        (true, None) => ordered(Some(revision)).stream(),
         (true, Some(limit)) if limit as usize > first.entries.len() => {
             ordered(Some(revision)).limit(limit).stream()
         }
         _ => stream::iter(first.entries).map(Ok).boxed(),
     };
-    print_entries(entries, &args, revision, count, out).await
+    let has_times = out.is_json() || !(args.keys_only || args.print_value_only);
+    let expiries = Expiries::new((has_times && !args.is_serializable()).then_some(&client));
+    print_entries(entries, expiries, &args, revision, count, out).await
 }
 
 async fn print_entries(
     entries: BoxStream<'static, quorate::Result<KeyValue>>,
+    mut expiries: Expiries<'_>,
     args: &Get,
     revision: Revision,
     count: u64,
@@ -273,7 +272,7 @@ async fn print_entries(
     });
     let mut table = match args.keys_only || args.print_value_only {
         true => Table::default(),
-        false => Table::new(&["KEY", "REVISION", "LEASE", "VALUE"]),
+        false => Table::new(&["KEY", "REVISION", "LEASE", "EXPIRES", "VALUE"]),
     };
     if out.is_json() {
         out.raw(format!(r#"{{"revision":{revision},"count":{count},"entries":["#))?;
@@ -282,11 +281,15 @@ async fn print_entries(
     while let Some(part) = parts.next().await {
         bar.iter().for_each(|bar| bar.inc(part.len() as u64));
         let mut text = String::new();
+        expiries.fetch(part.iter().flatten().filter_map(|entry| entry.lease)).await;
         for entry in part {
             let entry = entry?;
+            let left = entry.lease.and_then(|lease| expiries.of(lease));
             if out.is_json() {
                 text += std::mem::replace(&mut comma, ",");
-                text += &escape::json(&entry_json(&entry, !args.keys_only));
+                let mut object = entry_json(&entry, !args.keys_only);
+                object["remaining_ms"] = left.map(millis).into();
+                text += &escape::json(&object);
             } else if args.print_value_only {
                 match io::stdout().is_terminal() {
                     true => out.line(escape::bytes(&entry.value))?,
@@ -296,7 +299,10 @@ async fn print_entries(
                 table.row([escape::bytes(&entry.key)]);
             } else {
                 let (key, value) = (escape::bytes(&entry.key), escape::bytes(&entry.value));
-                table.row([key, entry.mod_revision.to_string(), or_dash(entry.lease), value]);
+                // Without spaces, a script can still split the line into its columns.
+                let left = left.map_or("?".to_owned(), |left| rounded(left).replace(' ', ""));
+                let (lease, left) = (or_dash(entry.lease), or_dash(entry.lease.and(Some(left))));
+                table.row([key, entry.mod_revision.to_string(), lease, left, value]);
             }
         }
         if out.is_json() { out.raw(text)? } else { table.print(out)? }
@@ -331,6 +337,9 @@ pub(crate) struct Put {
     /// Attach the key to a new lease, so that it is deleted after this time
     #[arg(long, value_name = "TIME", value_parser = typed::duration, conflicts_with = "lease")]
     ttl: Option<Duration>,
+    /// Keep the expiry or the lease of the key, which has to exist
+    #[arg(long, alias = "ignore-lease", conflicts_with_all = ["lease", "ttl", "if_absent"])]
+    keep_ttl: bool,
     /// Only if the key does not exist
     #[arg(long, conflicts_with = "condition")]
     if_absent: bool,
@@ -355,7 +364,10 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
         Some(typed) => Some(typed.resolve(&client).await?),
         None => granted.map(|it| it.id),
     };
-    let put = lease.into_iter().fold(Op::put(&key, value), Op::lease);
+    let mut put = lease.into_iter().fold(Op::put(&key, value), Op::lease);
+    if args.keep_ttl {
+        put = put.ignore_lease();
+    }
     let mut compares = args.condition.compares(&key);
     compares.extend(args.if_absent.then(|| Compare::absent(&key[..])));
     let written = write_if(&client, &key, compares, put).await;
@@ -365,7 +377,13 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
         // If this fails too, the empty lease expires by itself.
         let _ = client.lease_revoke(granted.id).await;
     }
-    let (revision, _) = written?;
+    let (revision, _) =
+        written.map_err(|failure| match args.keep_ttl && failure.is(Exit::NotFound) {
+            true => {
+                failure.hint("it may have expired: to create it, pass --ttl in place of --keep-ttl")
+            }
+            false => failure,
+        })?;
     let mut text = format!("written at revision {revision}");
     if let Some(granted) = granted {
         text += &format!(", with lease {} for {}", granted.id, rounded(granted.ttl));

@@ -15,6 +15,7 @@ mod elections;
 mod escape;
 mod etcdctl;
 mod exclusive;
+mod expiries;
 mod export;
 mod failure;
 mod help;
@@ -41,6 +42,7 @@ mod resilience;
 mod scan;
 mod secret;
 mod serve;
+mod services;
 mod shards;
 mod status;
 mod survey;
@@ -135,6 +137,8 @@ enum Command {
     Elections(elections::Args),
     /// List the sets of shards, or the owners of one set
     Shards(shards::Args),
+    /// List the registered services, or the instances of one
+    Services(queues::Args),
     /// List the jobs, show the last runs of one, run it now, suspend it or resume it
     Jobs(jobs::Args),
     /// List, grant, renew and revoke leases, or force their holders out
@@ -273,6 +277,7 @@ impl Command {
             Self::Locks(args) => queues::list(Kind::Lock, args, connection, out).await,
             Self::Elections(args) => elections::run(args, connection, out).await,
             Self::Shards(args) => shards::run(args, connection, out).await,
+            Self::Services(args) => services::run(args, connection, out).await,
             Self::Jobs(args) => jobs::run(args, connection, out).await,
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,

@@ -16,8 +16,8 @@ fn keys_are_written_read_and_deleted() {
     group.run(&["put", "b", ""]).ok();
 
     let get = |args: &[&str]| group.run(&[&["get"], args].concat()).ok().stdout;
-    let table =
-        "KEY  REVISION  LEASE  VALUE\na/1  3         -      new\na/2  4         -      -5\n";
+    let table = "KEY  REVISION  LEASE  EXPIRES  VALUE\n\
+        a/1  3         -      -        new\na/2  4         -      -        -5\n";
     assert_eq!(get(&["a/", "--prefix"]), table);
     assert_eq!(get(&["a/1", "--value-only"]), "new");
     assert_eq!(get(&["a/1", "--value-only", "--revision", &first]), "old");
@@ -83,6 +83,42 @@ async fn large_range_is_read_in_pages_and_a_closed_pipe_ends_it_silently() {
     drop(reader);
     let ended = group.command(&["get", "k", "--prefix"]).stdout(writer).output().unwrap();
     assert_eq!((ended.status.code(), &ended.stderr[..]), (Some(141), &b""[..]));
+}
+
+#[test]
+fn get_shows_the_remaining_time_and_put_can_keep_it() {
+    let group = Group::start(1);
+    let left =
+        || group.run(&["get", "a", "--json"]).ok().json()["entries"][0]["remaining_ms"].clone();
+    group.run(&["put", "a", "1", "--keep-ttl"]).exits(3, "pass --ttl");
+    group.run(&["put", "a", "1", "--ttl", "1h"]).ok();
+    group.run(&["put", "a", "2", "--keep-ttl"]).ok();
+    assert!((3_500_000..=3_600_000).contains(&left().as_u64().unwrap()));
+    assert!(group.run(&["get", "a"]).ok().stdout.contains("  59m"));
+    assert!(group.run(&["get", "a", "--serializable"]).ok().stdout.contains("  ?  "));
+    group.run(&["put", "a", "3"]).ok();
+    assert!(left().is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn services_are_listed_with_their_instances() {
+    let group = Group::start(1);
+    let client = group.client().await.namespace("shop/");
+    let session = client.session(Duration::from_secs(600)).await.unwrap();
+    let (_health, is_healthy) = tokio::sync::watch::channel(false);
+    let serving = session.register("a/b", &"10.0.0.7:80").await.unwrap();
+    let _down = session.register_with_health("a/b", &"10.0.0.8:80", is_healthy).await.unwrap();
+
+    let run = |args: &[&str]| group.run(&[&["services", "--namespace", "shop/"], args].concat());
+    assert_eq!(run(&[]).ok().stdout, "NAME  SERVING  DOWN\na/b   1        1\n");
+    let instances = run(&["a/b", "--json"]).ok().json()["instances"].take();
+    assert_eq!(
+        (&instances[0]["id"], &instances[1]["state"]),
+        (&json!(serving.id()), &json!("down"))
+    );
+    assert!(run(&["a/b"]).ok().stdout.contains("10.0.0.8:80"));
+    run(&["other"]).exits(3, "lists the names");
+    assert_eq!(group.run(&["services", "--json"]).ok().json()["services"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@
 //! | [`Codec::Json`] | yes | yes, with a default | each value contains the field names |
 //! | [`Codec::Bincode`] | no | no: use another key | only the values |
 
+mod aliases;
 mod edit;
 mod parts;
 mod read_back;
@@ -75,6 +76,10 @@ pub enum Codec {
 const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincode finds fields and variants by their order, \
      so the type has to read exactly what it writes: remove `skip_serializing`, `skip_deserializing` and skipped variants, \
      or use `Codec::Json`";
+
+/// The error message for an edit that removes one of several items which look alike to the type.
+const AMBIGUOUS_ITEM: &str = "the edit removes one of several items of a list that differ only in \
+    what this type does not know, and could remove the wrong one: make it with the newer release";
 
 /// The maximum number of stack bytes that decoding a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
@@ -225,7 +230,8 @@ impl Codec {
     ///
     /// # Errors
     ///
-    /// As for [`encode_readable`](Self::encode_readable).
+    /// As for [`encode_readable`](Self::encode_readable), and if it is unclear which item of a list
+    /// the edit has removed.
     pub(crate) fn encode_over<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
@@ -250,8 +256,8 @@ impl Codec {
             old = String::from_utf8_lossy(&resolved).into_owned();
         }
         let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
-        let (merged, dropped) =
-            edit::merge([&old, &known, text], &ignored, overwrite, round_trip::<T>);
+        let merged = edit::merge([&old, &known, text], &ignored, overwrite, round_trip::<T>);
+        let (merged, dropped) = merged.ok_or_else(|| self.refuse::<T>("", AMBIGUOUS_ITEM))?;
         Ok((merged.into(), dropped))
     }
 

@@ -91,7 +91,7 @@ impl Disk {
     }
 }
 
-const DATA_FOLDER: [&str; 4] = ["CURRENT", "LOCK", "raft", "state-000001"];
+const DATA_FOLDER: [&str; 5] = [".gitignore", "CURRENT", "LOCK", "raft", "state-000001"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_with_log_folders_keeps_its_writes_after_a_crash() {

@@ -144,6 +144,9 @@ async fn pages_run_both_ways_from_any_key_and_list_unreadable_entries() {
         assert_eq!(map.range().await?.unreadable[0].0, "c");
         let streamed: Vec<_> = map.range().descending().after("c").stream().try_collect().await?;
         assert_eq!(keys(&streamed), "b2 b1 a");
+        assert_refused(&map.range().limit(0).await.unwrap_err(), "at least one");
+        client.put(b"m/a\xfe", "1").await?;
+        assert_eq!(shown(map.range().limit(2).await?), ("a b1".to_owned(), "b1".to_owned()));
         let all = client.map::<u32>("").range().descending().limit(2).await?;
         assert_eq!(keys(&all.entries), "m0 m/d");
         Ok(())

@@ -14,7 +14,7 @@ use std::process::Command;
 const MARKER: &str = "sk-live-4242";
 const NOBODY: u32 = 65534;
 /// Each command that reads, and does not ask for values.
-const COMMANDS: [&str; 20] = [
+const COMMANDS: [&str; 19] = [
     "--help",
     "anchor show",
     "anchor show --json",
@@ -28,7 +28,6 @@ const COMMANDS: [&str; 20] = [
     "lease list",
     "locks",
     "members",
-    "queues",
     "serve --help",
     "shards",
     "status",

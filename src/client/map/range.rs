@@ -3,8 +3,7 @@
 use super::{Map, MapEntry};
 use crate::client::RangeRead;
 use crate::client::pages::first_after;
-use crate::client::value::wrong_type;
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, KeyRange, Revision};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -33,14 +32,15 @@ pub struct MapRange<'a, T> {
     prefix: String,
     start: Option<Start>,
     is_descending: bool,
-    limit: u32,
+    limit: Option<u32>,
     at: Option<Revision>,
     consistency: Consistency,
 }
 
 #[derive(Debug)]
 struct Start {
-    key: String,
+    /// With the prefix of the map.
+    key: Vec<u8>,
     is_included: bool,
 }
 
@@ -68,7 +68,7 @@ impl<T> Map<T> {
             prefix: String::new(),
             start: None,
             is_descending: false,
-            limit: 0,
+            limit: None,
             at: None,
             consistency: Consistency::default(),
         }
@@ -79,13 +79,13 @@ impl<'a, T> MapRange<'a, T> {
     /// Begins with the entry that follows `key` in the direction of the read. The key need not
     /// exist. `None` begins with the first entry.
     pub fn after<'k>(mut self, key: impl Into<Option<&'k str>>) -> Self {
-        self.start = key.into().map(|key| Start { key: key.to_owned(), is_included: false });
+        self.start = key.into().map(|key| Start { key: self.map.key(key), is_included: false });
         self
     }
 
     /// Like [`after`](Self::after), but includes `key` itself.
     pub fn from(mut self, key: &str) -> Self {
-        self.start = Some(Start { key: key.to_owned(), is_included: true });
+        self.start = Some(Start { key: self.map.key(key), is_included: true });
         self
     }
 
@@ -101,10 +101,10 @@ impl<'a, T> MapRange<'a, T> {
         self
     }
 
-    /// Returns at most this many entries. Zero means no limit. A page also ends at
+    /// Returns at most this many entries. Zero is an error. A page also ends at
     /// [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
     pub fn limit(mut self, entries: u32) -> Self {
-        self.limit = entries;
+        self.limit = Some(entries);
         self
     }
 
@@ -121,13 +121,17 @@ impl<'a, T> MapRange<'a, T> {
     }
 
     /// `None` if no key can match. A member would refuse such a range.
-    fn read(&self) -> Option<RangeRead<'a>> {
+    fn read(&self) -> Result<Option<RangeRead<'a>>> {
+        // For the member zero means no limit, so a handler's `?limit=0` would return the whole map.
+        if self.limit == Some(0) {
+            let detail = "the limit of a page is 0: ask for at least one entry".to_owned();
+            return Err(Reason::BadOption { detail }.into());
+        }
         let mut keys = KeyRange::prefix(self.map.key(&self.prefix));
         if let Some(Start { key, is_included }) = &self.start {
-            let key = self.map.key(key);
             // A range includes its start and excludes its end.
             let is_above_key = *is_included == self.is_descending;
-            let bound = if is_above_key { first_after(&key) } else { key.into() };
+            let bound = if is_above_key { first_after(key) } else { key.clone().into() };
             if self.is_descending {
                 keys.end = keys.end.into_iter().chain([bound]).min();
             } else {
@@ -135,7 +139,7 @@ impl<'a, T> MapRange<'a, T> {
             }
         }
         if keys.is_empty() {
-            return None;
+            return Ok(None);
         }
         let mut read = self.map.client.range(keys).without_count();
         if self.is_descending {
@@ -144,7 +148,7 @@ impl<'a, T> MapRange<'a, T> {
         if let Some(revision) = self.at {
             read = read.at(revision);
         }
-        Some(read.limit(self.limit).consistency(self.consistency))
+        Ok(Some(read.limit(self.limit.unwrap_or(0)).consistency(self.consistency)))
     }
 }
 
@@ -155,37 +159,47 @@ impl<T: DeserializeOwned + Send + 'static> MapRange<'_, T> {
     /// on. It ends after any other error, as [`RangeRead::stream`] does.
     #[must_use = "a stream does nothing until it is polled"]
     pub fn stream(self) -> BoxStream<'static, Result<MapEntry<T>>> {
-        let Some(read) = self.read() else { return stream::empty().boxed() };
         let map = self.map.clone();
-        read.stream().map(move |kv| map.entry_of(&kv?)).boxed()
+        match self.read() {
+            Ok(Some(read)) => read.stream().map(move |kv| map.entry_of(&kv?)).boxed(),
+            Ok(None) => stream::empty().boxed(),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
     }
 }
 
 impl<T: DeserializeOwned> MapRange<'_, T> {
-    async fn page(self) -> Result<MapPage<T>> {
-        let Self { map, at, consistency, .. } = self;
-        let (mut entries, mut unreadable) = (Vec::new(), Vec::new());
-        let Some(read) = self.read() else {
-            let revision = at.unwrap_or(map.client.txn().consistency(consistency).await?.revision);
-            return Ok(MapPage { entries, unreadable, next: None, revision });
-        };
-        let page = read.await?;
-        for kv in &page.entries {
-            match map.entry_of(kv) {
-                Ok(entry) => entries.push(entry),
-                Err(error) => {
-                    map.client.warn("a page of a map lacks an entry that cannot be read", &error);
-                    unreadable.push((map.name_of(&kv.key), error));
+    async fn page(mut self) -> Result<MapPage<T>> {
+        let map = self.map;
+        let (mut entries, mut unreadable, mut next) = (Vec::new(), Vec::new(), None);
+        while let Some(read) = self.read()? {
+            let page = read.await?;
+            self.at.get_or_insert(page.revision);
+            for kv in &page.entries {
+                match map.entry_of(kv) {
+                    Ok(entry) => entries.push(entry),
+                    Err(error) => {
+                        map.client
+                            .warn("a page of a map lacks an entry that cannot be read", &error);
+                        unreadable.push((map.name_of(&kv.key), error));
+                    }
                 }
             }
+            let (true, Some(last)) = (page.more, page.entries.last()) else { break };
+            if let Ok(name) = str::from_utf8(&last.key[map.prefix.len()..]) {
+                next = Some(name.to_owned());
+                break;
+            }
+            // No text names this key, so the page goes on to the next one. This key was unreadable,
+            // so the page still has no more entries than its limit.
+            self.start = Some(Start { key: last.key.to_vec(), is_included: false });
+            self.limit = Some(1);
         }
-        let mut next = None;
-        if let (true, Some(last)) = (page.more, page.entries.last()) {
-            // An escaped key would begin the next page at another place.
-            let name = str::from_utf8(&last.key[map.prefix.len()..]);
-            next = Some(name.map_err(|error| wrong_type(&last.key, &error))?.to_owned());
-        }
-        Ok(MapPage { entries, unreadable, next, revision: at.unwrap_or(page.revision) })
+        let revision = match self.at {
+            Some(revision) => revision,
+            None => map.client.txn().consistency(self.consistency).await?.revision,
+        };
+        Ok(MapPage { entries, unreadable, next, revision })
     }
 }
 

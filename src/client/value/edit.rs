@@ -12,6 +12,7 @@
 //!
 //! Invariant: the type reads the result as it would read `new`. Each attempt is checked for that.
 
+use super::aliases::AliasSearch;
 use super::parts::{items, matching_items, paired_items, parts, parts_by_name, unordered};
 use super::two_names::{CHANGED, UNCHANGED, entry, mark_before, unmarked};
 use super::unknown::{LostField, RoundTrip, lost_fields, unread_fields};
@@ -58,25 +59,30 @@ const ATTEMPTS: [Attempt; 5] = [
 ];
 
 /// One attempt in progress.
-struct Merge<'a> {
+struct Merge<'a, 'text> {
     attempt: Attempt,
     overwrite: Overwrite,
     /// For the name of each field that the round trip lacks: the least rule that keeps it.
     lost: &'a BTreeMap<&'a str, Kept>,
     /// The end of each part of the stored text that the result has, by its address.
     copied: BTreeMap<usize, usize>,
+    ignored: &'a BTreeSet<String>,
+    aliases: &'a mut AliasSearch<'text>,
+    /// Whether the result depends on a guess of which item the program has removed from a list.
+    has_guessed: bool,
 }
 
 /// Returns the text to store, and the paths of the stored fields that it drops. `ignored` has the
-/// names of the fields that serde has reported as unknown.
+/// names of the fields that serde has reported as unknown. Returns `None` if it would have to
+/// guess.
 pub(super) fn merge(
     [stored, known, new]: [&str; 3],
     ignored: &BTreeSet<String>,
     overwrite: Overwrite,
     round_trip: RoundTrip,
-) -> (String, Vec<String>) {
+) -> Option<(String, Vec<String>)> {
     if stored == known {
-        return (new.to_owned(), Vec::new());
+        return Some((new.to_owned(), Vec::new()));
     }
     let fields = lost_fields(stored, known, "");
     let mut unknown = ignored.clone();
@@ -92,22 +98,37 @@ pub(super) fn merge(
     let lost = BTreeMap::from_iter(fields.iter().map(|field| (field.name.as_str(), rule(field))));
     let meaning = |json: &str| round_trip(json).as_deref().map(unordered);
     let wanted = meaning(new);
-    let merged = ATTEMPTS.into_iter().find_map(|attempt| {
-        let mut merge = Merge { attempt, overwrite, lost: &lost, copied: BTreeMap::new() };
-        let text = merge.value(stored, known, new);
-        (text == new || meaning(&unmarked(&text)) == wanted).then_some((text, merge.copied))
-    });
-    let (text, copied) = merged.unwrap_or_else(|| (new.to_owned(), BTreeMap::new()));
+    let mut aliases = AliasSearch::new(stored, known, round_trip);
+    let (mut text, mut copied) = (new.to_owned(), BTreeMap::new());
+    for attempt in ATTEMPTS {
+        let mut merge = Merge {
+            attempt,
+            overwrite,
+            lost: &lost,
+            copied: BTreeMap::new(),
+            ignored,
+            aliases: &mut aliases,
+            has_guessed: false,
+        };
+        let merged = merge.value(stored, known, new);
+        if merged == new || meaning(&unmarked(&merged)) == wanted {
+            if merge.has_guessed {
+                return None;
+            }
+            (text, copied) = (merged, merge.copied);
+            break;
+        }
+    }
     let is_dropped = |field: &&LostField<'_>| {
         let at = field.value.as_ptr().addr();
         let is_copied = copied.range(..=at).next_back().is_some_and(|(_, end)| at < *end);
         // The value of an alias lives on under the field's own name.
         !is_copied && rule(field) != Kept::Aliases
     };
-    (text, fields.iter().filter(is_dropped).map(|field| field.path.clone()).collect())
+    Some((text, fields.iter().filter(is_dropped).map(|field| field.path.clone()).collect()))
 }
 
-impl Merge<'_> {
+impl Merge<'_, '_> {
     fn value(&mut self, stored: &str, known: &str, new: &str) -> String {
         if known == new && self.overwrite == Overwrite::Changes {
             return self.copy(stored).to_owned();
@@ -130,30 +151,64 @@ impl Merge<'_> {
         part
     }
 
+    /// The names under which the type writes the fields of `object` that have an alias there. An
+    /// edit keeps the stored name, because an older release may read only that.
+    fn own_names(
+        &mut self,
+        object: &str,
+        known: &BTreeMap<String, &str>,
+    ) -> BTreeMap<String, String> {
+        let mut names = BTreeMap::new();
+        if self.overwrite != Overwrite::Changes {
+            return names;
+        }
+        let stored = parts_by_name(object);
+        let mut gained = Vec::from_iter(known.iter().filter(|(own, _)| !stored.contains_key(*own)));
+        for (name, value) in &stored {
+            if known.contains_key(name)
+                || self.ignored.contains(name)
+                || self.aliases.is_exhausted()
+            {
+                continue;
+            }
+            // Each test decodes the whole value, so the likely names come first.
+            gained.sort_by_key(|(_, read)| *read != value);
+            if let Some(at) =
+                gained.iter().position(|(own, _)| self.aliases.is_alias(object, name, own))
+            {
+                self.copy(value);
+                names.insert(name.clone(), gained.remove(at).0.clone());
+            }
+        }
+        names
+    }
+
     fn object(&mut self, stored: &str, known: &str, new: &str) -> String {
-        let (fields, known, mut missing) =
-            (parts(stored), parts_by_name(known), parts_by_name(new));
-        let fields =
-            Vec::from_iter(fields.iter().map(|(name, it)| (name, *it, missing.remove(name))));
+        let (all, known, mut missing) = (parts(stored), parts_by_name(known), parts_by_name(new));
+        let own_names = self.own_names(stored, &known);
+        let fields = Vec::from_iter(all.iter().map(|(name, value)| {
+            let own = own_names.get(name).unwrap_or(name);
+            (name, own, *value, missing.remove(own))
+        }));
         let is_changed = |name: &str, value: &str| {
             known.get(name).is_none_or(|read| *read != value && unordered(read) != unordered(value))
         };
-        // A list in another order counts as a change here, so that a reordered alias is rewritten.
+        // Unlike for the mark, a list in another order is a change that has to be stored.
         let differs = |name: &str, value: &str| known.get(name) != Some(&value);
         let mut adds_all = self.attempt.adds_missing || self.overwrite == Overwrite::AllFields;
         let adds_any = missing.iter().any(|(name, value)| adds_all || differs(name, value));
         let mut merged = Vec::new();
         let mut has_unknown = false;
-        for (name, value, new) in fields {
+        for (name, own, value, new) in fields {
             let mark = mark_before(stored, value);
             if let Some(new) = new {
-                let mark = if mark == UNCHANGED && is_changed(name, new) { CHANGED } else { mark };
-                let known = known.get(name).unwrap_or(&"");
+                let mark = if mark == UNCHANGED && is_changed(own, new) { CHANGED } else { mark };
+                let known = known.get(own).unwrap_or(&"");
                 merged.push(entry(name, mark, &self.value(value, known, new)));
                 continue;
             }
             // The program has removed a field that it has read.
-            if known.contains_key(name) {
+            if known.contains_key(own) {
                 continue;
             }
             let rule = self.lost.get(name.as_str()).copied().unwrap_or(Kept::Unknown);
@@ -198,8 +253,41 @@ impl Merge<'_> {
                 _ => (*item).to_owned(),
             });
         }
+        if self.overwrite == Overwrite::Changes {
+            self.has_guessed |= is_guess(&stored, &sources, [&known, &new], &taken);
+            // A set reads several unknown variants as one item. They stay as long as that does.
+            let is_read_exactly = |at: usize| sources[at].is_some_and(|it| stored[it] == known[at]);
+            if (0..known.len()).all(|at| taken.contains(&at) || is_read_exactly(at)) {
+                let paired = BTreeSet::from_iter(sources.iter().flatten().copied());
+                let seen = BTreeSet::from_iter(known.iter().copied());
+                for (at, item) in stored.iter().enumerate() {
+                    if !paired.contains(&at) && !seen.contains(item) {
+                        merged.push(self.copy(item).to_owned());
+                    }
+                }
+            }
+        }
         format!("[{}]", merged.join(","))
     }
+}
+
+/// Whether other stored items would stay if the lists were matched from their ends. `taken` has the
+/// items of `known` that stay.
+fn is_guess(
+    stored: &[&str],
+    sources: &[Option<usize>],
+    [known, new]: [&[&str]; 2],
+    taken: &BTreeSet<usize>,
+) -> bool {
+    if taken.len() == known.len() {
+        return false;
+    }
+    let [reversed_new, reversed_known] =
+        [new, known].map(|it| Vec::from_iter(it.iter().rev().copied()));
+    let backwards = matching_items(&reversed_new, &reversed_known).into_iter().flatten();
+    let text = |at: usize| sources[at].map(|source| stored[source]);
+    let one = BTreeSet::from_iter(taken.iter().copied().map(text));
+    one != BTreeSet::from_iter(backwards.map(|at| text(known.len() - 1 - at)))
 }
 
 /// Tells an edited item from a replacement, which must not get the unknown fields. The first field

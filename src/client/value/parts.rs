@@ -30,14 +30,24 @@ pub(super) fn items(json: &str) -> Vec<&str> {
 
 /// For each item of `new`, the index of an equal item of `old`.
 pub(super) fn matching_items(new: &[&str], old: &[&str]) -> Vec<Option<usize>> {
-    // Among equal items, prefer the one at the same index.
-    let stays = |at: &usize| new.get(*at) == old.get(*at);
+    // Among equal items, prefer the one in the same place. If the length has changed, that is the
+    // same distance from the start or from the end, as far as the lists agree there.
+    let mut matches = vec![None; new.len()];
+    if new.len() == old.len() {
+        (0..new.len()).filter(|at| new[*at] == old[*at]).for_each(|at| matches[at] = Some(at));
+    } else {
+        let head = new.iter().zip(old).take_while(|(new, old)| new == old).count();
+        let tail = (head..new.len()).rev().zip((head..old.len()).rev());
+        let tail = tail.take_while(|(one, other)| new[*one] == old[*other]);
+        (0..head).zip(0..).chain(tail).for_each(|(at, other)| matches[at] = Some(other));
+    }
+    let taken = BTreeSet::from_iter(matches.iter().flatten().copied());
     let mut free = HashMap::<_, Vec<_>>::new();
-    for at in (0..old.len()).rev().filter(|at| !stays(at)) {
+    for at in (0..old.len()).rev().filter(|at| !taken.contains(at)) {
         free.entry(unordered(old[at])).or_default().push(at);
     }
     let mut moved = |at: usize| free.get_mut(&unordered(new[at]))?.pop();
-    (0..new.len()).map(|at| if stays(&at) { Some(at) } else { moved(at) }).collect()
+    (0..new.len()).map(|at| matches[at].or_else(|| moved(at))).collect()
 }
 
 /// Like [`matching_items`], but also pairs the other items, in their order.

@@ -48,7 +48,13 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
                 // An unknown field is no part of the program, and a missing one is in the text.
                 let field = field_at(json, line, column).filter(|_| !text.contains(" field `"));
                 let field = field.map(|it| format!(", in `{it}`")).unwrap_or_default();
-                redact(text) + &location + &field
+                let advice = match text.starts_with("duplicate field") {
+                    true => {
+                        ". After a rename it may stand under its old and its new name: keep one"
+                    }
+                    false => "",
+                };
+                redact(text) + &location + &field + advice
             }
         };
     }

@@ -114,6 +114,51 @@ fn an_edit_that_adds_no_field_leaves_plain_json_under_the_stored_name() {
 }
 
 #[test]
+fn an_edit_writes_each_field_under_its_stored_name() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Key {
+        #[serde(alias = "limit")]
+        per_minute: u32,
+        #[serde(alias = "rights")]
+        scopes: Vec<OldPlan>,
+        burst: u32,
+    }
+    let stored = r#"{"limit":0,"rights":["Admin"]}"#;
+    let of_key = |change: fn(&mut Key)| edit(stored, change);
+    let expected = |json: &str| (json.to_owned(), Vec::new());
+    assert_eq!(
+        of_key(|key| key.burst = 2),
+        expected(r#"{"limit":0,"rights":["Admin"],"burst":2}"#)
+    );
+    assert_eq!(of_key(|key| key.per_minute = 2), expected(r#"{"limit":2,"rights":["Admin"]}"#));
+    let pushed = of_key(|key| key.scopes.push(OldPlan::Free));
+    assert_eq!(pushed, expected(r#"{"limit":0,"rights":["Admin","Free"]}"#));
+    let raise = |quotas: &mut BTreeMap<OldPlan, u32>| quotas.values_mut().for_each(|it| *it += 1);
+    assert_eq!(edit(r#"{"Admin":2,"Free":1}"#, raise), expected(r#"{"Admin":3,"Free":2}"#));
+}
+
+#[test]
+fn an_edit_keeps_several_unknown_variants_apart_or_fails() {
+    let insert = |plans: &mut BTreeSet<OldPlan>| _ = plans.insert(OldPlan::Free);
+    assert_eq!(edit(r#"["Admin","Bill"]"#, insert).0, r#"["Free","Admin","Bill"]"#);
+    let stored = r#"["Admin","Free","Bill"]"#;
+    let only_free = |plans: &mut BTreeSet<OldPlan>| plans.retain(|plan| *plan == OldPlan::Free);
+    assert_eq!(edit(stored, only_free).0, r#"["Free"]"#);
+    assert_eq!(
+        edit(stored, |plans: &mut Vec<OldPlan>| _ = plans.remove(0)).0,
+        r#"["Free","Bill"]"#
+    );
+    assert_eq!(edit(stored, |plans: &mut Vec<OldPlan>| _ = plans.pop()).0, r#"["Admin","Free"]"#);
+
+    let one_of_two = |stored: &str| {
+        Codec::Json.encode_over(&vec![OldPlan::Unknown], stored.as_bytes(), Overwrite::Changes)
+    };
+    assert!(one_of_two(r#"["Admin","Bill"]"#).unwrap_err().to_string().contains("wrong one"));
+    assert_eq!(one_of_two(r#"["Admin","Admin"]"#).unwrap().0, r#"["Admin"]"#);
+}
+
+#[test]
 fn an_item_keeps_its_unknown_fields_unless_its_first_field_changes() {
     let stored = r#"[{"name":1,"logins":0,"is_admin":true},{"name":2,"logins":0}]"#;
     let of_list = |change: fn(&mut Vec<OldUser>)| edit(stored, change);

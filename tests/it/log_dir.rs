@@ -114,7 +114,7 @@ async fn a_group_with_log_folders_keeps_its_writes_after_a_crash() {
 async fn the_log_link_file_has_a_fixed_format_and_a_damaged_or_newer_one_is_refused() {
     let disk = Disk::with_member().await;
     assert_eq!(disk.names("data"), DATA_FOLDER);
-    assert_eq!(disk.names("log"), ["LOCK", "OWNER", "raft-log"]);
+    assert_eq!(disk.names("log"), [".gitignore", "LOCK", "OWNER", "raft-log"]);
     let link = |starts: u32| {
         let (data, log) = (disk.at("data"), disk.at("log"));
         let rest =
@@ -269,7 +269,7 @@ async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_fold
         disk.refuses("data", before, &["the options name the place where it is"]).await;
         disk.run("data", log, run).await;
         assert_eq!(disk.names("data"), DATA_FOLDER);
-        before.into_iter().for_each(|old| assert_eq!(disk.names(old), ["LOCK"]));
+        before.into_iter().for_each(|old| assert_eq!(disk.names(old), [".gitignore", "LOCK"]));
         disk.refuses("data", before, &[]).await;
         disk.run("data", log, run + 1).await;
         before = log;
@@ -364,7 +364,7 @@ async fn an_interrupted_move_of_the_log_to_the_data_folder_is_completed_by_the_n
         }
         disk.run("data", None, 2).await;
         assert_eq!(disk.names("data"), DATA_FOLDER, "after {steps} steps");
-        assert_eq!(disk.names("log"), ["LOCK"], "after {steps} steps");
+        assert_eq!(disk.names("log"), [".gitignore", "LOCK"], "after {steps} steps");
     };
     join_all((0..=5).map(interrupted)).await;
 }

@@ -58,6 +58,7 @@ pub use numbers::{FencingToken, LeaseId, NodeId, Revision};
 pub(crate) use ops::{DeleteOp, GetOp, OpKind, PutOp, RangeOp, Shows, TxnOp};
 pub use ops::{Op, OpResult, TxnOutcome};
 pub use permission::{Access, BadPermission, Permission, RecipeUse, recipe_prefix};
+pub(crate) use permission::{recipe_of, shown_name};
 pub use policy::{AccessRole, AuthStatus, Issuer, Policy, ROOT, Subject, User};
 pub use profile::MemberProfile;
 pub use range::KeyRange;

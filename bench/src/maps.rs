@@ -86,7 +86,7 @@ impl Filled {
                 stored_bytes += bytes;
                 txn = txn.then(put);
             }
-            txn.await?;
+            _ = txn.await?;
         }
         // The member must not free its memtables while the allocations are counted.
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;

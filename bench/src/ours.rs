@@ -32,7 +32,7 @@ impl Store for Quorate {
 
     async fn put_all(&self, pairs: Vec<(Bytes, Bytes)>) -> Result {
         let puts = pairs.into_iter().map(|(key, value)| Op::put(key, value));
-        puts.fold(self.0.txn(), quorate::client::Txn::then).await?;
+        _ = puts.fold(self.0.txn(), quorate::client::Txn::then).await?;
         Ok(())
     }
 

@@ -152,7 +152,7 @@ impl Sides {
         for group in [&self.anchored, &self.second] {
             for first in (0..keys).step_by(100) {
                 let puts = (first..keys.min(first + 100)).map(|it| Op::put(key(it), value()));
-                puts.fold(group.client.txn(), |txn, put| txn.then(put)).await?;
+                _ = puts.fold(group.client.txn(), |txn, put| txn.then(put)).await?;
             }
         }
         if let Some(etcd) = &mut self.etcd {

@@ -140,7 +140,7 @@ async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> 
             txn = txn.then(Op::put(record.key, record.value));
             next = records.next()?;
         }
-        txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
+        _ = txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
         bar.inc(keys as u64);
     }
     Ok(())

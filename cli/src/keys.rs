@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How many entries are printed together. A range of any size needs the memory of only a few pages.
 pub(crate) const ENTRIES_AT_ONCE: usize = 1000;
+/// The first read of a range holds this many values in memory, whatever their size.
+const FIRST_ENTRIES: u32 = 64;
 /// How often `watch` looks whether it is stale.
 const STALE_CHECK: Duration = Duration::from_millis(200);
 
@@ -228,7 +230,9 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
     let first = ordered(args.revision);
     let first = match args.count {
         true => first.count_only().await?,
-        false => first.limit(args.limit.unwrap_or(u32::MAX).min(ENTRIES_AT_ONCE as u32)).await?,
+        false => {
+            first.limit(args.limit.unwrap_or(FIRST_ENTRIES).min(ENTRIES_AT_ONCE as u32)).await?
+        }
     };
     let (revision, count) = (args.revision.unwrap_or(first.revision), first.count);
     if args.count {

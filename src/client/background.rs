@@ -8,6 +8,7 @@ use super::runtime::ForkSafe;
 use crate::erased::{Tasks, spawn_blocking};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
+use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -53,6 +54,17 @@ impl Client {
             tasks.spawn_on(work, self.sender().tokio());
         }
         Task { _owner: ForkSafe::new(tasks) }
+    }
+
+    /// For a destructor: runs `work` to its end. A shutdown and `clear_up` wait for it.
+    pub(crate) fn clean_up_in_background(&self, work: impl Future<Output = ()> + Send + 'static) {
+        if self.is_forked() {
+            return;
+        }
+        let counted = self.sender().runtime().count_cleanup();
+        let mut tasks = Tasks::default();
+        tasks.spawn_on(work.map(|()| drop(counted)), self.sender().tokio());
+        tasks.detach_all();
     }
 
     /// Calls `work` on a thread for blocking work of this client's runtime, where it delays neither

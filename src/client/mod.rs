@@ -58,6 +58,7 @@ mod operator;
 pub(crate) mod outage;
 mod pages;
 mod reads;
+mod recipe_keys;
 pub(crate) mod relay;
 mod remote;
 mod request_ids;
@@ -81,6 +82,7 @@ pub use lease::{
 pub use map::{Map, MapEntry, MapPage, MapRange};
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
+pub(crate) use pages::first_after;
 pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
 #[cfg(feature = "node")]

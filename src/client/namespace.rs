@@ -34,6 +34,11 @@ impl Namespace {
         self.0.is_empty()
     }
 
+    /// The length of the prefix.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
     /// Adds the prefix to a key.
     pub(super) fn key(&self, key: Bytes) -> Bytes {
         if self.is_root() { key } else { self.join(&key) }

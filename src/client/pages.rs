@@ -28,7 +28,7 @@ use tokio::time::Instant;
 const PAGE_ENTRIES_MAX: u32 = 1000;
 
 /// How many times `read_all` may start over because its revision was compacted between two pages.
-const BEGUN_ANEW_MAX: usize = 4;
+pub(super) const BEGUN_ANEW_MAX: usize = 4;
 
 /// The part of a range that has not been read yet.
 #[derive(Clone, Debug)]
@@ -75,6 +75,37 @@ impl Pages {
         }
         let left = (op.limit > 0).then_some(op.limit);
         Self { sender, op, fresh, timeout, revision: None, left, done, order }
+    }
+
+    /// Adds the entries that the size of an answer has cut off `page`, the answer to `op`.
+    pub(super) async fn complete(
+        sender: &RequestSender,
+        mut op: RangeOp,
+        page: &mut Page,
+        timeout: Option<Duration>,
+    ) -> Result<()> {
+        let limit = op.limit as usize;
+        let pinned = *op.at.get_or_insert(page.revision);
+        match page.entries.last() {
+            // Any other order needs all entries.
+            _ if op.sort != SortBy::Key => page.entries.clear(),
+            Some(last) if op.descending => op.range.end = Some(last.key.clone()),
+            Some(last) => op.range.start = first_after(&last.key),
+            None => {}
+        }
+        if limit > 0 {
+            // One further entry shows whether there are more.
+            op.limit = (op.limit - page.entries.len() as u32).saturating_add(1);
+        }
+        let fresh =
+            Freshness { consistency: Consistency::Serializable, revision_min: Some(pinned) };
+        page.entries.extend(Self::new(sender.clone(), op, fresh, timeout).read_all().await?.0);
+        page.more = limit > 0 && page.entries.len() > limit;
+        page.is_cut_off = false;
+        if page.more {
+            page.entries.truncate(limit);
+        }
+        Ok(())
     }
 
     /// Streams the entries in the requested order.
@@ -199,7 +230,7 @@ impl Order {
 }
 
 /// Returns the smallest key that is greater than `key`.
-pub(super) fn first_after(key: &[u8]) -> Bytes {
+pub(crate) fn first_after(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

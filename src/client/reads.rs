@@ -5,10 +5,10 @@
 
 use super::Client;
 use super::answers::{malformed, single_result, unexpected};
-use super::pages::Pages;
+use super::pages::{BEGUN_ANEW_MAX, Pages};
 use super::sender::{Freshness, request};
 use crate::api::{Request, Response};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::types::{
     Consistency, GetOp, KeyRange, KeyValue, OpKind, OpResult, Page, RangeOp, Revision, Shows,
     SortBy, Status, TxnOp,
@@ -60,7 +60,8 @@ impl Client {
 
     /// Reads a range of keys.
     ///
-    /// An answer is one [`Page`]. Use [`stream`](RangeRead::stream) to read all entries of a large range.
+    /// The [`Page`] has all entries up to the [limit](RangeRead::limit), at one revision.
+    /// [`stream`](RangeRead::stream) reads a range that is too large for the memory.
     ///
     /// ```
     /// # #[tokio::main]
@@ -149,8 +150,8 @@ impl Get<'_> {
 
 /// Reads a range of keys. Returned by [`Client::range`].
 ///
-/// Returns one [`Page`], whose entries together take at most [`limits::PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
-/// The field [`more`](Page::more) tells whether there are further entries.
+/// Returns a [`Page`] with all entries, or with as many as the [limit](Self::limit) allows. Its
+/// field [`more`](Page::more) tells whether the limit has left any out.
 ///
 /// ```
 /// # #[tokio::main]
@@ -309,13 +310,25 @@ impl RangeRead<'_> {
     }
 
     async fn send(self) -> Result<Page> {
-        let (limit, txn) = (self.op.limit, TxnOp::single(OpKind::Range(self.op)));
-        match single_result(self.client.sender().query(txn, self.fresh, self.timeout).await?)?.1 {
-            OpResult::Range(mut page) => {
-                page.mark_cut_off(limit);
-                Ok(page)
+        let sender = self.client.sender();
+        let mut begun_anew = 0;
+        loop {
+            let txn = TxnOp::single(OpKind::Range(self.op.clone()));
+            let (_, result) = single_result(sender.query(txn, self.fresh, self.timeout).await?)?;
+            let OpResult::Range(mut page) = result else {
+                return Err(malformed("outcome of a range read"));
+            };
+            page.mark_cut_off(self.op.limit);
+            if !page.is_cut_off || self.op.shows == Shows::Count {
+                return Ok(page);
             }
-            _ => Err(malformed("outcome of a range read")),
+            let may_begin_anew = self.op.at.is_none() && begun_anew < BEGUN_ANEW_MAX;
+            match Box::pin(Pages::complete(sender, self.op.clone(), &mut page, self.timeout)).await
+            {
+                Err(error) if error.kind() == ErrorKind::Compacted && may_begin_anew => {}
+                completed => return completed.map(|()| page),
+            }
+            begun_anew += 1;
         }
     }
 }

@@ -110,6 +110,15 @@ struct SharedSessions {
 #[derive(Debug)]
 pub(super) struct CountedSession(Arc<SharedSessions>, LeaseId);
 
+/// Keeps a shutdown waiting until this guard is dropped.
+pub(super) struct PendingCleanup(Arc<watch::Sender<usize>>);
+
+impl Drop for PendingCleanup {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
 impl SharedSessions {
     fn count(&self, change: isize) {
         self.alive.send_modify(|alive| *alive = alive.saturating_add_signed(change));
@@ -325,6 +334,11 @@ impl RuntimeHandle {
         // Read in this order: a session that ends is counted as a cleanup before it stops counting as alive.
         let has_sessions = *self.0.sessions.alive.borrow() > 0;
         has_sessions || *self.0.cleanups.borrow() > 0
+    }
+
+    pub(super) fn count_cleanup(&self) -> PendingCleanup {
+        self.0.cleanups.send_modify(|count| *count += 1);
+        PendingCleanup(Arc::clone(&self.0.cleanups))
     }
 
     pub(super) fn count_session(&self, lease: LeaseId) -> CountedSession {

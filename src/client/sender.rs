@@ -38,6 +38,7 @@ use super::answers::{
 };
 use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
+use super::recipe_keys::check_names;
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
@@ -298,6 +299,7 @@ impl RequestSender {
 
     /// Carries out a transaction through the log.
     pub(crate) async fn write(&self, txn: TxnOp, timeout: Option<Duration>) -> Result<TxnOutcome> {
+        check_names(&txn, self.0.namespace.bytes())?;
         let command = Command::Txn(self.0.namespace.txn(txn)?);
         match self.propose(command, timeout).await?.expanded() {
             Applied::Txn(outcome) => Ok(self.0.namespace.outcome(outcome)),
@@ -314,7 +316,11 @@ impl RequestSender {
         let plain =
             self.0.namespace.is_root().then(|| EncodedProposal::of_plain_put(&put)).flatten();
         let proposal = plain.map_or_else(
-            || encode(Command::Txn(self.0.namespace.txn(TxnOp::single(OpKind::Put(put)))?)),
+            || {
+                let txn = TxnOp::single(OpKind::Put(put));
+                check_names(&txn, self.0.namespace.bytes())?;
+                encode(Command::Txn(self.0.namespace.txn(txn)?))
+            },
             Ok,
         );
         self.propose_encoded(proposal, timeout).map(|applied| match applied? {

@@ -48,7 +48,7 @@ async fn a_read_only_transaction_does_not_enter_the_log() {
     let read = client.txn().when(Compare::exists("a")).then(Op::get("a")).await.unwrap();
     assert!(matches!(&read.results[..], [OpResult::Get(Some(_))]));
     assert_eq!((fake.count(Kind::Propose), fake.count(Kind::Query)), (0, 1));
-    client.txn().then(Op::get("a")).otherwise(Op::put("b", "2")).await.unwrap();
+    _ = client.txn().then(Op::get("a")).otherwise(Op::put("b", "2")).await.unwrap();
     assert_eq!((fake.count(Kind::Propose), fake.count(Kind::Query)), (1, 1));
 }
 

@@ -21,6 +21,7 @@ mod write_set;
 
 use super::answers::{malformed, single_result, with_total_wait};
 use super::pages::Pages;
+use super::recipe_keys::deleted_parts;
 use super::sender::{Freshness, RequestSender};
 use super::writes::ttl::{check_time, with_leases};
 use super::{Client, Commit};
@@ -308,10 +309,11 @@ impl Transaction {
     }
 
     /// Deletes a key or all keys of a range at the commit, except those that the closure puts afterwards.
+    /// It spares the keys of recipes as [`Client::delete`] does.
     pub fn delete(&mut self, range: impl Into<KeyRange>) {
         let range = range.into();
         if self.note(api::check_range(&range).map_err(Error::new)).is_ok() {
-            self.writes.delete(range);
+            deleted_parts(range).into_iter().for_each(|part| self.writes.delete(part));
         }
     }
 

@@ -171,11 +171,6 @@ impl Codec {
         Ok(json)
     }
 
-    /// Whether the codec can encode the value at all, even if a part of the value would be lost.
-    pub(crate) fn can_write<T: Serialize>(self, value: &T) -> bool {
-        self.written(value).is_ok()
-    }
-
     /// Decodes the value that is stored under `key`.
     ///
     /// # Errors

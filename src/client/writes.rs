@@ -7,6 +7,7 @@ pub(super) mod ttl;
 
 use super::Client;
 use super::answers::{malformed, single_result};
+use super::recipe_keys::{has_wide_delete, join_deletes, spare_recipes};
 use super::sender::{Freshness, request};
 use crate::api::{Applied, Command};
 use crate::error::{Error, Result};
@@ -82,6 +83,9 @@ impl Client {
     }
 
     /// Deletes a key or all keys of a range, and returns how many were deleted.
+    ///
+    /// Locks, counters and the other recipes keep their keys below `quorate/`. A range deletes
+    /// these only if it begins there, or is [`KeyRange::all`]. So the prefix `q` frees no lock.
     ///
     /// ```
     /// # #[tokio::main]
@@ -169,7 +173,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn txn(&self) -> Txn<'_> {
-        Txn { client: self, op: TxnOp::default(), fresh: Freshness::default(), timeout: None }
+        let fresh = Freshness::default();
+        Txn { client: self, op: TxnOp::default(), fresh, timeout: None, spares_recipes: true }
     }
 }
 
@@ -527,6 +532,7 @@ pub struct Txn<'a> {
     op: TxnOp,
     fresh: Freshness,
     timeout: Option<Duration>,
+    spares_recipes: bool,
 }
 request!(Txn -> TxnOutcome);
 
@@ -556,10 +562,21 @@ impl Txn<'_> {
         self
     }
 
-    async fn send(self) -> Result<TxnOutcome> {
-        let asked = has_range(&self.op).then(|| self.op.clone());
+    /// Lets each delete remove all keys of its range, also [those of recipes](Client::delete).
+    pub fn delete_recipe_keys(mut self) -> Self {
+        self.spares_recipes = false;
+        self
+    }
+
+    async fn send(mut self) -> Result<TxnOutcome> {
+        let is_wide = self.spares_recipes && has_wide_delete(&self.op);
+        let asked = (is_wide || has_range(&self.op)).then(|| self.op.clone());
+        if is_wide {
+            spare_recipes(&mut self.op);
+        }
         let mut outcome = self.client.sender().txn(self.op, self.fresh, self.timeout).await?;
         if let Some(asked) = asked {
+            join_deletes(&asked, &mut outcome);
             mark_cut_off(&asked, &mut outcome);
         }
         Ok(outcome)
@@ -633,6 +650,6 @@ async fn write(
     op: OpKind,
     timeout: Option<Duration>,
 ) -> Result<(Revision, OpResult)> {
-    let outcome = client.sender().write(TxnOp::single(op), timeout).await?;
+    let outcome = Txn { op: TxnOp::single(op), timeout, ..client.txn() }.send().await?;
     single_result(outcome).map_err(Error::unknown_outcome)
 }

@@ -389,7 +389,7 @@ async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_e
             for number in 0..100 {
                 puts = puts.then(Op::put(format!("{lease}/{part}/{number}"), "v").lease(lease));
             }
-            puts.await.unwrap();
+            _ = puts.await.unwrap();
         }
     }
     assert_eq!(client.range(..).count_only().await.unwrap().count, 2400);
@@ -515,7 +515,7 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
     for some in 0..=200 {
         let entries = (0..100).map(|n| Op::put(format!("quorate/lock/l/x{some:03}-{n:02}"), ""));
         let all = entries.fold(client.txn(), |txn, entry| txn.then(entry));
-        all.await.unwrap();
+        _ = all.await.unwrap();
     }
     let session = client.session(Duration::from_secs(30)).await.unwrap();
     let mut lock = Box::pin(session.lock("l").into_future());

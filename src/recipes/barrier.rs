@@ -149,7 +149,7 @@ impl Barrier {
                 let txn = client.txn().when(own.held()).when(copy.unchanged(&self.released));
                 txn.then(Op::put(&self.released, last.to_string())).into_future()
             };
-            until_answered(session, release).await?;
+            _ = until_answered(session, release).await?;
             copy = RangeCopy::read(session, self.keys.clone()).await?;
         }
     }

@@ -319,7 +319,7 @@ impl Registration {
                 state.value = value.clone();
                 state.written = written.unwrap_or(state.written);
             }
-            answer?;
+            _ = answer?;
             if state.holder.lease_id() == lease {
                 return written.ok_or_else(|| Reason::SessionLost.into());
             }
@@ -348,7 +348,7 @@ impl Registration {
             // any write of the task that is still in flight.
             holder.close().await?;
         }
-        entry
+        _ = entry
             .keys()
             .fold(entry.session.client().for_sessions().txn(), |txn, key| txn.then(Op::delete(key)))
             .await?;

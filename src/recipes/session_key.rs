@@ -91,7 +91,7 @@ impl SessionKey {
     ) -> Result<Option<Self>> {
         let mut key = Self::new(session, prefix);
         also.push(key.put(value));
-        key.insert(conditions, also).await?;
+        _ = key.insert(conditions, also).await?;
         Ok(key.created.is_some().then_some(key))
     }
 

@@ -134,7 +134,7 @@ impl Op {
         Self(OpKind::Get(GetOp { key: Bytes::copy_from_slice(key.as_ref()), at: None }))
     }
 
-    /// Deletes a key or range.
+    /// Deletes a key or range, as [`Client::delete`](crate::Client::delete) does.
     pub fn delete(range: impl Into<KeyRange>) -> Self {
         Self(OpKind::Delete(DeleteOp { range: range.into(), prev: false }))
     }
@@ -323,6 +323,7 @@ pub enum OpResult {
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[must_use = "check `succeeded`: a transaction whose condition does not hold also returns `Ok`"]
 pub struct TxnOutcome {
     /// Whether all comparisons were true, so that the `then` branch ran and not the `otherwise` branch.
     pub succeeded: bool,

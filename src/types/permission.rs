@@ -300,6 +300,22 @@ pub fn recipe_prefix(kind: &str, name: &str) -> String {
     format!("quorate/{kind}/{}/", encode(name.as_bytes(), is_plain))
 }
 
+/// The kind and the name of the recipe that has `key`, as [`recipe_prefix`] has got them.
+pub(crate) fn recipe_of(key: &[u8]) -> Option<(&str, String)> {
+    let mut parts = str::from_utf8(key).ok()?.strip_prefix("quorate/")?.split('/');
+    let kind = parts.next()?;
+    Some((kind, String::from_utf8(decode(parts.next()?).ok()?).ok()?))
+}
+
+/// The start of a name from the application, for an error or a log.
+pub(crate) fn shown_name(name: &str) -> String {
+    const CHARS_MAX: usize = 64;
+    match name.char_indices().nth(CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &name[..end]),
+        None => name.to_owned(),
+    }
+}
+
 fn encode(bytes: &[u8], is_plain: impl Fn(u8) -> bool) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len()), |mut text, &byte| {
         match is_plain(byte) {

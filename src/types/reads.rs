@@ -78,11 +78,13 @@ pub enum SortBy {
 pub struct Page {
     /// The entries, sorted as asked for; empty if only the count was asked for.
     pub entries: Vec<KeyValue>,
-    /// Whether more entries match than were returned, because of the read's limit or the maximum size of a page
-    /// ([`limits::PAGE_BYTES_MAX`](super::limits::PAGE_BYTES_MAX)).
+    /// Whether more entries match than were returned, because of the limit or
+    /// [`is_cut_off`](Self::is_cut_off).
     pub more: bool,
-    /// Whether requested entries are missing, because the page reached its maximum size before the read's `limit`.
-    /// `more` is then set too. [`stream`](crate::client::RangeRead::stream) reads a range of any size.
+    /// Whether requested entries are missing from the result of [`Op::range`](super::Op::range).
+    /// The answer to a transaction is one message, with at most
+    /// [`PAGE_BYTES_MAX`](super::limits::PAGE_BYTES_MAX). [`Client::range`](crate::Client::range)
+    /// reads any size.
     ///
     /// serde leaves this field out, so that a page that version 0.1.0 has stored can be read.
     #[serde(skip)]

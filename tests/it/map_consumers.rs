@@ -123,7 +123,7 @@ async fn write(client: &Client, map: &Map<u32>, dice: &mut Dice) {
         3 => {
             let first = dice.roll(1400);
             let doomed = format!("m/bulk{first:04}")..format!("m/bulk{:04}", first + 3);
-            client.txn().then(Op::delete(doomed)).then(Op::put("other", "")).await.unwrap();
+            _ = client.txn().then(Op::delete(doomed)).then(Op::put("other", "")).await.unwrap();
         }
         _ => drop(map.put(&key, &value).await.unwrap()),
     }
@@ -146,7 +146,7 @@ async fn a_consumer_that_resumes_anywhere_and_each_index_end_with_the_entries_of
     for hundred in 0..14 {
         let put = |number: u32| Op::put(format!("m/bulk{number:04}"), (number % 16).to_string());
         let puts = (hundred * 100..(hundred + 1) * 100).map(put);
-        puts.fold(client.txn(), |txn, put| txn.then(put)).await.unwrap();
+        _ = puts.fold(client.txn(), |txn, put| txn.then(put)).await.unwrap();
     }
     node.backup(tokio::fs::File::create(&backup).await.unwrap()).await.unwrap();
     let (mut consumer, mut view) = (Consumer::default(), View::open(&map).await);

@@ -32,7 +32,7 @@ async fn fill(client: &Client, keys: usize) {
     client.delete(..).await.unwrap();
     for some in (0..keys).collect::<Vec<_>>().chunks(100) {
         let txn = some.iter().fold(client.txn(), |txn, it| txn.then(Op::put(seat(*it), "")));
-        txn.await.unwrap();
+        _ = txn.await.unwrap();
     }
 }
 
@@ -57,7 +57,7 @@ async fn runs_with(
         read(tx).await?;
         if runs.replace(runs.get() + 1) == 0 {
             for change in changes {
-                client.txn().then(change.clone()).await?;
+                _ = client.txn().then(change.clone()).await?;
             }
         }
         tx.put("result", runs.get().to_string());
@@ -162,7 +162,7 @@ async fn random_reads_and_writes_in_a_namespace_match_an_ordered_map() {
     };
     on_one_member(async |root| {
         let client = root.namespace("shop/");
-        root.txn().then(Op::put("shop", "")).then(Op::put("shop0", "")).await.unwrap();
+        _ = root.txn().then(Op::put("shop", "")).then(Op::put("shop0", "")).await.unwrap();
         let mut stored = BTreeMap::<String, String>::new();
         for round in 0..300 {
             let work = client.transact(async |tx| {

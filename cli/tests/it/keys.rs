@@ -70,7 +70,7 @@ async fn large_range_is_read_in_pages_and_a_closed_pipe_ends_it_silently() {
     let client = group.client().await;
     let keys: Vec<_> = (0..2500).map(|number| format!("k{number:04}")).collect();
     for keys in keys.chunks(100) {
-        keys.iter().fold(client.txn(), |txn, key| txn.then(Op::put(key, "v"))).await.unwrap();
+        _ = keys.iter().fold(client.txn(), |txn, key| txn.then(Op::put(key, "v"))).await.unwrap();
     }
     let read = group.run(&["get", "k", "--prefix", "--json"]).ok().json();
     let entries = read["entries"].as_array().unwrap();

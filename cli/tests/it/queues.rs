@@ -69,7 +69,7 @@ async fn a_queue_of_several_pages_is_listed_in_the_order_of_arrival() {
     for batch in (0..25).rev() {
         let key = |number| format!("quorate/lock/long/{batch:02}-{number:02}");
         let puts = (0..100).map(|number| Op::put(key(number), batch.to_string()));
-        puts.fold(client.txn(), |txn, put| txn.then(put)).await.unwrap();
+        _ = puts.fold(client.txn(), |txn, put| txn.then(put)).await.unwrap();
     }
     client.put("quorate/lock/short/1", "").await.unwrap();
     client.put("quorate/lock/no-queue", "").await.unwrap();

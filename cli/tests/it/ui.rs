@@ -273,7 +273,7 @@ fn long_lists_are_cut_and_read_less_often_and_have_the_right_holder() {
         let keys: Vec<_> = waiters.chain(locks).chain(["quorate/lock/alone".into()]).collect();
         for keys in keys.chunks(128) {
             let txn = keys.iter().fold(client.txn(), |txn, key| txn.then(Op::put(key, "")));
-            txn.await.unwrap();
+            _ = txn.await.unwrap();
         }
         (lease.to_string(), token.to_string())
     });

@@ -110,7 +110,7 @@ async fn a_large_set_is_listed_with_few_requests_and_shows_its_gaps() {
     let owned: Vec<_> = (0..3000).filter(|index| *index != 7).collect();
     for part in owned.chunks(128) {
         let put = |index| Op::put(format!("quorate/shards/big/owner/{index:05}/0"), "\"a\"");
-        part.iter().fold(client.txn(), |txn, index| txn.then(put(index))).await.unwrap();
+        _ = part.iter().fold(client.txn(), |txn, index| txn.then(put(index))).await.unwrap();
     }
     for (key, value) in [("big/owner/count", "3002"), ("big0/owner/count", "1"), ("stray", "")] {
         client.put(format!("quorate/shards/{key}"), value).await.unwrap();

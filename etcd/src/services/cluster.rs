@@ -45,7 +45,7 @@ impl<'a> Roll<'a> {
     }
 
     async fn current(connection: &'a Connection) -> Result<(Self, Vec<Admission>), Status> {
-        connection.client.txn().await.map_err(to_status)?;
+        _ = connection.client.txn().await.map_err(to_status)?;
         Self::new(connection, connection.shared.admissions.all().await.map_err(to_status)?).await
     }
 
@@ -185,7 +185,7 @@ fn peer_address(connection: &Connection, urls: &[String]) -> Result<String, Stat
 pub(super) async fn current_status(
     connection: &Connection,
 ) -> Result<quorate::admin::Status, Status> {
-    connection.client.txn().await.map_err(to_status)?;
+    _ = connection.client.txn().await.map_err(to_status)?;
     connection.status().await
 }
 

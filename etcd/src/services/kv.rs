@@ -23,7 +23,12 @@ async fn run(
     op: Op,
     is_serializable: bool,
 ) -> Result<(Revision, OpResult), Status> {
-    let txn = connection.client.txn().then(op).consistency(consistency(is_serializable));
+    let txn = connection
+        .client
+        .txn()
+        .delete_recipe_keys()
+        .then(op)
+        .consistency(consistency(is_serializable));
     let mut outcome = txn.await.map_err(to_status)?;
     Ok((outcome.revision, outcome.results.pop().ok_or_else(unexpected_result)?))
 }
@@ -88,7 +93,11 @@ pub(crate) async fn delete_range(
 
 pub(crate) async fn txn(connection: &Connection, request: TxnRequest) -> Result<Bytes, Status> {
     let (when, then, otherwise) = operations::txn(&request, TXN_OPERATIONS_MAX)?;
-    let txn = connection.client.txn().consistency(consistency(is_serializable(&request)));
+    let txn = connection
+        .client
+        .txn()
+        .delete_recipe_keys()
+        .consistency(consistency(is_serializable(&request)));
     let txn = when.into_iter().fold(txn, |txn, compare| txn.when(compare));
     let txn = then.into_iter().fold(txn, |txn, op| txn.then(op));
     let txn = otherwise.into_iter().fold(txn, |txn, op| txn.otherwise(op));

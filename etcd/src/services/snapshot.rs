@@ -41,7 +41,7 @@ pub(crate) fn snapshot(
         // Catch up if there is a leader, so that the backup has all acknowledged writes. Without one, back up what this
         // member has, as etcd does: that is how a group that has lost its majority is recovered.
         if connection.status().await?.leader.is_some() {
-            connection.client.txn().await.map_err(to_status)?;
+            _ = connection.client.txn().await.map_err(to_status)?;
         }
         connection.client.backup(writer).await.map(drop).map_err(to_status)
     };

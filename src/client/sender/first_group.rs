@@ -27,10 +27,7 @@ impl RequestSender {
     }
 
     /// A request calls this before it sets its deadline.
-    pub(in crate::client) async fn await_first_group(
-        &self,
-        timeout: Option<Duration>,
-    ) -> Result<()> {
+    pub(crate) async fn await_first_group(&self, timeout: Option<Duration>) -> Result<()> {
         match self.first_group(timeout) {
             Some(first_group) => first_group.await,
             None => Ok(()),

@@ -87,6 +87,7 @@ impl RequestSender {
             }
             revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));
         }
+        crate::client::recipe_keys::check_names(&txn, self.0.namespace.bytes())?;
         let txn = self.0.namespace.txn(txn)?;
         let request = Request::Query(Query { txn, consistency, revision_min });
         match self.call_with_retry(request, timeout).await? {

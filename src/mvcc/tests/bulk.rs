@@ -178,7 +178,7 @@ fn deletion_of_compacted_rows_resumes_where_it_stopped_after_a_restart() {
     let mut lab = Lab::new();
     for round in 0..10u8 {
         lab.run(Op::put("large", vec![round; 1000])).unwrap();
-        lab.txn([], [Op::put("a", "1"), Op::put("b", "1"), Op::delete("c")], []).unwrap();
+        _ = lab.txn([], [Op::put("a", "1"), Op::put("b", "1"), Op::delete("c")], []).unwrap();
     }
     assert!(lab.store().compact_step(10).unwrap(), "nothing to do");
     lab.apply(Command::Compact(Revision::from(20))).unwrap();
@@ -262,9 +262,9 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
     };
     too_large(lab.txn([], own(12), []));
     assert_eq!(lab.view().revision(), revision, "it has changed nothing");
-    lab.txn([], own(11), []).unwrap();
+    _ = lab.txn([], own(11), []).unwrap();
     let range = [Op::put("k9", "small")].into_iter().chain(pages(3));
-    lab.txn([], range, []).unwrap();
+    _ = lab.txn([], range, []).unwrap();
     // The previous values that a delete returns count towards the size of the answer.
     for key in 0..12 {
         lab.put(&format!("p{key:02}"), &value);
@@ -300,7 +300,7 @@ fn entries_shifted_into_a_page_by_earlier_writes_count_towards_the_answer_size_l
         assert_eq!(lab.view().revision(), revision, "nothing has changed");
     }
     let all = [Op::delete("k0")].into_iter().chain((0..11).map(|_| first()));
-    lab.txn([], all, []).expect("it is not reckoned larger than it can be");
+    _ = lab.txn([], all, []).expect("it is not reckoned larger than it can be");
 }
 
 /// A transaction that writes may scan only a limited number of keys, because every member runs its comparisons and
@@ -311,14 +311,14 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let limit = crate::mvcc::read::READ_KEYS_MAX;
     for chunk in 0..limit / 100 {
         let puts = (0..100).map(|n| Op::put(format!("k{chunk:05}/{n:02}"), "v"));
-        lab.txn([], puts, []).unwrap();
+        _ = lab.txn([], puts, []).unwrap();
     }
     let all = || KeyRange::prefix("k");
     let exist = || Compare::version(all()).above(0u64);
     let put = || Op::put("put", "v");
     let refused = Err(Reason::TooManyKeysRead { limit });
-    lab.txn([exist()], [put()], []).unwrap();
-    lab.txn([], [put(), Op::range(all()).count_only()], []).unwrap();
+    _ = lab.txn([exist()], [put()], []).unwrap();
+    _ = lab.txn([], [put(), Op::range(all()).count_only()], []).unwrap();
     let revision = lab.view().revision();
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
@@ -346,28 +346,28 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let read = txn([exist(), exist()], [Op::range(all()).count_only()], []);
     assert!(lab.view().query(&read).unwrap().is_ok());
     // Deleted keys count until they are compacted, whether they are in a memtable or in the tables.
-    lab.txn([], [put(), once()], []).unwrap();
+    _ = lab.txn([], [put(), once()], []).unwrap();
     assert_eq!(lab.run(Op::delete(all())).unwrap().0, deleted(limit));
     for _ in 0..2 {
-        lab.txn([], [put(), once()], []).unwrap();
+        _ = lab.txn([], [put(), once()], []).unwrap();
         assert_eq!(lab.txn([], [put(), once(), once()], []).map(drop), refused);
         // Scan at the revision at which the transaction begins. After a put in the transaction, this is an old
         // revision, so the deleted keys count towards the limit. Before the put they do not.
         let newest = lab.view().revision();
         let present = || once().at(newest);
         assert_eq!(lab.txn([], [put(), present(), present()], []).map(drop), refused);
-        lab.txn([], [present(), present(), put()], []).unwrap();
+        _ = lab.txn([], [present(), present(), put()], []).unwrap();
         lab.reopen();
     }
     // A compared value counts towards the limit in proportion to its size.
     let value = "v".repeat(limits::VALUE_BYTES_MAX);
     lab.put("large", &value);
     let differs = |count: u64| (0..count).map(|_| Compare::value("large").differs("v"));
-    lab.txn(differs(limit / 256), [put()], []).unwrap();
+    _ = lab.txn(differs(limit / 256), [put()], []).unwrap();
     assert_eq!(lab.txn(differs(limit / 256 + 1), [put()], []).map(drop), refused);
     let sorted = || Op::range(KeyRange::key("large")).sort(SortBy::Value).limit(1).keys_only();
     let reads = |count: u64| [put()].into_iter().chain((0..count).map(|_| sorted()));
-    lab.txn([], reads(limit / 258), []).unwrap();
+    _ = lab.txn([], reads(limit / 258), []).unwrap();
     assert_eq!(lab.txn([], reads(limit / 257 + 1), []).map(drop), refused);
 }
 
@@ -425,7 +425,7 @@ fn deleting_too_many_keys_is_rejected_and_smaller_ranges_succeed() {
     for chunk in 0..limit / 100 + 1 {
         let group = if chunk < limit / 100 { "allowed" } else { "more" };
         let puts = (0..100).map(|n| Op::put(format!("{group}/{chunk:05}/{n:02}"), "v"));
-        lab.txn([], puts, []).unwrap();
+        _ = lab.txn([], puts, []).unwrap();
     }
     let all = Op::delete(KeyRange::all());
     assert_eq!(lab.run(all).map(|(result, _)| result), Err(Reason::TooManyKeys { limit }));

@@ -427,7 +427,7 @@ fn the_space_alarm_rejects_puts_and_grants_but_allows_deletes_and_compaction() {
     assert_eq!(lab.view().revision(), revision);
 
     assert_eq!(show(&lab.get("k0").unwrap()), "k0{3,3,1}=1");
-    lab.txn(when(), [], [Op::delete("k0"), Op::get("k1")]).unwrap();
+    _ = lab.txn(when(), [], [Op::delete("k0"), Op::get("k1")]).unwrap();
     lab.apply(Command::Revoke(lease)).unwrap();
     lab.apply(Command::Compact(lab.view().revision())).unwrap();
     assert_eq!(lab.view().keys(), 2);

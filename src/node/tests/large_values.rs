@@ -30,7 +30,7 @@ async fn a_new_group_accepts_maximum_size_values_and_flags_truncated_range_resul
     let [OpResult::Range(whole)] = &nested.results[..] else { panic!() };
     assert!(limited.more && !limited.is_cut_off && limited.entries[0].value == largest(1));
     assert!(whole.more && whole.is_cut_off && whole.entries.len() == 2);
-    assert!(remote.range(KeyRange::prefix("k")).limit(3).await.unwrap().is_cut_off);
+    assert_eq!(remote.range(KeyRange::prefix("k")).timeout(LONG).await.unwrap().entries.len(), 3);
 
     let mut backup = Vec::new();
     remote.backup(&mut backup).await.unwrap();

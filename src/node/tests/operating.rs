@@ -129,7 +129,7 @@ async fn without_a_majority_a_member_is_alive_and_not_ready_and_its_watches_are_
     assert!(!status.health.unwrap().is_ready);
     let recent = remote.recent_events().await.unwrap();
     assert!(recent.iter().any(|it| matches!(it.event, GroupEvent::LeaderLost { .. })));
-    assert_eq!(remote.backup(Vec::new()).await.unwrap().keys, 1, "the default of the config");
+    assert_eq!(remote.backup(Vec::new()).await.unwrap().keys, 0);
 
     group.restart(other).await;
     until("all are current again", || stale() == [false; 3]).await;

@@ -170,7 +170,7 @@ impl Worker {
         let name = self.user_name();
         let key = own_prefix(name) + &self.value();
         let attach = client.txn().then(Op::put(&key, "leased").lease(lease));
-        self.noted(Needs::of([Right::Write(key.clone())]), attach).await?;
+        _ = self.noted(Needs::of([Right::Write(key.clone())]), attach).await?;
         if self.dice.percent(50) {
             return self.renew_or_revoke(client, lease, Needs::default()).await;
         }

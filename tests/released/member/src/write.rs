@@ -56,6 +56,6 @@ async fn fill(client: &Client) -> Result<()> {
     client.put("leased/one", "1").lease(lease).await?;
     client.put("leased/two", "2").lease(lease).await?;
     let made = client.txn().when(Compare::absent("txn/made"));
-    made.then(Op::put("txn/made", "yes")).then(Op::delete("app/0001")).await?;
+    _ = made.then(Op::put("txn/made", "yes")).then(Op::delete("app/0001")).await?;
     Ok(())
 }

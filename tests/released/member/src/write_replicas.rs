@@ -55,7 +55,7 @@ pub(crate) async fn fill(
     let last_id = client.ids("orders").next().await?;
     let token = billing.auth().token().await?;
     let is_one = Compare::count(KeyRange::prefix("billing/")).equals(1_u64);
-    billing.txn().when(is_one).then(Op::put("billing/counted", "v")).await?;
+    _ = billing.txn().when(is_one).then(Op::put("billing/counted", "v")).await?;
 
     Ok(ReplicaNotes {
         group: client.status().await?.group,

@@ -91,7 +91,7 @@ class Service(ABC):
 
     def save_value(self) -> None:
         """A change of a configuration is also in the anchor's backup when the command returns."""
-        self.quorate("config", "set", KEY, VALUE)
+        self.quorate("config", "set", KEY, VALUE, "--no-wait")
 
     def check_value(self) -> None:
         value = self.quorate("get", KEY, "--value-only")

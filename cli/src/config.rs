@@ -9,6 +9,7 @@ mod document;
 mod from_toml;
 mod from_yaml;
 mod ignored;
+mod judging;
 mod source;
 pub(crate) mod status;
 mod yaml_scalar;
@@ -22,11 +23,12 @@ use crate::output::{Output, Table};
 use crate::{escape, keys, typed};
 use changes::FieldChange;
 use document::Document;
+use judging::{Judging, Waiting};
 use quorate::auth::recipe_prefix;
 use quorate::{Client, Compare, ErrorKind, KeyRange, KeyValue, Op, Reason, Revision};
 use serde_json::{Value, json};
 use source::Format;
-use status::Waiting;
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -45,9 +47,9 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Print the stored value
+    /// Print the stored value, or else the default that the processes report
     Get(Key),
-    /// Store a value of JSON, TOML or YAML. With --wait, fail if the application refuses it
+    /// Store a value of JSON, TOML or YAML. If the service refuses it, put the earlier one back
     Set(Set),
     /// Show which value each process uses, or why it refuses the stored one
     Status {
@@ -87,8 +89,8 @@ struct Set {
     /// Store it only if the last write of the key was at this revision; 0 if it must not exist
     #[arg(long, value_name = "REVISION", value_parser = typed::number)]
     if_revision: Option<u64>,
-    /// Also store it if the anchor is empty, so that a new service starts with this value. Set
-    /// QUORATE_PERMIT as for the replicas: 30s by default
+    /// Also store it if no process follows the key or the anchor is empty, so that a new service
+    /// starts with this value. Set QUORATE_PERMIT as for the replicas: 30s by default
     #[arg(long)]
     create: bool,
     #[command(flatten)]
@@ -192,7 +194,11 @@ impl Set {
 }
 
 async fn changes_to(client: &Client, key: &str, new: &str) -> quorate::Result<Vec<FieldChange>> {
-    let old = client.get(key).await?.map(|entry| Document::of_stored(&entry.value));
+    let old = match client.get(key).await? {
+        Some(entry) => Some(entry.value.to_vec()),
+        None => reported_defaults(client, key).await?.into_iter().next().map(String::into_bytes),
+    };
+    let old = old.map(|json| Document::of_stored(&json));
     Ok(changes::between(old.as_ref(), Some(&Document::of_stored(new.as_bytes()))))
 }
 
@@ -229,23 +235,24 @@ impl WriteTarget<'_> {
         write: impl AsyncFn(Client) -> Result<Written, Failure>,
     ) -> Result<(), Failure> {
         let Self { prefix, key, replacing, may_create, waiting } = self;
-        let limit = connection.timeout();
-        let mut followed = None;
-        if waiting.wait && connection.unserved().is_none() {
+        let mut judging = None;
+        if !waiting.no_wait && !replacing.take_over && connection.unserved().is_none() {
             let client = connection.connect().await?.namespace(prefix);
-            followed = Some((Waiting::followers(&client, key, limit).await?, client));
+            judging =
+                Judging::prepare(client, key, waiting, may_create, connection.timeout()).await?;
         }
         let write = async |client: Client| write(client.namespace(prefix)).await;
         let (revision, changes) = save(replacing, may_create, connection, out, write).await?;
         changes.iter().for_each(|it| note_changes(it, out));
         let text = format!("written at revision {revision}");
-        if !waiting.wait {
-            out.note("the command line cannot run the application's check: --wait gets its result");
-            return out.either(text, &json!({ "revision": revision }));
-        }
-        let (before, client) =
-            followed.ok_or_else(|| status::not_taken(revision, "no process has been running"))?;
-        let count = waiting.until_taken((&client, key, revision), before, limit, out).await?;
+        let Some(judging) = judging else {
+            if waiting.is_required() {
+                return Err(judging::not_taken(revision, "no process has been running"));
+            }
+            out.note("the value is stored, and no process has confirmed it");
+            return out.either(text, &json!({ "revision": revision, "taken_by": 0 }));
+        };
+        let count = judging.until_taken(revision, out).await?;
         let noun = if count == 1 { "process" } else { "processes" };
         let object = json!({ "revision": revision, "taken_by": count });
         out.either(format!("{text}, and taken by {count} {noun}"), &object)
@@ -326,7 +333,7 @@ async fn copy_of(
 }
 
 async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
-    let entry = client.get(key).await?.ok_or_else(|| no_key(key))?;
+    let Some(entry) = client.get(key).await? else { return get_default(client, key, out).await };
     let is_accepted = match is_accepted(client, key, &entry).await {
         // The user may read only the key, or the key is too long to have a history.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
@@ -341,10 +348,44 @@ async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
         escape::set_bytes(&mut object, "value", &entry.value);
         return out.json(&object);
     }
-    match str::from_utf8(&entry.value) {
-        _ if !io::stdout().is_terminal() => out.raw(&entry.value),
+    print_value(&entry.value, out)
+}
+
+async fn get_default(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
+    let defaults = reported_defaults(client, key).await?;
+    let Some(default) = defaults.first() else {
+        return Err(no_key(key).hint("no process reports a default for it"));
+    };
+    out.note(match defaults.len() {
+        1 => "the key is not set: this is the default that the processes use".to_owned(),
+        count => {
+            format!("the key is not set, and the processes have {count} defaults: this is one")
+        }
+    });
+    if out.is_json() {
+        return out.json(&json!({ "revision": 0, "is_accepted": true, "value": default }));
+    }
+    print_value(default.as_bytes(), out)
+}
+
+/// The different defaults that processes use. Empty if the user may not read the reports.
+async fn reported_defaults(client: &Client, key: &str) -> quorate::Result<Vec<String>> {
+    let reports = match client.config_uses(key).await {
+        Err(error) if error.is_retryable() => return Err(error),
+        read => read.unwrap_or_default(),
+    };
+    let mut defaults = Vec::from_iter(reports.into_iter().filter_map(|report| report.default));
+    // Each process writes a map in an order of its own.
+    let mut seen = HashSet::new();
+    defaults.retain(|json| seen.insert(serde_json::from_str::<Value>(json).ok()));
+    Ok(defaults)
+}
+
+fn print_value(value: &[u8], out: Output) -> Result<(), Failure> {
+    match str::from_utf8(value) {
+        _ if !io::stdout().is_terminal() => out.raw(value),
         Ok(text) => text.lines().try_for_each(|line| out.line(line.replace('\t', "    "))),
-        Err(_) => out.line(escape::bytes(&entry.value)),
+        Err(_) => out.line(escape::bytes(value)),
     }
 }
 
@@ -386,6 +427,9 @@ async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure>
         ),
         Some(current) if in_use.is_none() => {
             note_not_accepted(current, out);
+        }
+        Some(_) if versions.len() == 1 => {
+            out.note("to return to the default, delete the key with `quorate delete`");
         }
         Some(_) => {}
     }

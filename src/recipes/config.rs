@@ -13,6 +13,7 @@
 //!
 //! Invariants
 //! - `get()` always returns a value: the stored one, an earlier one, or the application's default.
+//! - The default is never stored. It applies while the key does not exist.
 //! - A value that does not decode or fails the check never takes effect, and does not end the watch, even if the
 //!   decoding or the check panics.
 
@@ -31,7 +32,7 @@ mod uses;
 pub use builder::ConfigBuilder;
 pub use derived::Derived;
 pub use handle::{Config, ConfigVersion};
-pub(crate) use open_configs::{IN_WORK, OpenConfigs, SavedKeysReader};
+pub(crate) use open_configs::{IN_WORK, OpenConfigs, SavedKeysReader, is_in_work};
 pub(crate) use uses::reports_prefix;
 pub use uses::{ConfigRefusal, ConfigUse};
 

@@ -71,7 +71,7 @@ def refused_secret(trial):
     metadata = dict(name="counter-anchor", labels={"team": "billing"})
     trial.create(dict(apiVersion="v1", kind="Secret", metadata=metadata))
     trial.wait_for_group()
-    trial.quorate("config", "set", "saved", "1")
+    trial.quorate("config", "set", "saved", "1", "--no-wait")
 
 
 ALL = [operator, refused_secret]

@@ -376,7 +376,7 @@ def bad_value(trial):
     trial.wait_for_group()
     trial.settle()
     with suppress(Failure):  # the pods can crash before they answer
-        trial.quorate("config", "set", "mode", '"harmful"')
+        trial.quorate("config", "set", "mode", '"harmful"', "--no-wait")
     trial.wait(lambda: crash_loops(trial) == len(trial.pods()), "no crash loop")
     began = time.monotonic()
     trial.through_anchor("config", "set", "mode", '"good"', f"--keep-in={trial.folder}")

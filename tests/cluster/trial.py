@@ -277,6 +277,6 @@ class Trial:
         """Makes a write that has to survive the event, which follows at a random time."""
         time.sleep(2 + 3 * random.random())
         if self.has_anchor:
-            self.quorate("config", "set", "saved", SAVED)
+            self.quorate("config", "set", "saved", SAVED, "--no-wait")
             self.has_saved = True
         self.event = time.time()

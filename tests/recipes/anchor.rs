@@ -124,6 +124,7 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
         || ["leader", "shard", "job"].iter().all(|it| started.lock().unwrap().contains(it));
     let open = group.on(outside, async |client| {
         let registered = client.session(SECOND * 5).await?.register("api", &1).await?;
+        client.put("limits/a", "1").await?;
         let mirror = client.map::<u32>("limits/").mirror().await?;
         Result::<_>::Ok((client.config("limits/a", 1).await?, mirror, registered))
     });

@@ -56,7 +56,7 @@ async fn a_refused_value_does_not_take_effect_at_a_restart() {
         let good = client.put(KEY, "8").await.unwrap();
         client.put(KEY, "0").await.unwrap();
         sleep(COPY_TIME).await;
-        assert_eq!((config.current(), copies(&client).await.len()), ((Arc::new(8), good), 2));
+        assert_eq!((config.current(), copies(&client).await.len()), ((Arc::new(8), good), 1));
         compact_all(&client).await;
         good
     };
@@ -96,13 +96,15 @@ async fn a_new_release_that_refuses_the_stored_value_takes_the_newest_one_that_i
 }
 
 #[tokio::test]
-async fn a_start_finds_a_good_value_that_no_reader_has_seen_and_a_plain_config_takes_its_default() {
+async fn a_start_finds_a_good_value_that_no_reader_has_seen_and_a_plain_config_keeps_no_history() {
     alone(async |client| {
         for value in ["7", "8", "0", "no JSON"] {
             client.put(KEY, value).await.unwrap();
         }
+        client.config(KEY, DEFAULT).await.unwrap_err();
+        assert_eq!(*open(&client).await.get(), 8);
+        client.put(KEY, "8").await.unwrap();
         let plain = client.config(KEY, DEFAULT).await.unwrap();
-        assert_eq!((*open(&client).await.get(), *plain.get()), (8, DEFAULT));
         plain.set(&9).await.unwrap();
         sleep(COPY_TIME).await;
         assert!(copies(&client).await.is_empty());
@@ -161,7 +163,7 @@ async fn a_check_that_panics_refuses_the_value_and_reloads_go_on() {
 async fn the_history_has_the_last_20_values_and_a_rollback_to_an_older_one_fails() {
     alone(async |client| {
         let config = open(&client).await;
-        let first = config.revision();
+        let first = config.set(&100).await.unwrap();
         for value in 101..=125 {
             config.set(&value).await.unwrap();
         }
@@ -211,7 +213,7 @@ async fn few_of_a_thousand_readers_write_the_copy() {
         client.put(KEY, "8").await.unwrap();
         until("the change arrives", || readers.iter().all(|reader| *reader.get() == 8)).await;
         sleep(COPY_TIME).await;
-        assert_eq!(copies(&client).await, ["4", "8"]);
+        assert_eq!(copies(&client).await, ["8"]);
         let entries = client.status().await.unwrap().applied_index.unwrap() - before;
         assert!(entries <= 20, "{entries} log entries");
     };
@@ -233,7 +235,7 @@ async fn a_copy_is_written_after_an_outage() {
     group.run_for(Duration::from_secs(30)).await;
     group.heal().await;
     group.run_for(Duration::from_secs(20)).await;
-    assert_eq!(group.on(0, async |client| copies(&client).await).await, ["4", "8"]);
+    assert_eq!(group.on(0, async |client| copies(&client).await).await, ["8"]);
 }
 
 #[tokio::test]
@@ -246,7 +248,8 @@ async fn after_a_deletion_all_processes_use_the_default_until_a_rollback() {
         client.put(KEY, "0").await.unwrap();
         compact_all(&client).await;
         until("the change arrives", || running.last_error().is_some()).await;
-        assert_eq!((*running.get(), *open(&client).await.get()), (DEFAULT, DEFAULT));
+        assert_eq!(*running.get(), DEFAULT);
+        client.config_with(KEY, DEFAULT).validate(check).await.unwrap_err();
         running.rollback(good).await.unwrap();
         assert_eq!(*open(&client).await.get(), 8);
     })
@@ -318,7 +321,7 @@ async fn a_user_that_may_only_read_the_key_gets_each_value_and_a_prefix_gives_it
         let app = builder.connect().await.unwrap();
 
         let mut config = open(&app).await;
-        assert_eq!(config.last_error().unwrap().kind(), ErrorKind::PermissionDenied);
+        assert!(config.last_error().is_none());
         for value in [7, 8] {
             root.put(KEY, value.to_string()).await.unwrap();
             assert_eq!(*config.changed().await.unwrap(), value);
@@ -328,7 +331,7 @@ async fn a_user_that_may_only_read_the_key_gets_each_value_and_a_prefix_gives_it
         root.put(KEY, "0").await.unwrap();
         assert_eq!(*open(&app).await.get(), 8);
         compact_all(&root).await;
-        assert_eq!(*open(&app).await.get(), DEFAULT);
+        app.config_with(KEY, DEFAULT).validate(check).await.unwrap_err();
 
         let history = "read-write prefix quorate/config/api%252Fworkers/".parse().unwrap();
         auth.grant("app", history).await.unwrap();
@@ -432,7 +435,7 @@ async fn a_deletion_of_the_key_deletes_its_history() {
     alone(async |client| {
         let config = open(&client).await;
         config.set(&8).await.unwrap();
-        assert_eq!(copies(&client).await, ["4", "8"]);
+        assert_eq!(copies(&client).await, ["8"]);
         // This value still waits for its copy when the key is deleted.
         client.put(KEY, "9").await.unwrap();
         client.delete(KEY).await.unwrap();

@@ -168,6 +168,7 @@ async fn a_setting_that_only_a_job_refuses_fails_only_that_job() {
         group.on(at, async |client| client.run_job_now("purge").await).await.unwrap();
         group.run_for(SECOND * 3).await;
     };
+    put(&group, 0, "retention", "60").await;
     night(0).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&seen);
@@ -185,14 +186,14 @@ async fn a_setting_that_only_a_job_refuses_fails_only_that_job() {
 }
 
 #[tokio::test]
-async fn a_process_that_has_only_the_default_left_stops_its_work_and_stays_ready() {
+async fn a_running_process_goes_on_with_its_default_after_a_reset_and_a_mistake() {
     let group = start(1, relay).await;
     group.on(0, async |client| client.delete("limit").await).await.unwrap();
     put(&group, 0, "limit", "ten").await;
     group.run_for(SECOND * 3).await;
     assert_ready(&group, &[0]).await;
     let leader = group.on(0, async |client| client.election_leader("relay").await).await;
-    assert!(leader.unwrap().is_none());
+    assert!(leader.unwrap().is_some());
 }
 
 #[tokio::test]

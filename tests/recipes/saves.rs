@@ -53,7 +53,13 @@ async fn old_values_of_a_configuration_and_sessions_give_way_to_the_present_valu
     let read = group.on(next, async |client| {
         client.namespace("shop/").config_with("routes", String::new()).await?.history().await
     });
-    assert!(read.await.unwrap().into_iter().map(|it| it.value).eq([8, 7, 6, 5].map(value)));
+    assert!(
+        read.await
+            .unwrap()
+            .into_iter()
+            .map(|it| it.value)
+            .eq([8, 7, 6, 5].map(value).into_iter().chain([String::new()]))
+    );
 }
 
 #[tokio::test]

@@ -77,7 +77,7 @@ async fn the_same_bytes_cause_no_reload_no_copy_and_no_conflict() {
         timeout(SECOND, derived.changed()).await.unwrap_err();
         assert_eq!(derived.revision(), limit.revision());
         let copies = async || client.range(quorate::KeyRange::prefix("quorate/config/")).await;
-        assert_eq!(copies().await?.count, 3, "two copies, and the revision of the last rewrite");
+        assert_eq!(copies().await?.count, 2, "one copy, and the revision of the last rewrite");
         assert!(limit.set_if(&2, first).await?);
         limit.set(&1).await?;
         assert!(!limit.set_if(&3, first).await?, "the value was another one in between");
@@ -125,7 +125,7 @@ async fn a_process_reads_its_own_write_and_a_late_event_does_not_undo_it() {
 async fn concurrent_writes_of_the_same_bytes_do_not_conflict() {
     on_a_client(async |client| {
         let limit = client.config("limit", 1).await?;
-        let seen = limit.revision();
+        let seen = limit.set(&1).await?;
         assert_eq!(tokio::try_join!(limit.set_if(&1, seen), limit.set_if(&1, seen))?, (true, true));
         compact(client.clone()).await;
         assert!(limit.set_if(&2, seen).await?);

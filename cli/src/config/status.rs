@@ -1,48 +1,30 @@
-//! `config status` and `--wait`: what the processes of a service report about a configuration.
+//! `config status`: what the processes of a service report about a configuration.
 
-use super::document::Document;
-use super::ignored;
 use crate::failure::{Exit, Failure};
-use crate::output::{Output, Table, or_dash, rounded};
-use crate::{replicas, scan, typed};
-use futures::future::try_join;
+use crate::output::{Output, Table, or_dash};
+use crate::{replicas, scan};
 use quorate::admin::Member;
 use quorate::recipes::config::ConfigUse;
-use quorate::{Client, ErrorKind, KeyRange, Revision};
+use quorate::{Client, KeyRange, Revision};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-const POLL_MIN: Duration = Duration::from_millis(20);
-const POLL_MAX: Duration = Duration::from_millis(500);
 /// How long a replica without a vote has for an answer to the leader.
 const LOST_AFTER: Duration = Duration::from_secs(2);
-/// How many processes an error names.
-const NAMED_MAX: usize = 10;
-const NO_PROCESS: &str = "check the spelling, and that a service runs, \
+pub(super) const NO_PROCESS: &str = "check the spelling, and that a service runs, \
                           opens it with `App::config`, and may write its report";
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Waiting {
-    /// Wait up to --timeout until all processes have taken the value. Fail if one refuses it or
-    /// stays silent, or if none follows the key
-    #[arg(long, conflicts_with = "take_over")]
-    pub(super) wait: bool,
-    /// Wait for at least this many processes, and not for members that report nothing
-    #[arg(long, requires = "wait", value_name = "COUNT", value_parser = typed::number)]
-    processes: Option<u64>,
-}
 
 /// The reports for one key.
 pub(crate) struct KeyStatus {
     /// The revision of the stored value; 0 if the key does not exist.
     pub(crate) revision: Revision,
-    uses: Vec<ConfigUse>,
+    pub(super) uses: Vec<ConfigUse>,
     /// The addresses of the members without a report, if the service runs in the members.
-    silent: Vec<String>,
+    pub(super) silent: Vec<String>,
     /// Empty unless the service runs in the members.
-    members: MemberAddresses,
+    pub(super) members: MemberAddresses,
 }
 
 impl KeyStatus {
@@ -62,7 +44,11 @@ impl KeyStatus {
 
     /// Counts a lost replica as present until it has looked lost in all reads for [`LOST_AFTER`].
     /// A learner that works looks lost too, from a write or an election until its next answer.
-    fn confirm_losses(&mut self, lost_since: &mut BTreeMap<String, Instant>, now: Instant) {
+    pub(super) fn confirm_losses(
+        &mut self,
+        lost_since: &mut BTreeMap<String, Instant>,
+        now: Instant,
+    ) {
         lost_since.retain(|address, _| self.members.lost.contains(address));
         for address in std::mem::take(&mut self.members.lost) {
             let since = *lost_since.entry(address.clone()).or_insert(now);
@@ -75,6 +61,11 @@ impl KeyStatus {
             }
             self.members.present.push(address);
         }
+    }
+
+    /// The default that a process reports.
+    pub(crate) fn default_value(&self) -> Option<&str> {
+        self.uses.iter().find_map(|report| report.default.as_deref())
     }
 
     /// Those that lack the stored value come first.
@@ -103,8 +94,10 @@ impl KeyStatus {
 }
 
 #[derive(Default)]
-struct MemberAddresses {
+pub(super) struct MemberAddresses {
     present: Vec<String>,
+    /// The members that the leader reaches.
+    pub(super) in_touch: Vec<String>,
     /// The replicas that are unreachable and have no vote. The leader gives the vote of a dead
     /// replica to its successor, and removes the dead one only much later.
     lost: Vec<String>,
@@ -119,6 +112,9 @@ impl MemberAddresses {
             members.iter().any(is_lost) && replicas::autopilot(client).await.is_some();
         let mut addresses = Self::default();
         for member in members {
+            if member.is_leader || member.behind == Some(0) {
+                addresses.in_touch.push(member.address.clone());
+            }
             match has_lost_replicas && is_lost(&member) {
                 true => addresses.lost.push(member.address),
                 false => addresses.present.push(member.address),
@@ -127,12 +123,12 @@ impl MemberAddresses {
         Ok(addresses)
     }
 
-    fn has_lost(&self, report: &ConfigUse) -> bool {
+    pub(super) fn has_lost(&self, report: &ConfigUse) -> bool {
         report.member.as_ref().is_some_and(|member| self.lost.contains(member))
     }
 
     /// Whether the member of the report is lost, or has left the group.
-    fn lacks(&self, report: &ConfigUse) -> bool {
+    pub(super) fn lacks(&self, report: &ConfigUse) -> bool {
         !self.present.is_empty()
             && report.member.as_ref().is_some_and(|member| !self.present.contains(member))
     }
@@ -152,7 +148,7 @@ pub(crate) struct ProcessRow {
     pub(crate) detail: Option<String>,
 }
 
-fn ignored_by(report: &ConfigUse) -> Option<String> {
+pub(super) fn ignored_by(report: &ConfigUse) -> Option<String> {
     report.unknown_fields.as_ref().map(|it| format!("ignores the unknown fields {it}"))
 }
 
@@ -186,174 +182,6 @@ pub(super) async fn show(client: &Client, key: Option<String>, out: Output) -> R
         false => table.print(out)?,
     }
     all_agree.then_some(()).ok_or(Failure::silent(Exit::Degraded as u8))
-}
-
-impl Waiting {
-    /// Returns the processes that follow `key`. A misspelt key fails here, before it is written.
-    pub(super) async fn followers(
-        client: &Client,
-        key: &str,
-        limit: Duration,
-    ) -> Result<Vec<ConfigUse>, Failure> {
-        let began = Instant::now();
-        while began.elapsed() < limit {
-            // Only a missing key stops the write, which may be that of an urgent switch.
-            let Ok(status) = KeyStatus::read(client, key).await else { return Ok(Vec::new()) };
-            if !status.uses.is_empty() || status.revision.get() > 0 {
-                return Ok(status.uses);
-            }
-            sleep(POLL_MAX).await;
-        }
-        let text = "nothing was written, because the key does not exist, and no process follows it";
-        Err(Failure::new(Exit::NotTaken, text).hint(NO_PROCESS))
-    }
-
-    /// Returns how many processes have taken the write of `revision`.
-    pub(super) async fn until_taken(
-        &self,
-        (client, key, revision): (&Client, &str, Revision),
-        before: Vec<ConfigUse>,
-        limit: Duration,
-        out: Output,
-    ) -> Result<usize, Failure> {
-        let began = Instant::now();
-        let fail = |why: String| not_taken(revision, &why);
-        let unreadable = |error| fail(format!("the reports cannot be read: {error}"));
-        let mut known = before.clone();
-        let mut lost_since = BTreeMap::new();
-        loop {
-            let mut status = KeyStatus::read(client, key).await.map_err(unreadable)?;
-            if status.revision != revision
-                && !is_same(client, key, revision).await.map_err(unreadable)?
-            {
-                return Err(fail("another write has replaced it".to_owned()));
-            }
-            status.confirm_losses(&mut lost_since, Instant::now());
-            status.silent.retain(|_| self.processes.is_none());
-            let vanished = vanished(&known, &status.uses);
-            known = [&status.uses[..], &vanished].concat();
-            let unreplaced = self.unreplaced(vanished, &status, &before);
-            let is_late = began.elapsed() >= limit;
-            // The session of a dead replica can outlast the wait.
-            let (dead, all): (Vec<_>, Vec<_>) = status.uses.iter().cloned().partition(|report| {
-                is_late && !report.has_seen(revision) && status.members.has_lost(report)
-            });
-            let needed = self.processes.unwrap_or(1).max(1);
-            let is_enough = all.len() as u64 >= needed;
-            let have_answered = status.silent.is_empty()
-                && unreplaced.is_empty()
-                && all.iter().all(|report| report.has_seen(revision));
-            if !(is_enough && have_answered || is_late) {
-                sleep((began.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
-                continue;
-            }
-            let silence = |report: &ConfigUse| {
-                format!("{} is silent after {}", report.process, rounded(limit))
-            };
-            let mut faults = Vec::from_iter(all.iter().filter_map(|it| match &it.refused {
-                _ if !it.has_seen(revision) => Some(silence(it)),
-                refused => Some(format!("{} refuses it: {}", it.process, refused.as_ref()?.reason)),
-            }));
-            faults.extend(unreplaced.iter().map(silence));
-            faults.extend(status.silent.iter().map(|it| {
-                format!("the member {it} is silent: give --processes if it need not follow the key")
-            }));
-            faults.extend((!is_enough).then(|| match all.len() {
-                0 => format!("no process follows the key: {NO_PROCESS}"),
-                count => format!("only {count} of {needed} processes follow the key"),
-            }));
-            if faults.is_empty() {
-                check_added_fields((client, key, revision), &before, &all).await?;
-                for ConfigUse { process, .. } in dead {
-                    out.note(format!(
-                        "{process} does not count, because the group cannot reach it"
-                    ));
-                }
-                let ignored = BTreeSet::from_iter(all.iter().filter_map(ignored_by));
-                ignored.into_iter().for_each(|it| out.note(format!("a process {it}")));
-                return Ok(all.len());
-            }
-            faults.truncate(NAMED_MAX);
-            return Err(fail(faults.join("; ")));
-        }
-    }
-
-    /// A process that is cut off loses its report with its session, but has not agreed. So a
-    /// process of `vanished` counts until another one has taken its place.
-    fn unreplaced(
-        &self,
-        mut vanished: Vec<ConfigUse>,
-        status: &KeyStatus,
-        before: &[ConfigUse],
-    ) -> Vec<ConfigUse> {
-        if self.processes.is_some() || (1..=status.uses.len()).contains(&before.len()) {
-            return Vec::new();
-        }
-        let has_restarted = |report: &ConfigUse| {
-            report.member.is_some() && status.uses.iter().any(|other| other.member == report.member)
-        };
-        vanished.retain(|report| !status.members.lacks(report) && !has_restarted(report));
-        vanished
-    }
-}
-
-/// Fails if the write has added a field that all processes ignore, such as a misspelt one.
-async fn check_added_fields(
-    (client, key, revision): (&Client, &str, Revision),
-    before: &[ConfigUse],
-    reports: &[ConfigUse],
-) -> Result<(), Failure> {
-    if reports.iter().any(|report| report.unknown_fields.is_none()) {
-        return Ok(());
-    }
-    let read = async |at: u64| -> quorate::Result<_> {
-        let entry = client.get(key).at(Revision::from(at)).await?;
-        Ok(entry.map(|entry| Document::of_stored(&entry.value)))
-    };
-    let both = try_join(read(revision.get() - 1), read(revision.get())).await;
-    let (old, new) = match both {
-        Ok((old, Some(new))) => (old, new),
-        Err(error) if error.kind() != ErrorKind::Compacted => {
-            return Err(not_taken(revision, &format!("its fields cannot be checked: {error}")));
-        }
-        _ => return Ok(()),
-    };
-    let mut added = ignored::added(old.as_ref(), &new, before, reports);
-    if added.is_empty() {
-        return Ok(());
-    }
-    added.truncate(NAMED_MAX);
-    let why = format!(
-        "it adds fields that all processes ignore: {}; correct the spelling, or leave out --wait \
-         if they are for a later release",
-        added.join(", ")
-    );
-    Err(not_taken(revision, &why))
-}
-
-pub(super) fn not_taken(revision: Revision, why: &str) -> Failure {
-    Failure::new(Exit::NotTaken, format!("the value is stored at revision {revision}, but {why}"))
-        .hint("see `quorate config status`; `config history KEY` has the revisions for a rollback")
-}
-
-/// The reports of `known` that `present` lacks. Several processes can have one name.
-fn vanished(known: &[ConfigUse], present: &[ConfigUse]) -> Vec<ConfigUse> {
-    let mut vanished = known.to_vec();
-    for report in present {
-        if let Some(at) = vanished.iter().position(|other| other.process == report.process) {
-            vanished.remove(at);
-        }
-    }
-    vanished
-}
-
-/// Whether the key still has the bytes of the write of `revision`.
-async fn is_same(client: &Client, key: &str, revision: Revision) -> quorate::Result<bool> {
-    let written = match client.get(key).at(revision).await {
-        Err(error) if error.kind() == ErrorKind::Compacted => return Ok(false),
-        read => read?,
-    };
-    Ok(written.map(|it| it.value) == client.get(key).await?.map(|it| it.value))
 }
 
 /// A line for each configuration that keeps a process from working.
@@ -411,7 +239,7 @@ mod tests {
             (4100, true, false),
         ] {
             let lost = Vec::from_iter(looks_lost.then(|| "a:1".to_owned()));
-            let members = MemberAddresses { present: Vec::new(), lost };
+            let members = MemberAddresses { lost, ..MemberAddresses::default() };
             let mut status =
                 KeyStatus { revision: 1.into(), uses: Vec::new(), silent: Vec::new(), members };
             status.confirm_losses(&mut lost_since, began + Duration::from_millis(millis));

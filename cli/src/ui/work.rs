@@ -169,14 +169,25 @@ fn job_row(job: &JobStatus) -> (Value, usize) {
 
 /// A value is in the history once a process has accepted it.
 async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value, usize)>> {
-    let Some(stored) = client.get(key).await? else { return Ok(None) };
-    let all = match KeyStatus::read(client, key).await {
+    let stored = client.get(key).await?;
+    let status = match KeyStatus::read(client, key).await {
         Err(error) if error.is_retryable() => return Err(error),
-        status => status.map(|it| it.processes()).unwrap_or_default(),
+        status => status.ok(),
     };
+    let all = status.as_ref().map(KeyStatus::processes).unwrap_or_default();
     let current = all.iter().filter(|it| it.state == "current").count();
-    let is_accepted =
-        current > 0 || crate::config::is_accepted(client, key, &stored).await? == Some(true);
+    let (revision, value, is_accepted) = match &stored {
+        Some(stored) => {
+            let is_accepted =
+                current > 0 || crate::config::is_accepted(client, key, stored).await? == Some(true);
+            (stored.mod_revision.to_string(), &stored.value[..], is_accepted)
+        }
+        None if all.is_empty() => return Ok(None),
+        None => {
+            let default = status.as_ref().and_then(KeyStatus::default_value);
+            ("default".to_owned(), default.unwrap_or_default().as_bytes(), true)
+        }
+    };
     let processes = all.iter().take(ROWS_MAX).map(|it| {
         json!({
             "name": printable(it.process.as_bytes()),
@@ -186,14 +197,14 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
         })
     });
     let row = json!({
-        "revision": stored.mod_revision.to_string(),
-        "value": one_line(&stored.value),
+        "revision": revision,
+        "value": one_line(value),
         "is_accepted": is_accepted,
         "current": current,
         "count": all.len(),
         "processes": processes.collect::<Value>(),
     });
-    Ok(Some((row, 2 + all.len() + stored.value.len() / BYTES_PER_COST as usize)))
+    Ok(Some((row, 2 + all.len() + value.len() / BYTES_PER_COST as usize)))
 }
 
 /// The start of a value, without the line breaks and the indentation of a file.

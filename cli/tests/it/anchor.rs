@@ -78,7 +78,8 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let mut service = Service::new().await;
     service.run("config set mode 1").exits(4, "check QUORATE_ANCHOR");
     let replica = service.start();
-    let good = service.run("config set mode 1 --json").ok().json()["revision"].as_u64().unwrap();
+    let good =
+        service.run("config set mode 1 --no-wait --json").ok().json()["revision"].as_u64().unwrap();
     service.run(&format!("put quorate/config/mode/{good:020} 1")).ok();
     service.run("lock report -- true").ok();
     service.run("config set mode 2").ok();
@@ -126,7 +127,7 @@ async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs
         replica
     };
     let replica = start_held();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     stop(replica);
     service.run("backup file").ok();
     let good = std::fs::read(service.folder.path().join("file")).unwrap();
@@ -149,7 +150,7 @@ async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
     let _first = service.start();
     let others = [service.join(), service.join()];
     wait_for("three voters", || service.run("status").stdout.contains("3 of 3 voters"));
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     drop(others);
     let saved = service.run("backup file --json --timeout 1s").exits(0, "the anchor's backup");
     assert_eq!(saved.json()["is_current"], true);
@@ -163,7 +164,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     std::fs::write(service.folder.path().join("password"), "open sesame").unwrap();
     let as_root =
         |words: &str| service.run(&format!("{words} --user root --password-file password"));
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     let add = "user add root --role root --new-password-file -";
     run_with_input(&mut service.command(add), b"open sesame").ok();
     service.run("auth enable").ok();
@@ -201,7 +202,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
 async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_store() {
     let mut service = Service::new().await;
     let _replica = service.start();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     service.store.execute(
         "CREATE SCHEMA moved; ALTER TABLE quorate_anchor SET SCHEMA moved;
          CREATE TABLE quorate_anchor ()",
@@ -227,7 +228,7 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
     };
     service.run("anchor end-wait").exits(0, "two leaders");
     let replica = start();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     service.run("anchor end-wait").exits(6, "the group serves");
     // With another secret, the command reaches only the store.
     run(service.command("anchor end-wait").env("QUORATE_SECRET", "0123456789abcdef".repeat(4)))
@@ -250,7 +251,7 @@ async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
     let service = Service { name: "local", address, ..Service::new().await };
     let Some(_port) = default_port() else { return };
     let _replica = service.start();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
 
     let mut elsewhere = service.command("config set mode 2");
     elsewhere.env("QUORATE_ANCHOR", format!("postgres://user@{}/shop", free_address()));
@@ -441,7 +442,7 @@ async fn only_the_secret_or_an_operator_that_has_lost_it_replaces_an_encrypted_a
     run(service.serve().env_remove("QUORATE_ANCHOR_KEY")).exits(2, "set QUORATE_SECRET");
     service.run("anchor end-wait").ok();
     let replica = service.start();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     service.run("backup file").ok();
     stop(replica);
 
@@ -463,7 +464,7 @@ async fn after_a_dropped_table_a_replica_with_its_directory_waits_for_the_operat
     let service = Service::new().await;
     service.run("anchor end-wait").ok();
     let replica = service.start();
-    service.run("config set mode 1").ok();
+    service.run("config set mode 1 --no-wait").ok();
     stop(replica);
     service.store.execute("DROP TABLE quorate_anchor");
     service.run("anchor accept-loss").exits(4, "check QUORATE_ANCHOR");

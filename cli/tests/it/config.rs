@@ -15,14 +15,15 @@ fn values_as_editors_save_them_are_stored_as_clean_json() {
     let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(group.path("limits.json"), utf16).unwrap();
 
-    run_with_input(&mut group.command(&["config", "set", "a"]), saved.as_bytes())
-        .exits(0, "cannot run the application's check");
-    group.run(&["config", "set", "b", "--file", &group.path("limits.json")]).ok();
+    run_with_input(&mut group.command(&["config", "set", "a", "--create"]), saved.as_bytes())
+        .exits(0, "no process has confirmed it");
+    group.run(&["config", "set", "b", "--no-wait", "--file", &group.path("limits.json")]).ok();
     for key in ["a", "b"] {
         assert_eq!(group.run(&["config", "get", key]).ok().stdout, clean);
     }
     let revision =
-        group.run(&["config", "set", "c", "-5", "--json"]).ok().json()["revision"].take();
+        group.run(&["config", "set", "c", "-5", "--create", "--json"]).ok().json()["revision"]
+            .take();
     let read = group.run(&["config", "get", "c", "--json"]).ok().json();
     assert_eq!(read, json!({ "revision": revision, "value": "-5", "is_accepted": null }));
     group.run(&["config", "history", "c"]).exits(0, "the history is empty");
@@ -54,7 +55,7 @@ async fn only_accepted_values_enter_the_history_and_a_rollback_replaces_a_refuse
     let check = |workers: &u32| if *workers > 0 { Ok(()) } else { Err("no workers") };
     let client = group.client().await.namespace("shop/");
     let workers = client.config_with("api/workers", 4).validate(check).await.unwrap();
-    let first = json!(workers.revision());
+    let first = json!(workers.set(&4).await.unwrap());
 
     // The reader handles values in order. So once the third is in the history, the second would be there too.
     let (_, good) = (set("0"), set("8"));
@@ -80,7 +81,8 @@ async fn only_accepted_values_enter_the_history_and_a_rollback_replaces_a_refuse
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conditional_write_of_the_same_value_counts_as_accepted_and_a_watch_begins_with_it() {
     let group = Group::start(1);
-    let seen = group.client().await.config_with("a", 7).await.unwrap().revision().to_string();
+    let seen =
+        group.client().await.config_with("a", 1).await.unwrap().set(&7).await.unwrap().to_string();
     let set = || {
         run_with_input(
             &mut group.command(&["config", "set", "a", "-", "--if-revision", &seen]),
@@ -106,7 +108,7 @@ fn toml_and_yaml_become_json_and_a_dry_run_only_shows_the_changes() {
     let set = |name: &str, text: &str, flags: &[&str]| {
         let path = group.path(name);
         std::fs::write(&path, format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"))).unwrap();
-        group.run(&[&["config", "set", "k", "--file", &path], flags].concat())
+        group.run(&[&["config", "set", "k", "--create", "--file", &path], flags].concat())
     };
     let stored = || group.run(&["config", "get", "k"]).ok().json();
     set("a.TOML", "on = true # why\n[limits]\nfrom = 2027-01-01", &[]).exits(0, "adds the value");
@@ -179,7 +181,7 @@ fn a_wait_succeeds_only_if_all_processes_take_the_value() {
 #[test]
 fn health_is_degraded_while_a_configuration_keeps_a_process_from_working() {
     let group = Group::start(1);
-    group.run(&["config", "set", "limit", "50"]).ok();
+    group.run(&["config", "set", "limit", "50", "--create"]).ok();
     let _service = follower(&group, "south", 10);
     wait_for("the report", || group.run(&["health"]).stdout.contains("1 of 1 processes"));
     group.run(&["health"]).exits(7, "");
@@ -191,7 +193,7 @@ fn health_is_degraded_while_a_configuration_keeps_a_process_from_working() {
 fn deleting_a_setting_deletes_its_history_although_no_process_runs() {
     let group = Group::start(1);
     for key in ["api/key", "api/keys", "mail/key"] {
-        group.run(&["config", "set", key, "1"]).ok();
+        group.run(&["config", "set", key, "1", "--create"]).ok();
         let copy = format!("quorate/config/{}/{:020}", key.replace('/', "%2F"), 1);
         group.run(&["put", &copy, "1"]).ok();
     }
@@ -202,4 +204,47 @@ fn deleting_a_setting_deletes_its_history_although_no_process_runs() {
     assert_eq!(copies(), "2\n");
     group.run(&["delete", "api/", "--prefix"]).ok();
     assert_eq!(copies(), "1\n");
+}
+
+#[test]
+fn a_plain_set_succeeds_only_if_the_service_uses_the_value_and_undoes_a_refused_one() {
+    let group = Group::start(1);
+    let set = |key, value| group.run(&["config", "set", key, value]);
+    let get = || group.run(&["config", "get", "limit"]).ok();
+    let _services = [follower(&group, "north", 100), follower(&group, "south", 10)];
+    assert_eq!(get().exits(0, "this is the default").stdout, "1");
+    set("limt", "5").exits(13, "nothing was written").exits(13, "did you mean \"limit\"");
+    group.run(&["get", "limt"]).exits(3, "");
+
+    set("limit", "500").exits(13, "it is too high").exits(13, "so the default applies");
+    group.run(&["get", "limit"]).exits(3, "");
+    assert!(set("limit", "5").ok().stdout.contains("taken by 2 processes"));
+    set("limit", "\"many\"").exits(13, "the earlier value is stored again");
+    assert_eq!(get().stdout, "5");
+    // One release uses this value, so the command does not take it away.
+    set("limit", "50").exits(13, "is stored at revision").exits(13, "south refuses it");
+    assert_eq!(get().stdout, "50");
+
+    group.run(&["config", "set", "later", "1", "--no-wait"]).exits(0, "no process has confirmed");
+    set("later", "2").exits(0, "no process has confirmed");
+}
+
+#[test]
+fn a_refused_value_is_not_undone_over_a_later_write_and_a_member_need_not_follow_the_key() {
+    let group = Group::start(2);
+    let report = |member: &str, rest: &str| {
+        let report = format!(r#"{{"process":"p","member":"{member}"{rest}}}"#);
+        group.run(&["put", "quorate/config-use/k/1", &report, "--ttl=1h"]).ok();
+    };
+    let member = &group.addresses()[0];
+    report(member, r#","revision":4611686018427387904"#);
+    group.run(&["config", "set", "k", "1"]).ok();
+
+    report(member, "");
+    let set = Running::start(&mut group.command(&["config", "set", "k", "2", "--timeout=60s"]));
+    set.stderr_line("the write");
+    group.run(&["put", "k", "2"]).ok();
+    report(member, r#","refused":{"revision":4611686018427387904,"reason":"no"}"#);
+    set.finish().exits(13, "another write has replaced it meanwhile");
+    assert_eq!(group.run(&["config", "get", "k"]).ok().stdout, "2");
 }

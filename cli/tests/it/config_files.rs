@@ -7,7 +7,7 @@ use serde_json::json;
 fn set(group: &Group, format: &str, text: &str, flags: &[&str]) -> Ran {
     let path = group.path(&format!("value.{format}"));
     std::fs::write(&path, text).unwrap();
-    group.run(&[&["config", "set", "k", "--file", &path], flags].concat())
+    group.run(&[&["config", "set", "k", "--create", "--file", &path], flags].concat())
 }
 
 #[track_caller]
@@ -194,6 +194,8 @@ fn the_limit_is_the_size_of_the_expanded_value() {
 #[test]
 fn a_fraction_with_leading_zeros_is_stored_as_by_version_0_1_4() {
     let group = Group::start(1);
-    group.run(&["config", "set", "k", "[00.5, -01.25, 000.0, x]", "--format=yaml"]).ok();
+    group
+        .run(&["config", "set", "k", "[00.5, -01.25, 000.0, x]", "--create", "--format=yaml"])
+        .ok();
     assert_eq!(group.run(&["config", "get", "k"]).ok().stdout.trim(), r#"[0.5,-1.25,0.0,"x"]"#);
 }

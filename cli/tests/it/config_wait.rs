@@ -1,4 +1,4 @@
-//! Tests of `config set --wait` with ignored fields, and with processes that have ended.
+//! Tests of the wait of `config set` with ignored fields, and with processes that have ended.
 
 use crate::kit::{Group, Running, wait_for};
 use serde::de::DeserializeOwned;
@@ -52,17 +52,19 @@ where
 #[test]
 fn a_wait_fails_if_the_write_adds_a_field_that_all_processes_ignore() {
     let group = Group::start(1);
-    let set = |yaml: &str| group.run(&["config", "set", "k", yaml, "--format=yaml", "--wait"]);
+    let set = |yaml: &str| group.run(&["config", "set", "k", yaml, "--format=yaml"]);
     let _old = follower::<OldSettings>(&group, "north");
     for (yaml, field) in [
         ("payout: false", "payout"),
         ("tenants: {shop1: {rat: 1}}", "tenants.shop1.rat"),
-        ("tenants: {shop1: {rat: 1}, shop2: {rat: 1}}", "tenants.shop2.rat"),
+        ("tenants: {shop1: {rat: 1}, shop2: {rat: 1}}", "tenants.shop1.rat, tenants.shop2.rat"),
         ("retry: !Steady {rat: 1}", "retry.Steady.rat"),
         ("rules: [{note: a}]", "rules.note"),
     ] {
         set(yaml).exits(13, &format!("all processes ignore: {field};"));
     }
+    group.run(&["get", "k"]).exits(3, "");
+    group.run(&["config", "set", "k", r#"{"rules":[{"note":"a"}]}"#, "--no-wait"]).ok();
     set("rules: [{rate: 1}, {note: b}]").exits(0, "ignores the unknown fields rules.1.note");
     set("{payouts: 5, payout: true}").exits(13, "north refuses it");
     set("{payouts: true, payout: true}").exits(13, "all processes ignore: payout;");

@@ -78,7 +78,7 @@ async fn leaks(program: &str) -> Vec<&'static str> {
     let write = |words, input: &str| run_with_input(&mut command(words), input.as_bytes()).ok();
     write("put payments/key", MARKER);
     write("user add ada --new-password-file -", MARKER);
-    write("config set payments/setting", &format!("\"{MARKER}\""));
+    write("config set --create payments/setting", &format!("\"{MARKER}\""));
     run(&mut command("backup shop.backup")).ok();
 
     let mut texts = BTreeMap::<_, String>::new();

@@ -20,24 +20,20 @@ const KEPT_BY_DEFAULT: usize = 20;
 const KEPT_MAX: usize = 100;
 
 impl Client {
-    /// Opens the shared value under `key`. If the key does not exist, `default` is stored there as JSON. From then on
-    /// the stored value is used, even if a later release of your program has another `default`.
+    /// Opens the shared value under `key`. While the key does not exist, the value is `default`.
+    /// That is not stored, so a later release of your program can have another one.
     ///
-    /// If the stored value does not decode as a `T`, the key is left unchanged, this process uses `default`, and
-    /// [`Config::last_error`] has the reason. The same happens if `default` cannot be stored, because its JSON form
-    /// could not be decoded, as with an infinite number, or because the user may only read the key.
-    ///
-    /// This call writes no other key. [`config_with`](Self::config_with) adds a check and a history, so that a process
-    /// that starts during a bad value takes the last good one.
+    /// This call writes no key. [`config_with`](Self::config_with) adds a check and a history, so
+    /// that a process that starts during a bad value takes the last good one.
     ///
     /// # Errors
     ///
-    /// The error of the group if it does not answer in time, or refuses a request;
-    /// [`WrongType`](crate::Reason::WrongType) if `default` cannot be written as JSON at all.
+    /// [`ValueRefused`](crate::Reason::ValueRefused) if the stored value does not decode as a `T`,
+    /// or the error of the group if it does not answer in time, or refuses a request.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, `default` may still be written.
+    /// Dropping the future has no effect.
     pub async fn config<T>(&self, key: impl AsRef<str>, default: T) -> Result<Config<T>>
     where
         T: Serialize + DeserializeOwned + Send + Sync + 'static,
@@ -71,20 +67,20 @@ impl Client {
     ///
     /// - No process uses a value that its own check refuses.
     /// - A process that starts during a refused value takes the newest earlier value that passes its check. It looks
-    ///   in the revisions that the group has not compacted, and then in the history. It takes `default` only if it finds
-    ///   none since the key was created.
+    ///   in the revisions that the group has not compacted, and then in the history.
     ///
     /// # Errors
     ///
-    /// Those of [`config`](Self::config), and two after which nothing is written:
-    ///
-    /// - [`ValueRefused`](crate::Reason::ValueRefused) if `default` fails the check;
+    /// - The error of the group, as for [`config`](Self::config).
+    /// - [`ValueRefused`](crate::Reason::ValueRefused) if `default` fails the check, or if the key
+    ///   has had no good value since it was created. See
+    ///   [`allow_fallback`](ConfigBuilder::allow_fallback).
     /// - [`BadOption`](crate::Reason::BadOption) if [`keep`](ConfigBuilder::keep) is above 100, or if `key` is too long
     ///   to be a part of the keys of the history.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, `default` may still be written.
+    /// Dropping the future has no effect.
     pub fn config_with<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
     where
         T: Serialize + DeserializeOwned + Send + Sync + 'static,
@@ -171,7 +167,8 @@ impl<T> ConfigBuilder<T> {
     /// Sets how many good values the [history](Config::history) keeps: 20 by default, and 100 at most. Give all
     /// processes the same number, because each one that adds a value deletes those beyond its own number.
     ///
-    /// With 0 this process makes no copies, which suits a secret. If it starts during a bad value, it uses its default.
+    /// With 0 this process makes no copies, and does not report its default, which suits a secret.
+    /// It then cannot start during a bad value.
     pub fn keep(mut self, values: usize) -> Self {
         self.kept = values;
         self
@@ -202,9 +199,9 @@ impl<T> ConfigBuilder<T> {
         self
     }
 
-    /// Lets an `App` use its default or an outdated value if it refuses the stored one. Otherwise
-    /// that blocks its start, or fails the call that opens the configuration later. Use it for a
-    /// setting whose default is always safe. Outside of an `App` it has no effect.
+    /// Lets a process open with its default or an outdated value if it refuses the stored one.
+    /// Without it, that fails the call, or blocks an `App` during its start. Use it for a setting
+    /// whose default is always safe.
     pub fn allow_fallback(mut self) -> Self {
         self.allows_fallback = true;
         self
@@ -262,15 +259,33 @@ where
         _ => Patience::USUAL,
     };
     let row = options.service.clone().map(|service| {
-        ConfigRow::new(service, &rules.key, options.allows_fallback, options.is_for_work)
+        let row = ConfigRow::new(service, &rules.key, options.allows_fallback, options.is_for_work);
+        if kept > 0 {
+            row.set_default(rules.reported_default(&default));
+        }
+        row
     });
+    let needs_value = row.is_none() && !options.allows_fallback;
     let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone(), row);
-    let reload =
-        Reload { client: client.clone(), rules: rules.clone(), history: history.clone(), default };
+    let reload = Reload {
+        client: client.clone(),
+        rules: rules.clone(),
+        history: history.clone(),
+        default: default.clone(),
+    };
     let opened = select_biased! {
         opened = reload.read_group(&updater, in_outage).fuse() => Some(opened?),
         () = reload.open_without_group(&updater, in_outage, patience).fuse() => None,
     };
+    // A service decides in `admit`, where it can also wait for a correction.
+    if needs_value && let Some(error) = updater.refusal_without_value() {
+        let key = rules.key.escape_debug();
+        let detail = format!(
+            "the configuration {key} has no good value: {error}. Correct it with `quorate config \
+             set {key}`, or delete the key to use the default"
+        );
+        return Err(Reason::ValueRefused { detail }.into());
+    }
     updater.set_provisional(opened.is_none());
     let has_anchor = options.service.as_ref().is_some_and(|it| it.read_saved.is_some());
     let own_client = client.clone();
@@ -283,5 +298,5 @@ where
         }
     });
     local.admit().await?;
-    Ok(Config { local, rules, history, meters })
+    Ok(Config { local, rules, history, meters, default })
 }

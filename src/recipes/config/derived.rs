@@ -80,12 +80,21 @@ impl<T: Send + Sync + 'static> Config<T> {
                     return Err(error);
                 };
                 let accept = |stored: &[u8]| build(&self.rules.decode_good(stored)?);
-                let Some(good) = self.history.newest_before(&entry, accept).await? else {
-                    return Err(error);
+                let updater = match self.history.newest_before(&entry, accept).await? {
+                    Some(good) => {
+                        let updater = ValueUpdater::new(good.value, good.revision, meters, row);
+                        updater.set_may_lack_later(good.may_lack_later);
+                        updater
+                    }
+                    None if self.history.follows_default(&entry).await? => {
+                        let Ok(derived) = build(&self.default) else { return Err(error) };
+                        let updater = ValueUpdater::new(derived, 0.into(), meters, row);
+                        updater.confirm_default();
+                        updater
+                    }
+                    None => return Err(error),
                 };
-                let updater = ValueUpdater::new(good.value, good.revision, meters, row);
                 updater.report_refusal(error, seen, 0.into());
-                updater.set_may_lack_later(good.may_lack_later);
                 updater
             }
         };
@@ -124,7 +133,12 @@ impl<T: Send + Sync + 'static> Config<T> {
                                 ValueOrigin { revision, ..ValueOrigin::of_default(0.into()) };
                             updater.take_effect(derived, origin);
                         }
-                        Ok(Err(refusal)) => updater.report_refusal(refusal, revision, 0.into()),
+                        Ok(Err(refusal)) => {
+                            if source.is_default_confirmed() {
+                                updater.confirm_default();
+                            }
+                            updater.report_refusal(refusal, revision, 0.into());
+                        }
                         Err(closed) => return closed,
                     }
                 }

@@ -4,6 +4,7 @@ use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
 use crate::backoff::Backoff;
+use crate::client::Overwrite;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
 /// After this many conflicts, `set` writes without a condition, so that it cannot starve.
 const CONFLICTS_MAX: usize = 8;
@@ -51,13 +53,14 @@ pub struct Config<T> {
     pub(super) rules: Arc<ValueRules<T>>,
     pub(super) history: Arc<ValueHistory>,
     pub(super) meters: ConfigMeters,
+    pub(super) default: Arc<T>,
 }
 
 /// A good value in the history of a configuration. [`Config::history`] has an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConfigVersion<T> {
-    /// The revision at which the value was written, for [`Config::rollback`].
+    /// The revision at which the value was written, for [`Config::rollback`]. 0 for the default.
     pub revision: Revision,
     /// The value.
     pub value: T,
@@ -66,7 +69,13 @@ pub struct ConfigVersion<T> {
 impl<T> Clone for Config<T> {
     fn clone(&self) -> Self {
         let (rules, history) = (self.rules.clone(), self.history.clone());
-        Self { local: self.local.clone(), rules, history, meters: self.meters.clone() }
+        Self {
+            local: self.local.clone(),
+            rules,
+            history,
+            meters: self.meters.clone(),
+            default: self.default.clone(),
+        }
     }
 }
 
@@ -112,8 +121,7 @@ impl<T> Config<T> {
         self.local.revision()
     }
 
-    /// Why the stored value does not decode or fails the check, or why the default could not be stored; `None` if there
-    /// is no such error.
+    /// Why the stored value does not decode or fails the check; `None` if it is good.
     #[must_use]
     pub fn last_error(&self) -> Option<Error> {
         self.local.last_error()
@@ -177,6 +185,7 @@ impl<T> Config<T> {
     }
 
     /// Shows what the value was before a change that has done harm. Returns the last good values, the newest first.
+    /// The default comes last, until the history is full.
     ///
     /// ```
     /// # #[tokio::main]
@@ -207,8 +216,11 @@ impl<T> Config<T> {
     pub async fn history(&self) -> Result<Vec<ConfigVersion<T>>> {
         // Without the value in use, the second entry would be the value before the previous one.
         self.history.copy_now().await;
-        let copies = self.history.all_copies().await?.into_iter();
-        let good = copies.filter_map(|(revision, stored)| {
+        let mut copies = self.history.all_copies().await?;
+        if self.history.has_room(copies.len()) {
+            copies.extend(self.rules.encode(&self.default).ok().map(|json| (0.into(), json)));
+        }
+        let good = copies.into_iter().filter_map(|(revision, stored)| {
             Some(ConfigVersion { revision, value: self.rules.decode_good(&stored).ok()? })
         });
         Ok(good.collect())
@@ -245,7 +257,10 @@ impl<T> Config<T> {
     /// If the future is dropped, the write may still happen.
     pub async fn rollback(&self, revision: Revision) -> Result<Revision> {
         self.history.copy_now().await;
-        let stored = self.history.value_of(revision).await?;
+        let stored = match revision.get() {
+            0 => Some(self.rules.encode(&self.default)?),
+            _ => self.history.value_of(revision).await?,
+        };
         let stored = stored.ok_or(Reason::NotInHistory { revision })?;
         let value = self.rules.decode_good(&stored)?;
         let old = self.local.client.get(&self.rules.key).await?;
@@ -307,9 +322,9 @@ impl<T> Config<T> {
     }
 
     /// Encodes `value` with the unknown fields of `old`.
-    fn encode_over(&self, value: &T, old: Option<&KeyValue>) -> Result<Bytes> {
+    fn encode_over(&self, value: &T, old: Option<&KeyValue>, parts: Overwrite) -> Result<Bytes> {
         let (stored, dropped) =
-            self.rules.to_stored_over(value, old.map_or(&[], |it| &it.value))?;
+            self.rules.to_stored_over(value, old.map_or(&[], |it| &it.value), parts)?;
         if let Some(fields) = dropped {
             let key = &self.rules.key;
             tracing::warn!(key, fields, "a write drops unknown fields of a configuration");
@@ -355,7 +370,7 @@ impl<T: Serialize> Config<T> {
         let mut conflicts = 0;
         loop {
             let old = client.get(key).await?;
-            let stored = self.encode_over(value, old.as_ref())?;
+            let stored = self.encode_over(value, old.as_ref(), Overwrite::AllFields)?;
             let seen = revision_of(old.as_ref());
             let is_stored = old.as_ref().is_some_and(|it| it.value == stored && it.lease.is_none());
             let written = if is_stored && self.is_saved(seen).await? {
@@ -369,6 +384,58 @@ impl<T: Serialize> Config<T> {
                 return self.finish_write(old, written, &stored, decoded).await;
             }
             conflicts += 1;
+            client.sleep(pauses.next()).await;
+        }
+    }
+
+    /// Changes a part of the value, and returns the value after that. No concurrent change is lost.
+    ///
+    /// ```
+    /// # async fn f(limit: quorate::recipes::Config<u32>) -> quorate::Result<()> {
+    /// let raised = limit.update(|limit| *limit += 10).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// `edit` gets the stored value, or the default if the key is not set. It runs again after a
+    /// conflict. If it changes nothing, nothing is written.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`set`](Self::set). `WrongType` or `ValueRefused` also if the stored value is
+    /// refused: replace it with `set`. [`DeadlinePassed`](Reason::DeadlinePassed) if the conflicts
+    /// outlast the timeout of the client.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn update(&self, mut edit: impl FnMut(&mut T)) -> Result<T> {
+        let client = self.local.client.with_reserve();
+        let key = &self.rules.key;
+        let mut pauses = Backoff::contention();
+        let mut first_conflict = None;
+        loop {
+            let old = client.get(key).await?;
+            let before = match &old {
+                Some(old) => old.value.clone(),
+                None => self.rules.encode(&self.default)?,
+            };
+            let mut value = self.rules.decode_good(&before)?;
+            edit(&mut value);
+            let (stored, _) = self.rules.to_stored_over(&value, &before, Overwrite::Changes)?;
+            if stored == before {
+                // The caller may rely on a value that the anchor has yet to get.
+                self.is_saved(revision_of(old.as_ref())).await?;
+                return Ok(value);
+            }
+            let decoded = self.rules.decode_good(&stored)?;
+            let write = client.update_if(key, revision_of(old.as_ref()), stored.clone());
+            if let Some(written) = write.await? {
+                return self.finish_write(old, written, &stored, decoded).await.map(|_| value);
+            }
+            let waited = first_conflict.get_or_insert_with(Instant::now).elapsed();
+            if waited > client.sender().timeout() {
+                return Err(Reason::DeadlinePassed { waited }.into());
+            }
             client.sleep(pauses.next()).await;
         }
     }
@@ -433,7 +500,7 @@ impl<T: Serialize> Config<T> {
                 }
                 return Ok(false);
             }
-            let stored = self.encode_over(value, old.as_ref())?;
+            let stored = self.encode_over(value, old.as_ref(), Overwrite::AllFields)?;
             // If this fails, the other write may have stored the same bytes, so read again.
             if let Some(written) =
                 client.with_reserve().update_if(key, seen, stored.clone()).await?

@@ -35,6 +35,7 @@ use futures::TryFutureExt;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -82,6 +83,8 @@ pub(super) struct ValueHistory {
     /// Only a service records the writes that it has seen, and looks for gaps.
     is_of_service: bool,
     seen: Mutex<Option<SeenWrites>>,
+    /// Whether this process has found the key missing, and so has used its default.
+    has_seen_unset: AtomicBool,
 }
 
 impl ValueHistory {
@@ -97,6 +100,7 @@ impl ValueHistory {
             accepted: Notify::new(),
             is_of_service,
             seen: Mutex::default(),
+            has_seen_unset: false.into(),
         }
     }
 
@@ -140,6 +144,7 @@ impl ValueHistory {
 
     /// Notes that the key did not exist at `revision`, so that the earlier copies are deleted.
     pub(super) fn note_deletion(&self, revision: Revision) {
+        self.has_seen_unset.store(true, Ordering::Relaxed);
         if self.kept > 0 {
             *self.deleted_at.lock().ignore_poison() = Some(revision);
             self.seen.lock().ignore_poison().take_if(|seen| seen.last <= revision);
@@ -159,7 +164,9 @@ impl ValueHistory {
         if seen.is_some_and(|before| before.last >= write.last) {
             return;
         }
+        let follows_default = entry.version == 1 && self.has_seen_unset.load(Ordering::Relaxed);
         *seen = match seen.and_then(|before| before.joined(write)) {
+            None if follows_default => Some(SeenWrites::since(0.into(), 0, entry)),
             None if is_good => Some(write),
             joined => joined,
         };
@@ -195,6 +202,14 @@ impl ValueHistory {
         if self.copy_missing(&values).await.is_ok() {
             self.settle(&values);
             _ = self.record_seen(seen).await;
+        }
+    }
+
+    /// Deletes the copies of a deleted key. After a failure they are left to `copy_in_background`.
+    pub(super) async fn delete_now(&self) {
+        let deleted_at = *self.deleted_at.lock().ignore_poison();
+        if self.delete_copies(deleted_at).await.is_ok() {
+            self.deleted_at.lock().ignore_poison().take_if(|at| Some(*at) == deleted_at);
         }
     }
 
@@ -336,6 +351,44 @@ impl ValueHistory {
             return Ok((copy, 0.into()));
         };
         Ok((Codec::Json.decode(b"", &entry.value).unwrap_or(copy), entry.mod_revision))
+    }
+
+    /// Records that this process has used the default, and refuses `first`, which created the key.
+    pub(super) async fn record_default_before(&self, first: &KeyValue) {
+        self.has_seen_unset.store(true, Ordering::Relaxed);
+        self.note_seen(first, false);
+        self.copy_now().await;
+    }
+
+    /// Whether the default is the value before all writes up to `entry`. It is not if the key was
+    /// stored before any process ran, or if a process may have missed a write.
+    pub(super) async fn follows_default(&self, entry: &KeyValue) -> Result<bool> {
+        if !self.records_seen() {
+            return Ok(false);
+        }
+        let seen = match self.client.get(self.seen_key()).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+            read => read?.as_ref().and_then(seen_in),
+        };
+        let Some(seen) = seen.filter(|seen| seen.lead_from_default_to(entry)) else {
+            return Ok(false);
+        };
+        // This process continues the record, for the case that it is the only one.
+        let mut own = self.seen.lock().ignore_poison();
+        if own.is_none() {
+            *own = if seen.last < entry.mod_revision {
+                seen.joined(SeenWrites::of(entry))
+            } else {
+                Some(seen)
+            };
+            self.accepted.notify_one();
+        }
+        Ok(true)
+    }
+
+    /// Whether the history may still have all values since the key was created.
+    pub(super) fn has_room(&self, copies: usize) -> bool {
+        copies < self.kept
     }
 
     /// Whether a process has accepted a value after `revision`.

@@ -189,7 +189,7 @@ impl<T> ValueUpdater<T> {
         let subject = if is_derived { "derived refusal" } else { "refusal" };
         match in_use.get() {
             _ if !self.is_first_time(subject, revision) => {}
-            0 => tracing::warn!(%error, "a stored value is refused; only the default is left"),
+            0 => tracing::warn!(%error, "a stored value is refused; the default stays"),
             _ => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
         }
         let reason = error.to_string().chars().take(REASON_CHARS_MAX).collect();
@@ -210,9 +210,15 @@ impl<T> ValueUpdater<T> {
         self.change_silently(|state| state.status.refused = Some(refusal));
     }
 
-    pub(super) fn report_unstored_default(&self, error: Error) {
-        tracing::warn!(%error, "a default value cannot be stored, so only this process uses it");
-        self.change_silently(|state| state.last_error = Some(error));
+    /// Notes that the default is, or has been, the value that all processes use.
+    pub(super) fn confirm_default(&self) {
+        self.change_silently(|state| state.status.is_default_confirmed = true);
+    }
+
+    /// The reason why the process has its default in place of the stored value.
+    pub(super) fn refusal_without_value(&self) -> Option<Error> {
+        let state = self.sender.borrow();
+        if state.status.lacks_value() { state.last_error.clone() } else { None }
     }
 
     pub(super) fn is_first_time(&self, subject: &'static str, revision: Revision) -> bool {
@@ -258,7 +264,7 @@ impl<T> ValueUpdater<T> {
         let is_strict = self.row.as_ref().is_some_and(|it| !it.allows_fallback);
         self.change_silently(|State { status, writes, .. }| {
             writes.send_replace(());
-            let is_earlier = status.refused.is_some() && status.revision.get() > 0;
+            let is_earlier = status.refused.is_some() && !status.lacks_value();
             status.standing = match (is_provisional, is_strict && is_earlier) {
                 (true, _) => ValueStanding::Provisional,
                 (false, true) => ValueStanding::Earlier,
@@ -430,6 +436,10 @@ impl<T> LocalValue<T> {
         let state = self.state.borrow();
         (state.changed_at..=state.status.revision).contains(&revision)
             && state.stored.as_ref() == Some(stored)
+    }
+
+    pub(super) fn is_default_confirmed(&self) -> bool {
+        self.state.borrow().status.is_default_confirmed
     }
 
     pub(super) fn writes(&self) -> watch::Receiver<()> {

@@ -1,8 +1,9 @@
 //! The configurations and derived values that one service has open. The service reads from this
 //! table whether it is ready, whether work may start, and what it has to report.
 //!
-//! A value is *unfit* if the process refuses the stored one, and has only its default or an earlier
-//! value that may be outdated. What follows depends on when the application opens it:
+//! A value is *unfit* if the process refuses the stored one when it opens the key, and finds no
+//! earlier value, or one that may be outdated. A process that has had a fit value keeps it, also if
+//! that is the default. What follows depends on when the application opens an unfit value:
 //!
 //! | opened | an unfit value |
 //! |---|---|
@@ -76,6 +77,19 @@ pub(super) struct ValueStatus {
     pub(super) fits_backup: bool,
     /// Whether the process has started with an earlier value, and cannot read all later ones.
     pub(super) may_lack_later: bool,
+    /// Whether the group has shown that the key was not set, so that the default was the value.
+    pub(super) is_default_confirmed: bool,
+}
+
+impl ValueStatus {
+    fn is_default(&self) -> bool {
+        self.revision.get() == 0
+    }
+
+    /// Whether the process has the default only because it has found nothing else.
+    pub(super) fn lacks_value(&self) -> bool {
+        self.is_default() && !self.is_default_confirmed
+    }
 }
 
 struct OpenValue {
@@ -84,6 +98,8 @@ struct OpenValue {
     source: Option<u64>,
     /// For a derived value, the name of its type.
     derived: Option<String>,
+    /// The default as JSON, for the report.
+    default: Option<String>,
     allows_fallback: bool,
     is_of_start: bool,
     /// Whether all work of the process waits until this value is confirmed and fit.
@@ -113,7 +129,7 @@ impl OpenValue {
         let status = &self.status;
         if self.allows_fallback || status.refused.is_none() {
             None
-        } else if status.revision.get() == 0 {
+        } else if status.lacks_value() {
             Some("has only its default")
         } else if status.standing == ValueStanding::Outdated {
             Some("its earlier value is outdated, because another process has accepted a later one")
@@ -122,6 +138,47 @@ impl OpenValue {
         } else {
             None
         }
+    }
+
+    /// `source` is the configuration of a derived value.
+    fn delays_work(&self, source: Option<&Self>) -> bool {
+        match self.status.standing {
+            // The application has no value yet that it could give to its work.
+            ValueStanding::Opening => false,
+            ValueStanding::Provisional => !(self.allows_fallback && self.is_refused(source)),
+            ValueStanding::Earlier => true,
+            ValueStanding::Outdated | ValueStanding::Confirmed => self.lags_behind(source),
+        }
+    }
+
+    fn delays_readiness(&self, source: Option<&Self>) -> bool {
+        match self.status.standing {
+            ValueStanding::Opening | ValueStanding::Earlier => true,
+            // The group is silent, and the anchor has no better value.
+            ValueStanding::Provisional if self.matches_anchor(source) => false,
+            ValueStanding::Provisional if self.is_refused(source) => !self.allows_fallback,
+            ValueStanding::Provisional => self.status.is_default(),
+            ValueStanding::Outdated | ValueStanding::Confirmed => {
+                self.lags_behind(source) && self.status.is_default()
+            }
+        }
+    }
+
+    /// Whether the configuration itself refuses the stored value.
+    fn is_refused(&self, source: Option<&Self>) -> bool {
+        source.unwrap_or(self).status.refused.is_some()
+    }
+
+    /// Whether a derived value has yet to be built from the value of its configuration.
+    fn lags_behind(&self, source: Option<&Self>) -> bool {
+        let ValueStatus { revision, refused, .. } = &self.status;
+        let seen = refused.as_ref().map_or(*revision, |refusal| refusal.revision);
+        source.is_some_and(|source| source.status.revision != seen)
+    }
+
+    fn matches_anchor(&self, source: Option<&Self>) -> bool {
+        let Some(of_source) = source else { return self.status.fits_backup };
+        of_source.status.fits_backup && self.status.refused.is_none() && !self.lags_behind(source)
     }
 
     fn explain_unfitness(&self, key: &str) -> Option<String> {
@@ -170,32 +227,19 @@ impl ConfigTable {
             return;
         };
         for value in values.values() {
-            let ValueStatus { standing, revision, refused, .. } = &value.status;
-            if *standing == ValueStanding::Provisional {
+            if value.status.standing == ValueStanding::Provisional {
                 self.provisional.insert(key.to_owned());
             }
             if !value.guards_work {
                 continue;
             }
-            let is_default = revision.get() == 0;
-            let seen = refused.as_ref().map_or(*revision, |it| it.revision);
             let source = value.source.and_then(|id| values.get(&id));
-            let is_refused = source.unwrap_or(value).status.refused.is_some();
-            let lags = source.is_some_and(|it| it.status.revision != seen);
-            let (delays_work, delays_start) = match standing {
-                ValueStanding::Opening => (false, true),
-                ValueStanding::Provisional if value.allows_fallback && is_refused => (false, false),
-                ValueStanding::Provisional => (true, is_default || is_refused),
-                ValueStanding::Earlier => (true, true),
-                ValueStanding::Outdated | ValueStanding::Confirmed => (lags, lags && is_default),
-            };
-            self.unconfirmed.extend(delays_work.then(|| key.to_owned()));
-            let fits_backup = source.unwrap_or(value).status.fits_backup
-                && *standing == ValueStanding::Provisional
-                && (source.is_none() || (refused.is_none() && !lags));
-            self.awaited.extend(
-                (delays_start && !fits_backup && value.is_of_start).then(|| key.to_owned()),
-            );
+            if value.delays_work(source) {
+                self.unconfirmed.insert(key.to_owned());
+            }
+            if value.is_of_start && value.delays_readiness(source) {
+                self.awaited.insert(key.to_owned());
+            }
             if let Some(reason) = value.explain_unfitness(key) {
                 self.blocking.insert(key.to_owned(), reason);
             }
@@ -212,7 +256,9 @@ impl ConfigTable {
         let statuses = || values.iter().map(|value| &value.status);
         let refusals = statuses().filter_map(|status| status.refused.clone());
         let derived = BTreeSet::from_iter(values.iter().filter_map(|value| value.derived.clone()));
+        let mut with_default = values.iter().filter(|value| value.status.is_default());
         Some(ConfigUse {
+            default: with_default.find_map(|value| value.default.clone()),
             revision: statuses().map(|status| status.revision).min()?,
             refused: refusals.max_by_key(|refusal| refusal.revision),
             is_blocked: self.blocking.contains_key(key),
@@ -238,7 +284,7 @@ pub(crate) struct OpenConfigs {
 }
 
 impl OpenConfigs {
-    fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         let has_started = self.first_served.get().is_some_and(|at| at.elapsed() > START_TIME);
         !has_started && !self.was_ready.load(Ordering::Relaxed)
     }
@@ -274,6 +320,7 @@ impl ConfigRow {
             status: ValueStatus::default(),
             source: None,
             derived: None,
+            default: None,
             allows_fallback,
             is_of_start,
             guards_work: is_of_start,
@@ -300,6 +347,10 @@ impl ConfigRow {
             value.derived.clone_from(&row.derived);
         });
         row
+    }
+
+    pub(super) fn set_default(&self, json: Option<String>) {
+        self.edit(|value| value.default = json);
     }
 
     pub(super) fn publish(&self, status: ValueStatus) {
@@ -402,6 +453,11 @@ impl ConfigRow {
         })
     }
 
+    pub(super) fn has_noted(&self, subject: &'static str) -> bool {
+        let table = self.configs.table.borrow();
+        table.noted.get(&self.key).is_some_and(|noted| noted.contains_key(&subject))
+    }
+
     fn value_in<'a>(&self, table: &'a ConfigTable) -> Option<&'a OpenValue> {
         table.values.get(&self.key)?.get(&self.id)
     }
@@ -427,7 +483,7 @@ impl Drop for ConfigRow {
     }
 }
 
-pub(super) fn is_in_work() -> bool {
+pub(crate) fn is_in_work() -> bool {
     IN_WORK.try_with(|_| ()).is_ok()
 }
 

@@ -1,18 +1,17 @@
-//! Stores the default of a configuration, finds its first value, and keeps the value current.
+//! Finds the first value of a configuration, and keeps the value current.
 
 use super::history::{EarlierValue, ValueHistory};
 use super::local::{ValueOrigin, ValueUpdater};
 use super::open_configs::SavedKeys;
-use super::rules::{Decoded, ValueRules, guarded};
+use super::rules::{Decoded, ValueRules};
 use crate::backoff::Backoff;
-use crate::client::{Client, Codec};
+use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
 use crate::recipes::retry::report_retry;
 use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
 use futures::future::{BoxFuture, join};
 use futures::{FutureExt, select_biased};
-use serde::Serialize;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -23,6 +22,9 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(2);
 /// The timeout of a read of the member's copy, and the pause before the next one.
 const COPY_TIME: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// The subject under which a service remembers that it has found a key missing.
+const UNSET: &str = "unset";
 
 /// How long opening waits for the group, and then for the first read of the member's copy.
 #[derive(Clone, Copy)]
@@ -46,35 +48,6 @@ pub(super) enum InOutage {
     TakeCopyOrDefault,
 }
 
-/// Writes the default if the key does not exist. Returns the error of a write that failed but does not prevent reading.
-async fn store_default<T: Serialize>(
-    client: &Client,
-    rules: &ValueRules<T>,
-    history: &ValueHistory,
-    default: &T,
-) -> Result<Option<Error>> {
-    if client.get(&rules.key).await?.is_some() {
-        return Ok(None);
-    }
-    let stored = match rules.to_stored(default) {
-        Ok((stored, _)) => stored,
-        // JSON cannot represent `default` at all, for example because it is a map with structs as keys.
-        Err(error) if !Codec::Json.can_write(default) => return Err(error),
-        Err(error) => return Ok(Some(error)),
-    };
-    // The next process would store a lost default again, so the start need not wait for an anchor.
-    let written = match client.for_sessions().put_if_absent(&rules.key, stored.clone()).await {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Some(error)),
-        written => written?,
-    };
-    if let Some(revision) = written {
-        history.remember(revision, revision, &stored);
-        history.note_own_write(revision).await;
-        history.copy_now().await;
-    }
-    Ok(None)
-}
-
 /// Turns what is stored under the key into the local value.
 pub(super) struct Reload<T> {
     pub(super) client: Client,
@@ -86,8 +59,8 @@ pub(super) struct Reload<T> {
 /// The watch of the key, and the revision of the key's last write if it exists.
 type KeyPosition = (RangeWatch, Option<Revision>);
 
-impl<T: Serialize + Send + Sync + 'static> Reload<T> {
-    /// Stores the default if necessary, and puts the group's value into effect.
+impl<T: Send + Sync + 'static> Reload<T> {
+    /// Puts the group's value into effect.
     pub(super) fn read_group<'a>(
         &'a self,
         updater: &'a ValueUpdater<T>,
@@ -116,9 +89,8 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
     }
 
     async fn read_once(&self, updater: &ValueUpdater<T>) -> Result<KeyPosition> {
-        let Self { client, rules, history, default } = self;
+        let Self { client, rules, history, .. } = self;
         history.refuse_long_key().await?;
-        let unstored = store_default(client, rules, history, default).await?;
         let (range, entries, read_at) = RangeWatch::open(client, KeyRange::key(&rules.key)).await?;
         match entries.first() {
             Some(entry) => {
@@ -130,11 +102,21 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             }
             None => {
                 history.note_deletion(read_at);
-                updater.take_effect(default.clone(), ValueOrigin::of_default(read_at));
-                unstored.into_iter().for_each(|error| updater.report_unstored_default(error));
+                self.take_default(read_at, updater);
+                // The key may have been deleted while no process ran.
+                if updater.is_first_time("history", 0.into()) {
+                    history.delete_now().await;
+                }
             }
         }
         Ok((range, entries.first().map(|entry| entry.mod_revision)))
+    }
+
+    /// Takes the default, because the group has no such key at `known_at`.
+    fn take_default(&self, known_at: Revision, updater: &ValueUpdater<T>) {
+        updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
+        updater.confirm_default();
+        updater.is_first_time(UNSET, 0.into());
     }
 
     /// Completes when `in_outage` allows the configuration to open with its present value.
@@ -293,11 +275,14 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             true => self.decode_in_background(entry).await?,
             false => self.rules.decode_stored(&entry.value),
         };
-        decoded.iter().for_each(|it| self.log_other_default(&it.value, updater));
         let Err(error) = decoded.map(|value| self.adopt(entry, value, read_at, updater)) else {
             return Ok(());
         };
         let accept = |stored: &[u8]| self.rules.decode_stored(stored);
+        // A handler opens the key for each request, so no watch has seen its creation.
+        if entry.version == 1 && updater.row.as_ref().is_some_and(|row| row.has_noted(UNSET)) {
+            self.history.record_default_before(entry).await;
+        }
         // Without an earlier value the process may still have a copy from the outage, of any age.
         let mut may_lack_later = true;
         if let Some(good) = self.history.newest_before(entry, accept).await?
@@ -307,32 +292,13 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
             self.history.remember(good.revision, entry.create_revision, &good.stored);
             self.history.note_seen_since(&good, entry);
             self.put_into_effect(&earlier_entry(entry, &good), good.value, read_at, updater);
+        } else if updater.revision().get() == 0 && self.history.follows_default(entry).await? {
+            may_lack_later = false;
+            updater.confirm_default();
         }
         updater.set_may_lack_later(may_lack_later);
         updater.report_refusal(error, entry.mod_revision, read_at);
         Ok(())
-    }
-
-    /// Only a service logs this, because it can remember the keys that it has named.
-    fn log_other_default(&self, stored: &T, updater: &ValueUpdater<T>) {
-        // Compare without the order, which is random in a `HashMap` or `HashSet`.
-        let parts = |value: &T| {
-            let json = guarded(|| Codec::Json.encode(value)).unwrap_or_default();
-            let mut parts =
-                Vec::from_iter(json.split(|it| b",{}[]".contains(it)).map(<[u8]>::to_vec));
-            parts.sort();
-            parts
-        };
-        if let Some(row) = &updater.row
-            && parts(stored) != parts(&self.default)
-            && row.is_first_time("default", 0.into())
-        {
-            let key = &self.rules.key;
-            tracing::info!(
-                key,
-                "a stored configuration differs from the default, and overrides it"
-            );
-        }
     }
 
     /// Applies each change of the key to the local value, until the watch fails permanently. Returns that error. `seen`
@@ -346,7 +312,13 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         loop {
             // `None` stands for a deletion.
             let (writes, known_at) = match range.next().await {
-                Ok(RangeUpdate::Reread(mut entries, read_at)) => (vec![entries.pop()], read_at),
+                Ok(RangeUpdate::Reread(mut entries, read_at)) => {
+                    let entry = entries.pop();
+                    if let Some(entry) = entry.as_ref().filter(|it| Some(it.mod_revision) != seen) {
+                        self.catch_up_to(entry, read_at, updater).await;
+                    }
+                    (vec![entry], read_at)
+                }
                 Ok(RangeUpdate::Changes(changes)) => {
                     (Vec::from_iter(changes.events.into_iter().map(entry_of)), changes.revision)
                 }
@@ -368,6 +340,20 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         }
     }
 
+    /// The watch has lost the writes before `entry`. If that is refused, they may have a good
+    /// value.
+    async fn catch_up_to(&self, entry: &KeyValue, read_at: Revision, updater: &ValueUpdater<T>) {
+        if !matches!(self.decode_in_background(entry).await, Ok(Err(_))) {
+            return;
+        }
+        let accept = |stored: &[u8]| self.rules.decode_stored(stored);
+        if let Ok(Some(good)) = Box::pin(self.history.newest_before(entry, accept)).await
+            && good.revision > updater.revision()
+        {
+            self.put_into_effect(&earlier_entry(entry, &good), good.value, read_at, updater);
+        }
+    }
+
     /// A good value and a mistake can arrive together. The mistake must not hide the good value.
     async fn take_newest_good(
         &self,
@@ -378,7 +364,7 @@ impl<T: Serialize + Send + Sync + 'static> Reload<T> {
         let mut refused = Vec::new();
         for write in writes.into_iter().rev() {
             let Some(entry) = write else {
-                updater.take_effect(self.default.clone(), ValueOrigin::of_default(known_at));
+                self.take_default(known_at, updater);
                 break;
             };
             match self.decode_in_background(&entry).await? {

@@ -8,6 +8,8 @@ use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const QUICK_BYTES_MAX: usize = 4096;
+/// Each process has the default in its report, and reports count towards an anchor's size.
+const REPORTED_DEFAULT_BYTES_MAX: usize = 16 << 10;
 
 /// A good value.
 pub(super) struct Decoded<T> {
@@ -19,7 +21,7 @@ pub(super) struct Decoded<T> {
 /// A check of the application. The error is its explanation.
 pub(super) type ValueCheck<T> = Box<dyn Fn(&T) -> Result<(), String> + Send + Sync>;
 
-type Encoder<T> = fn(&T, &[u8]) -> Result<(Bytes, Vec<String>)>;
+type Encoder<T> = fn(&T, &[u8], Overwrite) -> Result<(Bytes, Vec<String>)>;
 type Decoder<T> = fn(&[u8], &[u8]) -> Result<(T, Vec<String>)>;
 
 pub(super) struct ValueRules<T> {
@@ -41,7 +43,7 @@ impl<T> ValueRules<T> {
             key,
             checks,
             denies_unknown_fields,
-            encoder: |value, stored| Codec::Json.encode_over(value, stored, Overwrite::AllFields),
+            encoder: |value, stored, parts| Codec::Json.encode_over(value, stored, parts),
             find_unknown: |stored| Codec::Json.unknown_fields::<T>(stored),
             decoder: |key, stored| Codec::Json.decode_with_ignored(key, stored),
         }
@@ -79,21 +81,36 @@ impl<T> ValueRules<T> {
         Ok(Decoded { value, unknown: listed(&ignored) })
     }
 
+    pub(super) fn encode(&self, value: &T) -> Result<Bytes> {
+        Ok((self.encoder)(value, b"", Overwrite::AllFields)?.0)
+    }
+
+    pub(super) fn reported_default(&self, default: &T) -> Option<String> {
+        let json =
+            self.encode(default).ok().filter(|json| json.len() <= REPORTED_DEFAULT_BYTES_MAX)?;
+        String::from_utf8(json.into()).ok()
+    }
+
     /// Encodes a value for a write. The checks get the decoded form, as they do in a reader: it differs from `value` if
     /// the type skips or normalizes a field.
     pub(super) fn to_stored(&self, value: &T) -> Result<(Bytes, T)> {
-        let (stored, _) = (self.encoder)(value, b"")?;
+        let stored = self.encode(value)?;
         let (decoded, _) = (self.decoder)(self.key.as_bytes(), &stored)?;
         self.run_checks(&decoded, "the value")?;
         Ok((stored, decoded))
     }
 
     /// Encodes a value with the unknown fields of `old`. Also names those that are dropped.
-    pub(super) fn to_stored_over(&self, value: &T, old: &[u8]) -> Result<(Bytes, Option<String>)> {
+    pub(super) fn to_stored_over(
+        &self,
+        value: &T,
+        old: &[u8],
+        parts: Overwrite,
+    ) -> Result<(Bytes, Option<String>)> {
         if self.denies_unknown_fields {
-            return Ok(((self.encoder)(value, b"")?.0, self.unknown_in(old)));
+            return Ok((self.encode(value)?, self.unknown_in(old)));
         }
-        (self.encoder)(value, old).map(|(stored, dropped)| (stored, listed(&dropped)))
+        (self.encoder)(value, old, parts).map(|(stored, dropped)| (stored, listed(&dropped)))
     }
 
     /// `what` names the value in the error.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// Consecutive writes of a key. Processes have accepted the first one, and have accepted or refused
-/// each further one.
+/// each further one. If `first` is 0, they have used the default before the key was created.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SeenWrites {
     created: Revision,
@@ -37,6 +37,13 @@ impl SeenWrites {
     /// The writes from a good value to `refused`. `first_version` is 0 if it is unknown.
     pub(super) fn since(first: Revision, first_version: u64, refused: &KeyValue) -> Self {
         Self { first, first_version, ..Self::of(refused) }
+    }
+
+    /// Whether processes have used the default, and have then seen each write before `entry`.
+    pub(super) fn lead_from_default_to(&self, entry: &KeyValue) -> bool {
+        self.first.get() == 0
+            && self.created == entry.create_revision
+            && entry.version <= self.last_version.saturating_add(1)
     }
 
     /// Both series as one. `None` if a write lies between them.

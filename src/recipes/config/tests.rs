@@ -17,13 +17,16 @@ struct Limits {
 const DEFAULT: Limits = Limits { rate: 100, burst: 20 };
 
 #[tokio::test(start_paused = true)]
-async fn the_default_is_stored_once_and_every_process_sees_changes() {
+async fn each_process_has_its_own_default_and_every_process_sees_changes() {
     let fake = Fake::new();
     let one = fake.client().config("limits", DEFAULT).await.unwrap();
     assert_eq!(*one.get(), DEFAULT);
     let other = Limits { rate: 1, burst: 1 };
     let mut other = fake.client().config("limits", other).await.unwrap();
-    assert_eq!((&*other.get(), other.revision()), (&DEFAULT, Revision::from(2)));
+    assert_eq!(
+        (&*other.get(), other.revision()),
+        (&Limits { rate: 1, burst: 1 }, Revision::from(0))
+    );
     let written = one.set(&Limits { rate: 5, burst: 0 }).await.unwrap();
     assert_eq!(other.changed().await.unwrap().rate, 5);
     assert_eq!(other.revision(), written);
@@ -52,7 +55,7 @@ async fn an_invalid_value_is_reported_and_the_last_valid_one_stays() {
 async fn an_invalid_value_that_is_already_stored_is_not_overwritten() {
     let fake = Fake::new();
     fake.put("limits", "nonsense");
-    let config = fake.client().config("limits", DEFAULT).await.unwrap();
+    let config = fake.client().config_with("limits", DEFAULT).allow_fallback().await.unwrap();
     assert_eq!((&*config.get(), config.revision().get()), (&DEFAULT, 0));
     assert!(config.last_error().is_some());
     // `config.revision()` is 0 and not the revision of the invalid stored value, so this `set_if` can never succeed. It
@@ -150,7 +153,7 @@ async fn set_refuses_a_value_that_would_not_decode_again() {
         assert!(error.to_string().contains("JSON has no number"), "{error}");
         assert_eq!(config.set_if(&float, revision).await.unwrap_err().kind(), ErrorKind::Codec);
     }
-    assert_eq!(fake.world().revision, revision.get(), "nothing was written");
+    assert_eq!(fake.keys().len(), 0, "nothing was written");
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,15 +161,10 @@ async fn a_default_that_would_not_decode_again_is_used_but_not_stored() {
     let fake = Fake::new();
     let mut config = fake.client().config("limit", f64::INFINITY).await.unwrap();
     assert_eq!((*config.get(), config.revision().get()), (f64::INFINITY, 0));
-    assert!(config.last_error().unwrap().to_string().contains("JSON has no number"));
     assert!(fake.client().get("limit").await.unwrap().is_none());
     assert!(config.set_if(&5.0, config.revision()).await.unwrap());
     assert_eq!(*config.changed().await.unwrap(), 5.0);
     assert!(config.last_error().is_none());
-    // In contrast, `config` fails if the default cannot be written as JSON at all, like this map with tuples as keys.
-    let keys = std::collections::BTreeMap::from([((1, 2), 3)]);
-    let error = fake.client().config("keys", keys).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Codec);
 }
 
 /// JSON that an operator has written may begin with a byte order mark (from PowerShell or a Windows editor), or with a
@@ -212,7 +210,7 @@ async fn configs_and_mirrors_report_a_panic_in_decoding_and_keep_updating() {
     let mirror = client.mirror::<Fragile>("k").await.unwrap();
     fake.put("k", "-1");
     fake.settle().await;
-    let later = client.config("k", Fragile(2)).await.unwrap();
+    let later = client.config_with("k", Fragile(2)).allow_fallback().await.unwrap();
     let read = client.map::<Fragile>("k").get("").await.err();
     for error in [config.last_error(), mirror.last_error(), later.last_error(), read] {
         assert!(error.unwrap().to_string().ends_with("Fragile has panicked"));

@@ -21,6 +21,10 @@ pub struct ConfigUse {
     pub member: Option<String>,
     /// The revision of the value in use; 0 for the default.
     pub revision: Revision,
+    /// The default as JSON, while the process uses it. `None` if it has more than 16 KiB, or if the
+    /// configuration [keeps no history](super::ConfigBuilder::keep).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default: Option<String>,
     /// A later value that the process refuses.
     pub refused: Option<ConfigRefusal>,
     /// Whether that refusal keeps the process from working, and from becoming ready.

@@ -7,16 +7,18 @@
 //! | check | holds |
 //! |---|---|
 //! | no process that has been ready turns unready for a value | always |
-//! | no work begins, and no late call returns, with a default in place of a stored value | always |
+//! | no work begins, and no late call returns, with a default in place of a good value | always |
 
 use super::process::{HEARTBEAT, Process};
 use quorate::recipes::{Config, Leadership};
-use quorate::{App, Error, Reason};
+use quorate::{App, Compare, Error, Op, Reason};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::sleep;
 
 const OF_START: &str = "setting/start";
+/// The wrong value of a key that has had no good one since its creation. That of others is -1.
+const WRONG: &str = "wrong";
 const OF_TENANTS: [&str; 2] = ["setting/tenant/0", "setting/tenant/1"];
 
 #[derive(Clone)]
@@ -64,7 +66,9 @@ impl Settings {
     }
 
     fn check_is_stored(&self, config: &Config<u32>, event: &str) {
-        if config.revision().get() == 0 && config.last_error().is_some() {
+        let refusal = config.last_error().map(|error| error.to_string()).unwrap_or_default();
+        // Only `WRONG` can follow the default, and it is no JSON.
+        if config.revision().get() == 0 && refusal.contains("expected u32") {
             self.violation(&format!("{event} with the default of {config:?}"));
         }
     }
@@ -96,7 +100,17 @@ impl Settings {
             if dice.percent(40) {
                 _ = client.delete(key).await;
             }
-            _ = client.put(key, *dice.pick(&["2", "3", "wrong", "-1"])).await;
+            let Some(good) = *dice.pick(&[Some("2"), Some("3"), None, None]) else {
+                let wrong = Op::txn([Compare::value(key).equals(WRONG)], [], [Op::put(key, "-1")]);
+                _ = client
+                    .txn()
+                    .when(Compare::absent(key))
+                    .then(Op::put(key, WRONG))
+                    .otherwise(wrong)
+                    .await;
+                continue;
+            };
+            _ = client.put(key, good).await;
         }
     }
 

@@ -141,7 +141,8 @@ named! {
         RestoreIgnoresClock, TailKeepsRevisions,
         // A transaction as a closure.
         RangeMissesDeletes,
-        // Shards, jobs and semaphores.
+        // Shards, jobs, queues and semaphores.
+        MissedSlotsLeaveNoTrace, StartOutlastsOutage, DropCountsAsDeath,
         ShardFollowsPlanAlone, FreedShardIsNotClaimed, JobOnlyLocks, OnePermitTooMany,
     }
 }

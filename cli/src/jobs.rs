@@ -4,7 +4,7 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table, millis, or_dash, rounded};
 use crate::{queues, scan};
-use quorate::recipes::job::{JobStatus, RunOutcome, RunRecord};
+use quorate::recipes::job::{JobStatus, MissedSlots, RunOutcome, RunRecord};
 use quorate::{Client, Reason};
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -74,7 +74,11 @@ async fn show(client: &Client, name: &str, out: Output) -> Result<(), Failure> {
     }
     out.line("")?;
     let mut table = Table::new(&["SLOT", "ATTEMPT", "STARTED", "TOOK", "PROCESS", "OUTCOME"]);
+    let mut missed = job.missed.iter().peekable();
     for run in &job.runs {
+        while let Some(slots) = missed.next_if(|slots| slots.first > run.slot) {
+            table.row(missed_row(slots));
+        }
         let (word, error) = outcome(run);
         table.row([
             or_dash(utc(run.slot)),
@@ -85,11 +89,22 @@ async fn show(client: &Client, name: &str, out: Output) -> Result<(), Failure> {
             error.map_or(word.to_owned(), |error| format!("{word}: {error}")),
         ]);
     }
+    missed.for_each(|slots| table.row(missed_row(slots)));
     table.print(out)
 }
 
+fn missed_row(slots: &MissedSlots) -> [String; 6] {
+    let outcome = match slots.count {
+        1 => "missed".to_owned(),
+        count => format!("missed: {count} slots, up to {}", or_dash(utc(slots.last))),
+    };
+    let dash = || "-".to_owned();
+    [or_dash(utc(slots.first)), dash(), dash(), dash(), dash(), outcome]
+}
+
 async fn list(client: &Client, out: Output) -> Result<(), Failure> {
-    let mut table = Table::new(&["NAME", "SCHEDULE", "NEXT", "LAST", "OUTCOME", "PROCESS"]);
+    let mut table =
+        Table::new(&["NAME", "SCHEDULE", "NEXT", "LAST", "OUTCOME", "PROCESS", "MISSED"]);
     let mut jobs = Vec::new();
     for name in scan::recipe_names(client, "job", usize::MAX).await? {
         let job = match client.job_status(&name).await {
@@ -109,6 +124,7 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
             or_dash(last.and_then(|run| utc(run.started))),
             or_dash(last.map(|run| outcome(run).0)),
             or_dash(last.map(|run| &run.process)),
+            job.missed.iter().map(|slots| slots.count).sum::<u64>().to_string(),
         ]);
     }
     if out.is_json() { out.json(&json!({ "jobs": jobs })) } else { table.print(out) }
@@ -123,7 +139,13 @@ fn job_json(name: &str, job: &JobStatus) -> Value {
         "next_ms": job.next.map(unix_ms),
         "lease": job.lease.map(|lease| lease.to_string()),
         "last": job.runs.first().map(run_json),
+        "missed": job.missed.iter().map(missed_json).collect::<Value>(),
     })
+}
+
+fn missed_json(slots: &MissedSlots) -> Value {
+    let [first, last] = [slots.first, slots.last].map(unix_ms);
+    json!({ "first_ms": first, "last_ms": last, "count": slots.count })
 }
 
 fn run_json(run: &RunRecord) -> Value {

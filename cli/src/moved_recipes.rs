@@ -41,7 +41,11 @@ impl<'a> RecipeKey<'a> {
     }
 
     fn task_id(&self) -> Option<u64> {
-        let id = self.rest.strip_prefix("task/").or(self.rest.strip_prefix("dead/"))?;
+        let id = match self.rest.split_once('/')? {
+            ("task" | "dead", id) => id,
+            ("retry", rest) => rest.split('/').nth(1)?,
+            _ => return None,
+        };
         id.parse().ok().filter(|_| self.kind == "queue")
     }
 }

@@ -3,17 +3,21 @@
 /// Adds `held`, `is_held`, `lost`, `run` and `try_run` to a type whose field `key` is a
 /// [`SessionKey`](super::session_key::SessionKey).
 /// `$what` names the thing that the guard holds. With `release`, also adds that method.
+/// `of` gives another way to the key.
 macro_rules! guard_methods {
     ($what:literal) => {
+        guard_methods!($what, of key);
+    };
+    ($what:literal, of $($key:tt)*) => {
         #[doc = concat!("A condition for your own transactions. It is false once ", $what, " can have passed on.")]
         pub fn held(&self) -> Compare {
-            self.key.held()
+            self.$($key)*.held()
         }
 
         #[doc = concat!("Whether ", $what, " is not [lost](Self::lost) now. This sends no request.")]
         #[must_use]
         pub fn is_held(&self) -> bool {
-            self.key.is_held()
+            self.$($key)*.is_held()
         }
 
         #[doc = concat!("Completes when this process no longer holds ", $what, ", for example because its session is lost.")]
@@ -22,7 +26,7 @@ macro_rules! guard_methods {
         ///
         /// May be dropped and called again.
         pub async fn lost(&self) {
-            self.key.lost().await;
+            self.$($key)*.lost().await;
         }
 
         #[doc = concat!("Runs `work` until it ends or ", $what, " is [lost](Self::lost).")]
@@ -35,7 +39,7 @@ macro_rules! guard_methods {
         ///
         /// Dropping the future drops `work`.
         pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-            self.key.run(work).await
+            self.$($key)*.run(work).await
         }
 
         /// Like [`run`](Self::run), for work that can fail with [any error](crate::Work).
@@ -54,7 +58,7 @@ macro_rules! guard_methods {
             impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::error::AnyError>,
             E,
         > {
-            let running = async { self.key.run(work).await?.map_err(crate::error::Error::of_work) };
+            let running = async { self.$($key)*.run(work).await?.map_err(crate::error::Error::of_work) };
             crate::error::Work::new(running)
         }
     };

@@ -25,6 +25,7 @@
 //!
 //! - Each slot starts at most once in the whole group, whatever the clocks show. The fastest clock decides when. Only
 //!   [`Job::retry_interrupted`] starts a slot again, and a restore or recovery can undo the record of a start.
+//! - A slot that does not run is named in the log and in the [status](JobStatus::missed).
 //! - A run starts only after the previous run has ended, or its process has lost its session.
 //! - Without fencing, a run that was paused can go on for a moment beside the next one. With [`JobRun::token`] or
 //!   [`JobRun::held`], a resource can refuse it.
@@ -35,6 +36,7 @@ mod control;
 #[cfg(feature = "cron")]
 mod cron;
 mod meters;
+mod missed;
 mod run_warnings;
 mod runner;
 mod schedule;
@@ -43,5 +45,6 @@ mod unused_start;
 
 pub(crate) use meters::register_job_meters;
 pub use runner::{Job, JobRun};
+pub(super) use schedule::to_millis;
 pub use schedule::{Missed, Schedule};
-pub use state::{JobStatus, RunOutcome, RunRecord};
+pub use state::{JobStatus, MissedSlots, RunOutcome, RunRecord};

@@ -19,10 +19,12 @@
 //!
 //! # Guarantees
 //!
-//! - A task stays in the group until a worker acknowledges it, so it is delivered **at least once**. It returns to the
-//!   queue when its worker drops it or loses its session. No timeout takes it from a worker that is only slow.
-//! - After [five deliveries](WorkQueue::deliveries_max) without an acknowledgement, a task is kept as [dead](WorkQueue::dead).
-//!   A dropped task is delivered again at once, so keep the task while you wait to retry its work.
+//! - A task stays in the group until a worker acknowledges it, so it is delivered **at least
+//!   once**. No timeout takes it from a worker that is only slow.
+//! - A task that its worker drops returns after a pause, which doubles from one second to five
+//!   minutes. It is never given up, so it outlasts an outage of the system that the worker calls.
+//! - A task whose worker dies or loses its session returns at once. After five such deliveries it
+//!   is kept as [dead](WorkQueue::dead), because it may be the cause. That is logged and counted.
 //! - A worker passes over a task that it cannot decode, and logs a warning. The task stays for a
 //!   worker of another release.
 //! - A single worker gets the tasks in the order of the pushes. Several workers get them in roughly that order.
@@ -31,42 +33,34 @@
 //!   exactly once with [`QueueTask::ack_with`].
 //!
 //! A task costs four writes, and each push wakes all idle workers. Use a message broker for more than a small queue.
-//!
-//! | key below `quorate/queue/<name>/` | content |
-//! |---|---|
-//! | `sequence` | nothing. The revision of a write of this key is the id of a new task |
-//! | `task/<id>` | the task in JSON. Each delivery raises the key's version |
-//! | `claim/<id>/<suffix>` | the name of the worker, under the lease of its session |
-//! | `dead/<id>` | a dead task |
+//! The keys are below `quorate/queue/<name>/`, in `task/`, `retry/`, `claim/` and `dead/`.
+
+mod delivery;
+mod keys;
+mod search;
 
 use super::bad_option;
 use super::guard::guard_methods;
-use super::process_name::process_name;
-use super::range_copy::{from_json, number_after};
+use super::range_copy::from_json;
 use super::retry::{report_retry, until_answered};
-use super::session_key::SessionKey;
-use crate::backoff::{Backoff, random};
+use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
-use crate::erased::Gather;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
-use crate::types::{
-    Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, limits, recipe_prefix,
-};
-use bytes::Bytes;
+use crate::types::{Compare, FencingToken, KeyRange, Op, OpResult, limits, recipe_prefix};
+use delivery::{Delivery, StoredTask};
+use futures::{FutureExt, select_biased};
+use keys::QueueKeys;
+use search::{Found, Idle, TaskSearch, Undecodable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-const DELIVERIES_MAX: u32 = 5;
 /// A worker that has lost races for the oldest task chooses at random among up to this many tasks.
 const CHOICE_MAX: u32 = 256;
-/// One read lists at most this many tasks.
-const PAGE_MAX: u32 = 4096;
 /// Each search reads the keys of the tasks that the worker cannot decode. So an idle worker pauses
 /// between two searches: a millisecond for each of these tasks, and at most this time.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -75,24 +69,16 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub struct WorkQueue<T> {
     keys: QueueKeys,
     client: Client,
-    deliveries_max: u32,
-    /// The tasks that are no `T`, each with the revision of its last write.
-    undecodable: Arc<Mutex<BTreeMap<u64, Revision>>>,
+    deliveries_max: Option<u32>,
+    undecodable: Arc<Undecodable>,
     _task: PhantomData<fn(T) -> T>,
 }
 
-#[derive(Clone, Debug)]
-struct QueueKeys {
-    prefix: String,
-}
-
-/// A task that this worker has taken from a [`WorkQueue`]. Dropping it returns it to the queue.
+/// A task that this worker has taken from a [`WorkQueue`]. Dropping it returns it after a pause.
 #[derive(Debug)]
 #[must_use = "the task returns to the queue unless it is acknowledged"]
 pub struct QueueTask<T> {
-    /// The worker's claim.
-    key: SessionKey,
-    task_key: Bytes,
+    claim: Delivery,
     id: u64,
     delivery: u64,
     value: T,
@@ -106,7 +92,7 @@ impl Client {
         WorkQueue {
             keys,
             client: self.clone(),
-            deliveries_max: DELIVERIES_MAX,
+            deliveries_max: None,
             undecodable: Arc::default(),
             _task: PhantomData,
         }
@@ -114,10 +100,11 @@ impl Client {
 }
 
 impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
-    /// How often a task is delivered before this worker counts it as dead. The default is 5.
+    /// Lets this worker give a task up as dead after this many deliveries, however they have ended.
+    /// By default only the deliveries count whose worker has died, up to five.
     #[must_use]
     pub fn deliveries_max(self, deliveries_max: u32) -> Self {
-        Self { deliveries_max, ..self }
+        Self { deliveries_max: Some(deliveries_max), ..self }
     }
 
     /// Adds a task at the end of the queue, and returns its id.
@@ -174,19 +161,19 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped just after it has taken a task, the task returns to the queue. That counts as a delivery.
+    /// If the future is dropped just after it has taken a task, that counts as a drop of the task.
     pub async fn take(&self, session: &Session) -> Result<QueueTask<T>> {
         loop {
-            let searched_at = match self.take_free(session).await? {
+            let idle = match self.take_free(session).await? {
                 Ok(task) => return Ok(task),
-                Err(revision) => revision,
+                Err(idle) => idle,
             };
             let passed_over = self.undecodable.lock().ignore_poison().len() as u64;
             if passed_over > 0 {
                 let pause = Duration::from_millis(passed_over).min(SEARCH_PAUSE_MAX);
                 session.run(session.client().sleep(pause)).await?;
             }
-            self.keys.until_changed(session, searched_at).await?;
+            self.until_changed(session, idle).await?;
         }
     }
 
@@ -204,29 +191,56 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         Ok(self.take_free(session).await?.ok())
     }
 
-    /// Returns a task, or else a revision at which none was free.
-    async fn take_free(&self, session: &Session) -> Result<Result<QueueTask<T>, Revision>> {
+    async fn take_free(&self, session: &Session) -> Result<Result<QueueTask<T>, Idle>> {
         self.check_worker(session)?;
-        let mut choice = 1;
+        let mut search = TaskSearch {
+            client: session.client(),
+            keys: &self.keys,
+            undecodable: &self.undecodable,
+            decode: |entry| from_json::<T>(entry).map(drop),
+            choice: 1,
+        };
         loop {
-            let (free, revision) =
-                until_answered(session, || self.read_free(session.client(), choice)).await?;
-            let Some((id, task)) = free else { return Ok(Err(revision)) };
-            let delivery = task.version;
-            if delivery > self.deliveries_max.into() {
-                self.keys.move_to_dead(session, id, &task).await?;
+            let (entry, state) = match until_answered(session, || search.run()).await? {
+                Found::Task(entry, state) => (entry, state),
+                Found::Nothing(idle) => return Ok(Err(idle)),
+            };
+            let (keys, deliveries_max) = (self.keys.clone(), self.deliveries_max);
+            let task = StoredTask { keys, entry: entry.clone(), state, deliveries_max };
+            if let Some(cause) = task.cause_of_death() {
+                task.move_to_dead(session, &cause).await?;
                 continue;
             }
-            if let Some(key) = self.keys.claim(session, id, &task).await? {
-                let value = from_json(&task)?;
-                return Ok(Ok(QueueTask { key, task_key: task.key, id, delivery, value }));
+            if let Some(claim) = task.claim(session).await? {
+                let value = from_json(&entry)?;
+                let delivery = state.deliveries + 1;
+                return Ok(Ok(QueueTask { claim, id: state.id, delivery, value }));
             }
-            choice = (choice * 4).min(CHOICE_MAX);
+            search.choice = (search.choice * 4).min(CHOICE_MAX);
+        }
+    }
+
+    /// Waits for a change of the queue, or the end of a pause. May return without either.
+    async fn until_changed(&self, session: &Session, idle: Idle) -> Result<()> {
+        let client = session.client();
+        let watch = client.watch(KeyRange::prefix(&self.keys.prefix)).from(idle.revision.next());
+        let changed = async {
+            select_biased! {
+                changed = async { watch.await?.recv().await }.fuse() => changed.map(drop),
+                () = client.sleep(idle.next_due.unwrap_or(Duration::MAX)).fuse() => Ok(()),
+            }
+        };
+        match session.run(changed).await? {
+            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+                report_retry(client, &error);
+                session.run(client.sleep(Backoff::outage().next())).await
+            }
+            changed => changed,
         }
     }
 
     fn check_worker(&self, session: &Session) -> Result<()> {
-        if self.deliveries_max == 0 {
+        if self.deliveries_max == Some(0) {
             return Err(bad_option(
                 "with deliveries_max 0 all tasks would be dead: give at least 1".to_owned(),
             ));
@@ -243,77 +257,19 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         Ok(())
     }
 
-    /// Returns one of the `choice` oldest tasks that have no claim and are a `T`, and the revision of
-    /// the read. The cost does not grow with the number of tasks behind it.
-    async fn read_free(
-        &self,
-        client: &Client,
-        choice: u32,
-    ) -> Result<(Option<(u64, KeyValue)>, Revision)> {
-        let keys = &self.keys;
-        let mut limit = choice + 16;
-        let claims = Op::range(keys.all("claim")).keys_only();
-        let tasks = Op::range(keys.all("task")).keys_only().without_count().limit(limit);
-        let read = client.txn().then(claims).then(tasks).await?;
-        let Ok([OpResult::Range(claims), OpResult::Range(mut page)]) =
-            <[_; 2]>::try_from(read.results)
-        else {
-            return Err(Reason::Malformed { what: "result of a range".to_owned() }.into());
-        };
-        let claimed: BTreeSet<_> =
-            claims.entries.iter().filter_map(|kv| keys.id("claim", kv)).collect();
-        let mut from = 0;
-        loop {
-            let listed =
-                page.entries.iter().filter_map(|kv| Some((keys.id("task", kv)?, kv.mod_revision)));
-            let listed: BTreeMap<_, _> = listed.gather();
-            let last = listed.keys().next_back().copied().filter(|last| page.more && *last >= from);
-            let end = last.map_or(u64::MAX, |last| last.saturating_add(1));
-            let mut free = self.without_undecodable(&listed, from..end);
-            free.retain(|id| !claimed.contains(id));
-            while !free.is_empty() {
-                let id = free.remove(random() as usize % free.len().min(choice as usize));
-                let task = client.get(keys.of("task", id)).at(read.revision).await?;
-                if let Some(task) = task.filter(|task| self.can_decode(id, task)) {
-                    return Ok((Some((id, task)), read.revision));
-                }
-            }
-            if end == u64::MAX {
-                return Ok((None, read.revision));
-            }
-            from = end;
-            limit = (limit * 4).min(PAGE_MAX);
-            let rest = client.range(keys.of("task", from)..keys.of("task", u64::MAX));
-            page = rest.keys_only().limit(limit).at(read.revision).await?;
-        }
-    }
-
-    /// `listed` has all tasks among `ids`. Forgets the undecodable ones that are gone or changed.
-    fn without_undecodable(
-        &self,
-        listed: &BTreeMap<u64, Revision>,
-        ids: std::ops::Range<u64>,
-    ) -> Vec<u64> {
-        let mut known = self.undecodable.lock().ignore_poison();
-        known.retain(|id, revision| !ids.contains(id) || listed.get(id) == Some(revision));
-        listed.keys().filter(|id| !known.contains_key(id)).copied().collect()
-    }
-
-    fn can_decode(&self, id: u64, task: &KeyValue) -> bool {
-        let Err(error) = from_json::<T>(task) else { return true };
-        self.undecodable.lock().ignore_poison().insert(id, task.mod_revision);
-        let message = "a task stays for a worker that can decode it; if none will, delete its key";
-        self.client.warn(message, error);
-        false
-    }
-
-    /// The number of tasks that wait or are being worked on.
+    /// The number of tasks that wait, are paused, or are being worked on.
     ///
     /// # Errors
     ///
     /// The error of the group if it does not answer in time, or refuses the request.
     pub async fn count(&self) -> Result<u64> {
-        Ok(self.client.range(self.keys.all("task")).count_only().await?.count)
+        let count = |folder| Op::range(self.keys.all(folder)).count_only();
+        let both = self.client.txn().then(count("task")).then(count("retry")).await?;
+        let counted = |result: &OpResult| match result {
+            OpResult::Range(page) => page.count,
+            _ => 0,
+        };
+        Ok(both.results.iter().map(counted).sum())
     }
 
     /// The dead tasks by id, oldest first. A task that is not a `T` has the error of its decoding.
@@ -355,60 +311,6 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     }
 }
 
-impl QueueKeys {
-    /// The id has a fixed width, so that the order of the keys is that of the ids.
-    fn of(&self, folder: &str, id: u64) -> String {
-        format!("{}{folder}/{id:020}", self.prefix)
-    }
-
-    /// The keys of all ids in a folder.
-    fn all(&self, folder: &str) -> KeyRange {
-        (self.of(folder, 0)..self.of(folder, u64::MAX)).into()
-    }
-
-    fn id(&self, folder: &str, kv: &KeyValue) -> Option<u64> {
-        number_after(&format!("{}{folder}/", self.prefix), &kv.key)
-    }
-
-    /// Waits for a change of the queue after `revision`. May return without one.
-    async fn until_changed(&self, session: &Session, revision: Revision) -> Result<()> {
-        let watch = session.client().watch(KeyRange::prefix(&self.prefix)).from(revision.next());
-        match session.run(async { watch.await?.recv().await }).await? {
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
-                report_retry(session.client(), &error);
-                session.run(session.client().sleep(Backoff::outage().next())).await
-            }
-            changed => changed.map(drop),
-        }
-    }
-
-    /// Claims a task that had no claim when it was read. Each claim also writes the task's key, so the comparison of its
-    /// revision proves that no other worker has claimed it since.
-    async fn claim(
-        &self,
-        session: &Session,
-        id: u64,
-        task: &KeyValue,
-    ) -> Result<Option<SessionKey>> {
-        let is_free = [Compare::mod_revision(&task.key).equals(task.mod_revision)];
-        let count_delivery = vec![Op::put(&task.key, Bytes::new()).ignore_value()];
-        let prefix = self.of("claim", id) + "/";
-        let claim =
-            SessionKey::create(session, (&prefix, process_name()), &is_free, count_delivery);
-        claim.await?.map(SessionKey::watched).transpose()
-    }
-
-    /// Does nothing if another worker has claimed or moved the task since it was read.
-    async fn move_to_dead(&self, session: &Session, id: u64, task: &KeyValue) -> Result<()> {
-        let write = || {
-            let is_free = Compare::mod_revision(&task.key).equals(task.mod_revision);
-            let txn = session.client().txn().when(is_free).then(Op::delete(&task.key));
-            txn.then(Op::put(self.of("dead", id), task.value.clone())).into_future()
-        };
-        until_answered(session, write).await.map(drop)
-    }
-}
-
 impl<T> QueueTask<T> {
     /// The value that was pushed.
     #[must_use]
@@ -431,7 +333,7 @@ impl<T> QueueTask<T> {
     /// The fencing token. It is larger than that of every earlier delivery of this task.
     #[must_use]
     pub fn token(&self) -> FencingToken {
-        self.key.token()
+        self.claim.key().token()
     }
 
     /// Removes the task from the queue, because it is done.
@@ -459,11 +361,23 @@ impl<T> QueueTask<T> {
     ///
     /// As for `ack`.
     pub async fn ack_with(self, writes: impl IntoIterator<Item = Op>) -> Result<()> {
-        let all = writes.into_iter().chain([Op::delete(&self.task_key)]).collect();
-        self.key.remove_with(all).await
+        self.claim.acknowledge(writes.into_iter().collect()).await
     }
 
-    guard_methods!("the task", release);
+    /// Returns the task to the queue as dropping it does, and waits for the group's confirmation.
+    ///
+    /// # Errors
+    ///
+    /// [`SessionLost`](Reason::SessionLost) if another worker has taken the task meanwhile.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the release continues in the background.
+    pub async fn release(self) -> Result<()> {
+        self.claim.release().await
+    }
+
+    guard_methods!("the task", of claim.key());
 }
 
 impl<T> Clone for WorkQueue<T> {

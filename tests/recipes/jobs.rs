@@ -234,7 +234,7 @@ async fn a_failure_is_recorded_and_a_shutdown_lets_the_run_finish() {
 async fn a_shutdown_at_the_moment_of_a_slot_never_uses_the_slot_up() {
     let service = Service::at(noon()).await;
     let job = session(&service.group, 1, TTL).await.job("bill", every(HOUR));
-    for millis in 0..20 {
+    for millis in 0..40 {
         service.group.set_clocks(noon() + HOUR * millis).await;
         let run =
             async |_| job.run_until("x", sleep(SECOND / 1000 * millis), async |_| Ok(())).await;

@@ -4,7 +4,7 @@ use crate::kit::*;
 use futures::future::try_join_all;
 use quorate::recipes::QueueTask;
 use quorate::testing::Group;
-use quorate::{Client, ErrorKind, Op, Reason, Result};
+use quorate::{Client, ErrorKind, KeyRange, Op, Reason, Result};
 use std::collections::BTreeSet;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -70,7 +70,7 @@ async fn a_busy_worker_holds_no_task_that_it_has_not_begun() {
 }
 
 #[tokio::test]
-async fn a_task_that_keeps_failing_is_kept_as_dead() {
+async fn a_task_is_kept_as_dead_after_the_deliveries_that_the_worker_allows() {
     let group = with_clients(0).await;
     let work = async |client: Client| {
         let (queue, session) =
@@ -136,8 +136,9 @@ async fn tasks_that_a_worker_cannot_decode_stay_for_one_that_can() {
         assert_eq!((warnings("two-releases").len(), new.count().await?), (1, 100));
         let task = new.take(&session).await?;
         assert_eq!((*task.value(), task.delivery()), (-100, 1));
-        let key = format!("quorate/queue/two-releases/task/{:020}", task.id());
         task.release().await?;
+        let paused = client.range(KeyRange::prefix("quorate/queue/two-releases/retry/")).await?;
+        let key = &paused.entries[0].key;
         client.put(key, "5").await?; // an operator's correction
         assert_eq!(*old.take(&session).await?.value(), 5);
         client.namespace("other/").queue::<u32>("mail").take(&session).await
@@ -154,4 +155,63 @@ async fn a_push_does_not_overwrite_a_task_from_another_group() {
         group.on(0, async |it| it.put(key, "1").await).await.unwrap();
     }
     assert_eq!(push(&group, 2).await, next + 2);
+}
+
+#[tokio::test]
+async fn a_dropped_task_returns_after_pauses_that_grow_and_is_never_given_up() {
+    warnings("");
+    let group = with_clients(0).await;
+    let work = async |client: Client| {
+        let (queue, session) = (client.queue::<u32>("dropped"), client.session(TTL).await?);
+        let id = queue.push(&7).await?;
+        drop(queue.take(&session).await?);
+        for (earlier, pause) in (1..).zip([1, 2, 4, 8, 16, 32]) {
+            let began = tokio::time::Instant::now();
+            let task = queue.take(&session).await?;
+            assert_eq!((task.id(), task.delivery()), (id, earlier + 1));
+            assert_eq!((began.elapsed() + MOMENT).as_secs(), pause);
+        }
+        client.clear_up().await?;
+        assert_eq!((queue.count().await?, queue.dead().await?.len()), (1, 0));
+        queue.push(&8).await?;
+        assert_eq!(
+            *queue.try_take(&session).await?.unwrap().value(),
+            8,
+            "it does not block others"
+        );
+        Result::<()>::Ok(())
+    };
+    group.on(0, work).await.unwrap();
+    assert!(!warnings("quorate/queue/dropped/retry/").is_empty());
+}
+
+#[tokio::test]
+async fn a_task_whose_worker_has_died_five_times_is_dead_and_logged() {
+    warnings("");
+    let group = with_clients(6).await;
+    let id = push(&group, 7).await;
+    for process in 1..=6 {
+        let task = finish(&group, take(&group, process).await).await.unwrap();
+        assert_eq!(task.delivery(), process as u64);
+        if process == 3 {
+            group.on(process, async |_| task.release().await).await.unwrap();
+            continue;
+        }
+        group.kill(process).await;
+    }
+    let worker = take(&group, 0).await;
+    group.run_for(TTL * 3).await;
+    let dead = group.on(0, async |client| client.queue::<u32>("mail").dead().await).await.unwrap();
+    assert!(!worker.is_finished() && dead[0].0 == id);
+    assert_eq!(warnings("its worker has died").len(), 1);
+}
+
+#[tokio::test]
+async fn a_pause_of_a_worker_whose_clock_is_far_ahead_does_not_strand_the_task() {
+    let group = with_clients(1).await;
+    push(&group, 7).await;
+    group.set_clock(1, std::time::SystemTime::now() + SECOND * 86_400).await;
+    let task = finish(&group, take(&group, 1).await).await.unwrap();
+    group.on(1, async |_| task.release().await).await.unwrap();
+    assert_eq!(finish(&group, take(&group, 0).await).await.unwrap().delivery(), 2);
 }

@@ -157,16 +157,19 @@ impl ServiceWork {
         self.failures = job.failures_in_a_row();
         self.processes.extend(last.map(|run| run.process.clone()));
         self.since_ms = last.map(|run| unix_ms(run.started));
+        let failed = &ended[..self.failures as usize];
+        // A failure has told the application. A run that was dropped has left its slot half done.
+        let is_dropped = failed.iter().any(|run| run.outcome == RunOutcome::Interrupted);
         self.standing = match last.map(|run| &run.outcome) {
             _ if job.is_suspended => Standing::Suspended,
-            _ if self.failures >= FAILING_AFTER => Standing::Failing,
+            _ if self.failures >= FAILING_AFTER || is_dropped => Standing::Failing,
             Some(RunOutcome::Running) => Standing::Running,
             _ => Standing::Scheduled,
         };
-        let failed = &ended[..self.failures as usize];
         let (Some(newest), Some(oldest)) = (failed.first(), failed.last()) else { return };
         let error = outcome(newest).1.unwrap_or("its process has stopped during the run");
-        self.detail = Some(failures_text(self.failures, Some(error)));
+        let advice = if is_dropped { "; `quorate jobs NAME --run-now` runs it again" } else { "" };
+        self.detail = Some(failures_text(self.failures, Some(error)) + advice);
         if self.standing == Standing::Failing {
             self.since_ms = Some(unix_ms(oldest.started));
         }

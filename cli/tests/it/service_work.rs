@@ -123,3 +123,23 @@ async fn a_leader_without_reports_is_shown_and_is_no_fault() {
         ask(&group, "health").ok();
     });
 }
+
+#[test]
+fn a_dropped_run_degrades_the_health_until_one_succeeds_and_missed_slots_are_listed() {
+    let group = Group::start(1);
+    let state = r#"{"schedule":{"every_ms":86400000},"done_ms":0}"#;
+    group.run(&["put", "quorate/job/bill/state", state]).ok();
+    let hangs = Arc::new(AtomicBool::new(true));
+    let _service = service(&group, "north", |app| {
+        let nightly = Schedule::every(Duration::from_secs(86_400)).unwrap();
+        app.spawn_job("bill", nightly, Arc::clone(&hangs), async |hangs, _| {
+            if hangs.swap(false, Relaxed) { pending().await } else { io::Result::Ok(()) }
+        });
+    });
+    wait_for("the run", || !hangs.load(Relaxed));
+    assert!(ask(&group, "jobs bill").ok().stdout.contains(" slots, up to 20"));
+    ask(&group, "delete --prefix quorate/job/bill/running/").ok();
+    await_health(&group, 7, "--run-now");
+    ask(&group, "jobs bill --run-now").ok();
+    await_health(&group, 0, "healthy");
+}

@@ -11,6 +11,10 @@ const FAILURES: Metric = Metric {
     name: "quorate_job_failures_total",
     meaning: "Runs that have failed, panicked, or lost their session",
 };
+const MISSED: Metric = Metric {
+    name: "quorate_job_missed_slots_total",
+    meaning: "Slots that have not run, counted by the process that starts the next one",
+};
 const TOOK: Metric = Metric { name: "quorate_job_run_seconds", meaning: "The time of a run" };
 const LAST_SUCCESS: Metric = Metric {
     name: "quorate_job_last_success_timestamp_seconds",
@@ -55,6 +59,7 @@ pub(super) struct JobMeters {
     running: GaugeMeter,
     runs: CounterMeter,
     failures: CounterMeter,
+    missed: CounterMeter,
     took: TimeMeter,
     last_success: GaugeMeter,
 }
@@ -67,6 +72,7 @@ impl JobMeters {
             running: GaugeMeter::new(store, RUNNING, label),
             runs: CounterMeter::new(store, RUNS, label),
             failures: CounterMeter::new(store, FAILURES, label),
+            missed: CounterMeter::new(store, MISSED, label),
             took: TimeMeter::new(store, TOOK, label),
             last_success: GaugeMeter::new(store, LAST_SUCCESS, label),
         }
@@ -75,6 +81,10 @@ impl JobMeters {
     pub(super) fn count_start(&self) -> RaisedGauge {
         self.runs.increment();
         self.running.raise()
+    }
+
+    pub(super) fn count_missed(&self, slots: u64) {
+        self.missed.add(slots);
     }
 
     pub(super) fn count_end(&self, took: Duration, has_succeeded: bool, now_ms: u64) {

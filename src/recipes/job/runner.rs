@@ -3,16 +3,16 @@
 //! No process leads. Each one whose clock has reached a slot sends the same transaction: if `state` is unchanged and no
 //! run lasts, mark the slot as done and create the key below `running/`. The wall clock decides only when a process tries.
 
+mod start;
+
 use super::meters::{FailuresGauge, JobMeters};
-use super::run_warnings::{RunWarnings, slot_text};
+use super::missed::{MissLog, StoredMisses};
+use super::run_warnings::RunWarnings;
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
-use super::state::{
-    JobKeys, JobState, RUNS_KEPT, StoredRun, failures_in_a_row, order_of_run, overdue_after,
-};
+use super::state::{JobKeys, JobState, StoredRun, failures_in_a_row, order_of_run};
 use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
-use crate::fault::{Bug, bug};
 use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::guard::guard_methods;
 use crate::recipes::lost_session::{Recovery, unless_closed};
@@ -20,7 +20,7 @@ use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::until_answered;
 use crate::recipes::session_key::SessionKey;
 use crate::recipes::work_reports::shortened;
-use crate::types::{Compare, FencingToken, KeyRange, Op};
+use crate::types::{Compare, FencingToken, KeyValue, Op};
 use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
 use std::future::{pending, ready};
@@ -88,6 +88,9 @@ struct Runner<'a> {
     unused_start: Mutex<Option<UnusedStart>>,
     precondition: Option<Precondition>,
     failures: FailuresGauge,
+    misses: Mutex<MissLog>,
+    /// How long the last run has waited between its start and its work.
+    last_begin_wait: Duration,
 }
 
 /// Makes a future that completes when the work of a run may begin.
@@ -100,6 +103,7 @@ struct DueRun {
     slot_ms: u64,
     attempt: u32,
     cause: RunCause,
+    missed: Option<StoredMisses>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -226,6 +230,8 @@ impl Job {
             unused_start: Mutex::default(),
             precondition,
             failures: FailuresGauge::new(&self.session.client().metric_store(), &self.label),
+            misses: Mutex::default(),
+            last_begin_wait: Duration::ZERO,
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
@@ -262,6 +268,7 @@ impl Job {
                 }
             }
             runner.give_back_unused_start().await;
+            runner.misses().flush(&self.name);
             Ok(())
         }))
     }
@@ -283,9 +290,9 @@ impl Runner<'_> {
             let overdue = async {
                 shutdown.as_mut().await;
                 // The other half of the time is for giving the start back.
-                let half = self.job.stop_within.map_or(START_WAIT_MAX, |it| it / 2);
-                self.session.client().sleep(half.min(START_WAIT_MAX)).await;
+                self.session.client().sleep(self.half_of_stop().min(START_WAIT_MAX)).await;
             };
+            let began = Instant::now();
             let mut start: BoxFuture<'_, _> = async { self.start(due?).await }.boxed();
             let started = select_biased! {
                 started = start.as_mut().fuse() => started,
@@ -300,6 +307,7 @@ impl Runner<'_> {
             match started {
                 Ok(Some(run)) => {
                     *self.unused_start() = None;
+                    self.last_begin_wait = began.elapsed();
                     return Ok(Some(run));
                 }
                 Err(error) => select_biased! {
@@ -337,20 +345,38 @@ impl Runner<'_> {
                 continue;
             };
             if let Some((slot_ms, attempt)) = self.interrupted_run(&copy) {
-                return Ok(DueRun { copy, state, slot_ms, attempt, cause: RunCause::Interruption });
+                // The slot may have been given back for an outage, which this start must not meet.
+                self.until_work_can_begin().await?;
+                let cause = RunCause::Interruption;
+                return Ok(DueRun { copy, state, slot_ms, attempt, cause, missed: None });
             }
             if is_requested {
                 // The slot is an idempotency key, so it has to differ from those of the schedule.
                 let now = self.now();
                 let slot_ms = now + u64::from(schedule.at_or_before(now) == Some(now));
-                return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Request });
+                let missed = self.abandoned_slot(&copy);
+                let cause = RunCause::Request;
+                return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause, missed });
             }
             let slot_ms = select_biased! {
                 changed = copy.changed().fuse() => { changed?; continue }
                 slot_ms = self.until_slot(&schedule, state.done_ms).fuse() => slot_ms?,
             };
-            return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Slot });
+            let passed = StoredMisses::between(&schedule, state.done_ms, slot_ms);
+            let missed = StoredMisses::joined(self.abandoned_slot(&copy), passed);
+            return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Slot, missed });
         }
+    }
+
+    /// The slot of the newest record, if it was given back. The caller has found it too late.
+    fn abandoned_slot(&self, copy: &RangeCopy) -> Option<StoredMisses> {
+        let (_, run) = self.newest_run(copy)?;
+        (run.attempt == 0).then(|| StoredMisses::one(run.slot_ms))
+    }
+
+    fn newest_run<'c>(&'c self, copy: &'c RangeCopy) -> Option<(&'c KeyValue, StoredRun)> {
+        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
+        Some((newest, from_json(newest).ok()?))
     }
 
     async fn until_slot(&mut self, schedule: &Schedule, done_ms: u64) -> Result<u64> {
@@ -362,6 +388,8 @@ impl Runner<'_> {
                 }
                 return Ok(slot);
             }
+            // With `Missed::SkipAfter`, the next start may be a day away.
+            self.misses().note_skipped(&self.job.name, schedule, done_ms, now);
             if done_ms > now + AHEAD_MS_MAX {
                 let (ahead, key) = ((done_ms - now) / 1000, &self.job.keys.state);
                 self.warn(&format!(
@@ -407,8 +435,7 @@ impl Runner<'_> {
 
     /// The slot and the next attempt of the newest run, if it has no result and may start again.
     fn interrupted_run(&self, copy: &RangeCopy) -> Option<(u64, u32)> {
-        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
-        let run: StoredRun = from_json(newest).ok()?;
+        let (newest, run) = self.newest_run(copy)?;
         let is_too_late = self.is_too_late(run.slot_ms);
         let unused = self.unused_start().as_ref().and_then(|start| start.revision);
         let has_begun = unused != Some(newest.mod_revision);
@@ -417,77 +444,8 @@ impl Runner<'_> {
         (run.took_ms.is_none() && may_repeat && !is_too_late).then_some(next)
     }
 
-    /// Returns `None` if another process was faster, or the slot has to be skipped by now.
-    async fn start(
-        &self,
-        DueRun { copy, state, slot_ms, attempt, cause }: DueRun,
-    ) -> Result<Option<StartedRun>> {
-        let (keys, process) = (&self.job.keys, self.process.clone());
-        let record = StoredRun {
-            slot_ms,
-            attempt,
-            process,
-            started_ms: self.now(),
-            took_ms: None,
-            error: None,
-        };
-        let record_keys = (0..RUNS_KEPT).map(|it| format!("{}{it:02}", keys.runs));
-        // A missing key gives `None`, which sorts before all revisions.
-        let record_key =
-            record_keys.min_by_key(|it| copy.get(it).map(order_of_run)).unwrap_or_default();
-        let used_up = if cause == RunCause::Slot { slot_ms } else { 0 };
-        let state = JobState { done_ms: state.done_ms.max(used_up), ..state };
-        let mut writes = vec![
-            Op::put(&keys.state, Codec::Json.encode(&state)?),
-            Op::put(&record_key, Codec::Json.encode(&record)?),
-        ];
-        writes.extend((cause == RunCause::Request).then(|| Op::delete(&keys.requested)));
-        let mut conditions = if copy.get(&keys.requested).is_some() {
-            vec![Compare::absent(&keys.running..&keys.suspended), Compare::exists(&keys.requested)]
-        } else {
-            vec![Compare::absent(KeyRange::prefix(&keys.running))]
-        };
-        conditions.push(copy.unchanged(&keys.state));
-        if bug(Bug::JobOnlyLocks) {
-            conditions.pop();
-        }
-        // The start is saved below. A process that stops meanwhile can then give the slot back.
-        let mut key = SessionKey::new(&self.session, &keys.running).unsaved();
-        writes.push(key.put(self.process.clone().into()));
-        let unused = |revision, is_newest| UnusedStart {
-            revision,
-            is_newest,
-            record_key: record_key.clone(),
-            record: record.clone(),
-        };
-        // The shutdown may come before the answer. The key then shows that the start was applied.
-        self.forget_unanswered_start();
-        self.unused_start().get_or_insert(unused(None, Compare::exists(key.key())));
-        key.insert(&conditions, writes).await?;
-        if !key.is_created() {
-            self.forget_unanswered_start();
-            return Ok(None);
-        }
-        // Each start writes the state. Unlike the key, this condition outlasts the session.
-        let is_newest = Compare::mod_revision(&keys.state).equals(key.created());
-        *self.unused_start() = Some(unused(Some(key.created()), is_newest));
-        // After a recovery from an older backup, another process would run this slot again.
-        if !self.save_start(&key).await? {
-            return Ok(None);
-        }
-        if let Some(precondition) = &self.precondition {
-            self.session.run(precondition()).await?;
-        }
-        // An outage can have delayed the answer.
-        if cause != RunCause::Request && self.is_too_late(slot_ms) {
-            *self.unused_start() = None;
-            return Ok(None);
-        }
-        let is_stop_requested = watch::Sender::new(false);
-        let overdue_after = overdue_after(&keys.runs_in(&copy), self.next_slot_in());
-        let run =
-            JobRun { key: key.watched()?, record_key, record, is_stop_requested, overdue_after };
-        Ok(Some(StartedRun(Arc::new(run))))
+    fn misses(&self) -> MutexGuard<'_, MissLog> {
+        self.misses.lock().ignore_poison()
     }
 
     /// Records the end of a run, and lets the next one start.
@@ -528,51 +486,6 @@ impl Runner<'_> {
             select(shutdown, Box::pin(self.session.run(save))).await;
         }
         Ok(())
-    }
-
-    /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
-    /// recovery has lost the start.
-    async fn save_start(&self, key: &SessionKey) -> Result<bool> {
-        if bug(Bug::JobStartIsNotSaved) {
-            return Ok(true);
-        }
-        let client = self.session.client();
-        let mut revision = key.token().get().into();
-        loop {
-            // Each attempt also waits for the writes since the previous one. In a busy group, short
-            // attempts would therefore never outlast a slow store.
-            let request = || client.saved(revision).timeout(crate::types::limits::CALL_TIMEOUT_MAX);
-            let saved = || request().into_future();
-            match until_answered(&self.session, saved).await {
-                Err(error) if *error.reason() == Reason::GroupReplaced => {}
-                saved => return saved.map(|()| true),
-            }
-            let read = || client.txn().when(key.held()).into_future();
-            let read = until_answered(&self.session, read).await?;
-            if !read.succeeded {
-                return Ok(false);
-            }
-            revision = read.revision;
-        }
-    }
-
-    fn unused_start(&self) -> MutexGuard<'_, Option<UnusedStart>> {
-        self.unused_start.lock().ignore_poison()
-    }
-
-    fn forget_unanswered_start(&self) {
-        self.unused_start().take_if(|start| start.revision.is_none());
-    }
-
-    fn give_back_unused_start(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let Some(start) = self.unused_start().take() else { return };
-            let slot = slot_text(start.record.slot_ms);
-            if let Err(error) = start.give_back(self.session.client(), START_WAIT_MAX).await {
-                let job = &self.job.name;
-                tracing::warn!(job, slot, %error, "a slot may be lost before its run");
-            }
-        })
     }
 
     fn next_slot_in(&self) -> Duration {

@@ -154,6 +154,19 @@ impl Schedule {
         }
     }
 
+    /// The number of slots from `first` to `last`. Those of a cron expression are counted up to
+    /// 1,000.
+    pub(super) fn count(&self, first: u64, last: u64) -> u64 {
+        match &self.slots {
+            Slots::Every(period) => (last - first) / period + 1,
+            #[cfg(feature = "cron")]
+            Slots::Cron(..) => {
+                let slots = std::iter::successors(Some(first), |slot| self.after(*slot));
+                slots.take_while(|slot| *slot <= last).take(1000).count() as u64
+            }
+        }
+    }
+
     /// The slot that should start at the time `now`, if all slots up to `done` have started or were skipped.
     pub(super) fn due(&self, done: u64, now: u64, missed: Missed) -> Option<u64> {
         let first = self.after(done).filter(|first| *first <= now)?;
@@ -210,7 +223,7 @@ impl Missed {
     }
 }
 
-pub(super) fn to_millis(time: SystemTime) -> u64 {
+pub(in crate::recipes) fn to_millis(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     since.as_millis().min(MILLIS_MAX.into()) as u64
 }

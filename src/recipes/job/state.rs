@@ -8,6 +8,7 @@
 //! | `requested` | nothing. An operator asks for a run, whose start deletes the key |
 //! | `run/<0 to 19>` | a [`StoredRun`] in JSON. A new run replaces the oldest |
 
+use super::missed::StoredMisses;
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
 use crate::error::Result;
@@ -48,6 +49,9 @@ pub(super) struct StoredRun {
     /// `None` while the run lasts, and for ever if it was interrupted.
     pub(super) took_ms: Option<u64>,
     pub(super) error: Option<String>,
+    /// The slots that the start of this run has passed over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) missed: Option<StoredMisses>,
 }
 
 /// A job at one revision. Returned by [`Client::job_status`].
@@ -63,10 +67,24 @@ pub struct JobStatus {
     pub lease: Option<LeaseId>,
     /// The last 20 runs, the newest first.
     pub runs: Vec<RunRecord>,
+    /// The slots between those runs that have not run, the newest first.
+    pub missed: Vec<MissedSlots>,
     /// Whether the job is [suspended](Client::suspend_job).
     pub is_suspended: bool,
     /// Whether a [requested run](Client::run_job_now) has yet to start.
     pub is_requested: bool,
+}
+
+/// Consecutive slots in a [`JobStatus`] that have not run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissedSlots {
+    /// The first of them.
+    pub first: SystemTime,
+    /// The last of them.
+    pub last: SystemTime,
+    /// Their number. The slots of a cron expression are counted up to 1,000.
+    pub count: u64,
 }
 
 /// One run in a [`JobStatus`].
@@ -148,6 +166,20 @@ fn newest_first(mut records: Vec<&KeyValue>, running: Option<&KeyValue>) -> Resu
     Ok(runs)
 }
 
+fn missed_slots(records: &[&KeyValue]) -> Result<Vec<MissedSlots>> {
+    let mut all = Vec::new();
+    for record in records {
+        all.extend(from_json::<StoredRun>(record)?.missed);
+    }
+    all.sort_by_key(|slots| Reverse(slots.first_ms));
+    let public = |StoredMisses { first_ms, last_ms, count }| MissedSlots {
+        first: from_millis(first_ms),
+        last: from_millis(last_ms),
+        count,
+    };
+    Ok(all.into_iter().map(public).collect())
+}
+
 impl Client {
     /// Reads the schedule and the last runs of the [job](crate::recipes::job) with this name. Returns `None` if no process
     /// has ever used the name.
@@ -167,7 +199,9 @@ impl Client {
         let JobState { schedule, done_ms } = from_json(state)?;
         let running = entries.iter().find(|kv| keys.is_of_running(kv));
         let records = entries.iter().filter(|kv| kv.key.starts_with(keys.runs.as_bytes()));
-        let runs = newest_first(records.collect(), running)?;
+        let records = Vec::from_iter(records);
+        let missed = missed_slots(&records)?;
+        let runs = newest_first(records, running)?;
         Ok(Some(JobStatus {
             schedule: schedule.to_string(),
             next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),
@@ -175,6 +209,7 @@ impl Client {
             is_requested: entries.iter().any(|kv| kv.key == keys.requested),
             lease: running.and_then(|kv| kv.lease),
             runs,
+            missed,
         }))
     }
 }
@@ -185,7 +220,7 @@ pub(super) fn order_of_run(kv: &KeyValue) -> (Revision, u64) {
 }
 
 fn record(kv: &KeyValue, running: Option<&KeyValue>) -> Result<RunRecord> {
-    let StoredRun { slot_ms, attempt, process, started_ms, took_ms, error } = from_json(kv)?;
+    let StoredRun { slot_ms, attempt, process, started_ms, took_ms, error, .. } = from_json(kv)?;
     let outcome = match took_ms {
         Some(_) => error.map_or(RunOutcome::Succeeded, RunOutcome::Failed),
         // One transaction writes the record of a run and creates its key below `running/`.

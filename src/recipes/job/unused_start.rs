@@ -1,4 +1,5 @@
-//! A start whose work has not begun. A process that shuts down gives such a start back.
+//! A start whose work has not begun. A process gives such a start back if it shuts down, or
+//! if the work has to wait for long.
 //!
 //! Invariant: the runner forgets the start before it calls the work, so no slot runs twice.
 
@@ -8,6 +9,7 @@ use crate::error::Result;
 use crate::types::{Compare, Op, Revision};
 use std::time::Duration;
 
+#[derive(Clone)]
 pub(super) struct UnusedStart {
     /// `None` while the group has not answered the start.
     pub(super) revision: Option<Revision>,

@@ -9,23 +9,24 @@ use quorate::{App, NodeOptions};
 use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 const SCHEMA: &str = "2";
 
 /// Returns whether this call has migrated. The file stands for the service's database.
 async fn migrate(app: &App, database: &Path) -> quorate::Result<bool> {
-    // The other replicas wait here, so none of them serves with the old schema.
-    let lock = app.lock("migration").await?;
+    let database = database.to_owned();
     // The database records its own version. A mark in the group could be missing after a crash
     // between the two writes, or remain after a restore of the database.
-    lock.try_run(async {
-        let is_old = tokio::fs::read_to_string(database).await? != SCHEMA;
+    let migration = app.with_lock("migration", async move |_| {
+        let is_old = tokio::fs::read_to_string(&database).await? != SCHEMA;
         if is_old {
-            tokio::fs::write(database, SCHEMA).await?;
+            tokio::fs::write(&database, SCHEMA).await?;
         }
         Ok(is_old)
-    })
-    .await
+    });
+    // The other replicas wait however long it takes, so none of them serves with the old schema.
+    migration.timeout(Duration::MAX).await
 }
 
 #[tokio::main]

@@ -156,7 +156,7 @@ mod wire;
 mod world;
 
 #[cfg(any(unix, not(feature = "node")))]
-pub use app::{App, AppBuilder, GroupEvents, Owner};
+pub use app::{App, AppBuilder, GroupEvents, Owner, WithLock};
 pub use client::{Client, ClientBuilder, Codec, Map, MapEntry, MapPage, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(feature = "sim")]

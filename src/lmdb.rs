@@ -43,7 +43,7 @@ pub(crate) use files::{
 };
 pub(crate) use known_file::KnownFile;
 pub(crate) use lock::FolderLock;
-pub(crate) use modes::{create_file, is_mount_point, private_file};
+pub(crate) use modes::{create_file, is_mount_point, private_file, private_folder};
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
 pub(crate) use worker::{Inbox, Worker};
 

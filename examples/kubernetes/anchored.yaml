@@ -72,7 +72,7 @@ spec:
         traffic.sidecar.istio.io/excludeOutboundPorts: "7401"
         config.linkerd.io/opaque-ports: "7401"
     spec:
-      terminationGracePeriodSeconds: 40 # a replica takes up to 20 s to leave
+      terminationGracePeriodSeconds: 40 # a run of a job gets 15 s, and a replica 20 s to leave
       serviceAccountName: counter
       enableServiceLinks: false # a service named quorate-something would add variables that begin with QUORATE_
       securityContext:

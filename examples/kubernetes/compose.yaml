@@ -7,7 +7,7 @@ services:
       context: ../..
       dockerfile: examples/kubernetes/Dockerfile
     restart: unless-stopped
-    stop_grace_period: 40s # a replica takes up to 20 s to leave
+    stop_grace_period: 40s # a run of a job gets 15 s, and a replica 20 s to leave
     healthcheck:
       test: [CMD, curl, --silent, --fail-with-body, "http://127.0.0.1:8080/readyz"]
       interval: 2s

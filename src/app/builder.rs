@@ -99,7 +99,7 @@ impl AppBuilder {
         let settings = AppSettings {
             address: OnceLock::new(),
             time_to_live: Duration::from_secs(5),
-            stop_within: Duration::from_secs(5),
+            stop_within: None,
             gives_up_when_frozen: false,
             entry: START,
         };
@@ -128,7 +128,7 @@ impl AppBuilder {
         let Self { options, settings, .. } = &mut self;
         settings.entry = entry;
         settings.time_to_live = options.time_to_live.unwrap_or(settings.time_to_live);
-        settings.stop_within = options.stop_within.unwrap_or(settings.stop_within);
+        settings.stop_within = options.stop_within.or(settings.stop_within);
         self
     }
 
@@ -158,10 +158,11 @@ impl AppBuilder {
     }
 
     /// How long the application and its work may go on after the request to stop. They are then
-    /// dropped. The default is 5 s. The same limit applies to the work of a shard that moves.
+    /// dropped. By default a run of a job and [work under a lock](App::with_lock) get 15 s, and all
+    /// else gets 5 s. The same limit applies to the work of a shard that moves.
     /// `QUORATE_STOP_WITHIN` overrides it.
     pub fn stop_within(mut self, time: Duration) -> Self {
-        self.settings.stop_within = time;
+        self.settings.stop_within = Some(time);
         self
     }
 

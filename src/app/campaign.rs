@@ -48,26 +48,29 @@ impl App {
         let over = lead.until_over();
         let stop = self.work_stopping();
         let name = name.to_owned();
-        let patience = self.0.settings.stop_within / 2;
-        self.spawn_work(Box::pin(async move {
-            let _attempt = row.begin_attempt(None);
-            let mut over = pin!(over.fuse());
-            select_biased! {
-                () = over => return,
-                () = stop.fuse() => {}
-            }
-            if let Some(lead) = weak.upgrade() {
-                lead.request_stop();
-            }
-            if timeout(patience, over.as_mut()).await.is_err() {
-                tracing::warn!(
-                    election = name,
-                    "the application still has this leadership: stop its work and drop it, \
+        let patience = self.0.settings.stop_within() / 2;
+        self.spawn_work(
+            WorkKind::Election,
+            Box::pin(async move {
+                let _attempt = row.begin_attempt(None);
+                let mut over = pin!(over.fuse());
+                select_biased! {
+                    () = over => return,
+                    () = stop.fuse() => {}
+                }
+                if let Some(lead) = weak.upgrade() {
+                    lead.request_stop();
+                }
+                if timeout(patience, over.as_mut()).await.is_err() {
+                    tracing::warn!(
+                        election = name,
+                        "the application still has this leadership: stop its work and drop it, \
                      because a shutdown hands it over after `stop_within`"
-                );
-                over.await;
-            }
-        }));
+                    );
+                    over.await;
+                }
+            }),
+        );
         // If the service has just begun to stop, that task does not run.
         self.unless_stopping(async { lead }).await
     }
@@ -91,7 +94,7 @@ impl App {
     }
 
     pub(super) fn election(&self, session: &Session, name: &str) -> Election {
-        session.election(name).metrics_label(name).stop_within(self.0.settings.stop_within)
+        session.election(name).metrics_label(name).stop_within(self.0.settings.stop_within())
     }
 
     pub(super) fn note_leadership(&self, name: &str, lead: &Arc<Leadership>) {

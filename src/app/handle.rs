@@ -3,18 +3,18 @@
 use super::lifecycle::{EntryPoint, Lifecycle, Stage};
 use super::participant::{AnyParticipant, Participant, ReadParticipant};
 use super::watchdog::Watchdog;
-use super::work_list::WorkList;
+use super::work_list::{WorkList, WorkTasks};
 use super::work_states::WorkStates;
 use crate::backoff::Backoff;
 use crate::client::group_events::GroupEvents;
 use crate::client::{Client, Session, Task};
-use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::poison::IgnorePoison;
 use crate::recipes::config::{OpenConfigs, SavedKeysReader};
+use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{
-    ConfigBuilder, LeaderView, Leadership, LockGuard, Shard, ShardOwners, may_pass, revoke_lost,
+    ConfigBuilder, LeaderView, Leadership, Shard, ShardOwners, may_pass, revoke_lost,
 };
 use crate::types::{Health, Status};
 use futures::future::BoxFuture;
@@ -57,9 +57,26 @@ pub(super) struct AppSettings {
     /// The address gets its default when the participant has started.
     pub(super) address: OnceLock<String>,
     pub(super) time_to_live: Duration,
-    pub(super) stop_within: Duration,
+    /// `None` unless the program or the operator has chosen it.
+    pub(super) stop_within: Option<Duration>,
     pub(super) gives_up_when_frozen: bool,
     pub(super) entry: EntryPoint,
+}
+
+impl AppSettings {
+    /// The time of the application, its leaders and its shards at a stop.
+    pub(super) fn stop_within(&self) -> Duration {
+        self.stop_within.unwrap_or(Duration::from_secs(5))
+    }
+
+    /// The time of work that ends by itself, and that no other process continues.
+    pub(super) fn finish_within(&self) -> Duration {
+        self.stop_within.unwrap_or(Duration::from_secs(15))
+    }
+
+    pub(super) fn stop_time_of(&self, kind: WorkKind) -> Duration {
+        if kind == WorkKind::Job { self.finish_within() } else { self.stop_within() }
+    }
 }
 
 pub(super) struct AppState {
@@ -74,7 +91,9 @@ pub(super) struct AppState {
     pub(super) work: WorkList,
     pub(super) work_states: Arc<WorkStates>,
     /// The supervised work. `None` once the service stops.
-    pub(super) tasks: Mutex<Option<Tasks>>,
+    pub(super) tasks: Mutex<Option<WorkTasks>>,
+    /// Each task of `with_lock` has a receiver, and drops its work at `true`.
+    pub(super) locked_work: watch::Sender<bool>,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) elections: Mutex<HashMap<String, Arc<KnownElection>>>,
     pub(super) shards: Mutex<HashMap<String, Arc<KnownShards>>>,
@@ -134,7 +153,8 @@ impl App {
             lifecycle: Lifecycle::default(),
             work: WorkList::default(),
             work_states: Arc::default(),
-            tasks: Mutex::new(Some(Tasks::default())),
+            tasks: Mutex::new(Some(WorkTasks::default())),
+            locked_work: watch::Sender::new(false),
             watchdog: Arc::default(),
             elections: Mutex::default(),
             shards: Mutex::default(),
@@ -249,54 +269,12 @@ impl App {
         })
     }
 
-    /// Waits for the lock with this name, also through an outage of the group. The call has no time
-    /// limit, so put it into `tokio::time::timeout` in a handler.
-    ///
-    /// # Errors
-    ///
-    /// As for [`session`](Self::session), and the error of the group if it refuses the lock.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future withdraws from the queue.
-    pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
-        self.wait_for_lock(name.as_ref()).await
-    }
-
-    /// Takes the lock with this name, unless another contender holds it or waits for it. In an
-    /// outage it waits for a session, and fails if that is lost.
-    ///
-    /// # Errors
-    ///
-    /// As for [`lock`](Self::lock).
-    ///
-    /// # Cancel safety
-    ///
-    /// As for `lock`.
-    pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
-        self.session().await?.try_lock_as(name, self.address()).await
-    }
-
-    fn wait_for_lock<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<LockGuard>> {
-        Box::pin(async move {
-            let mut pauses = Backoff::outage();
-            loop {
-                match self.session().await?.lock_as(name, self.address()).await {
-                    Err(error)
-                        if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
-                    locked => return locked,
-                }
-                self.client().sleep(pauses.next()).await;
-            }
-        })
-    }
-
     /// Opens a configuration, as [`Client::config_with`] with
     /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
     /// with [`Closed`](Reason::Closed).
     ///
     /// - Without a group, it opens from the anchor's backup. Work waits for the group's value.
-    /// - The process may refuse the stored value, and have only its default or an outdated value.
+    /// - The process may refuse the stored value, and find no earlier one that is still valid.
     ///   During its start, it then does no work and does not become ready. After its start, and
     ///   inside of supervised work, only this call fails, with
     ///   [`ValueRefused`](Reason::ValueRefused).
@@ -406,8 +384,9 @@ impl App {
     }
 
     /// Spawns a task for which the stop of the service waits. Does nothing after that stop.
-    pub(super) fn spawn_work(&self, task: BoxFuture<'static, ()>) {
+    pub(super) fn spawn_work(&self, kind: WorkKind, task: BoxFuture<'static, ()>) {
         if let Some(tasks) = &mut *self.0.tasks.lock().ignore_poison() {
+            let tasks = tasks.of(kind);
             while tasks.try_join_next().is_some() {}
             tasks.spawn_boxed(task, Some(&self.0.runtime));
         }
@@ -447,7 +426,7 @@ impl App {
     }
 }
 
-fn stop_error() -> Error {
+pub(super) fn stop_error() -> Error {
     Error::new(Reason::Closed).worded(STOPPING.to_owned()).because(ServiceStops)
 }
 

@@ -26,6 +26,8 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Lifecycle {
     stage: watch::Sender<Stage>,
+    /// Set when `run` has to drop its closure.
+    pub(super) is_overdue: watch::Sender<bool>,
     /// The first error that has stopped the service. It can arrive in each stage.
     pub(super) failure: OnceLock<Error>,
     /// The result of the participant's shutdown. Unset if the service was dropped before that.

@@ -7,10 +7,13 @@
 //! | [`builder`] | the options |
 //! | [`lifecycle`] | the stages of a service, and how `run` differs from `start` |
 //! | [`run`] | starts the service, and ends it on every path |
+//! | [`stop`] | ends the application and its work within their limits |
+//! | [`own_thread`] | keeps those limits while the application's threads are blocked |
 //! | [`signals`] | handles SIGTERM and Ctrl-C |
 //! | [`participant`] | what the service needs from its part of the group, and the remote client |
 //! | [`member`] | the replica and the node as such parts. It needs the feature `node` |
-//! | [`handle`] | what handlers use: the client, the session, locks, configurations and probes |
+//! | [`handle`] | what handlers use: the client, the session, configurations and probes |
+//! | [`locks`] | runs work under a lock |
 //! | [`configs`] | makes readiness and work wait for the configurations, and reports these |
 //! | [`work`] | supervises the work of a leader, of shards and of jobs |
 //! | [`work_list`] | finds that work by its name |
@@ -27,13 +30,16 @@ mod campaign;
 mod configs;
 mod handle;
 mod lifecycle;
+mod locks;
 #[cfg(feature = "node")]
 mod member;
+mod own_thread;
 mod owners;
 mod participant;
 mod reports;
 mod run;
 mod signals;
+mod stop;
 mod watchdog;
 mod work;
 mod work_list;
@@ -42,4 +48,5 @@ mod work_states;
 pub use crate::client::group_events::GroupEvents;
 pub use builder::AppBuilder;
 pub use handle::App;
+pub use locks::WithLock;
 pub use owners::Owner;

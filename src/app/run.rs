@@ -6,17 +6,19 @@
 //! `shutdown` ─▶ the same ─▶ ends the sessions ─▶ leaves the group ─▶ returns the first error
 //! ```
 //!
-//! `run` is `start`, the application and `shutdown`. But `start` spawns the steps above as a task,
-//! and `run` polls them beside the application, so that dropping its future ends them.
-//! [`EntryPoint`] lists the other differences.
+//! These steps run [on their own thread](super::own_thread), and `run` is `start`, the application
+//! and `shutdown`. But after `start` a task owns the steps, and the future of `run` owns them
+//! itself, so that dropping it ends them. [`EntryPoint`] lists the other differences.
 
 use super::builder::{AppBuilder, AppStart};
 use super::handle::{App, ServiceStops};
 use super::lifecycle::{EntryPoint, RUN, START, Stage};
 #[cfg(feature = "node")]
 use super::member;
-use super::participant::{AnyParticipant, Participant, RELEASE_TIME, connect};
+use super::own_thread::on_own_thread;
+use super::participant::{AnyParticipant, RELEASE_TIME, connect};
 use super::signals::{StopSignals, outlast_blocked_work};
+use super::stop::ABORT_TIME;
 use crate::client::Task;
 use crate::client::relay::Relay;
 use crate::erased::Tasks;
@@ -25,34 +27,32 @@ use crate::logging::Awaited;
 use crate::node::{NodeOptions, StartMode};
 use crate::poison::IgnorePoison;
 use crate::wire::check_runtime;
-use futures::future::{BoxFuture, join, select_all};
-use futures::{FutureExt, select_biased};
+use futures::future::{BoxFuture, join, select_all, try_join};
+use futures::{FutureExt, TryFutureExt, select_biased};
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
-
-/// How long the end waits for an aborted task. A task that blocks its thread cannot be dropped.
-const ABORT_TIME: Duration = Duration::from_millis(500);
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 /// An application that returns this soon after it has spawned work has probably forgotten to wait.
 const EARLY_RETURN: Duration = Duration::from_millis(100);
 
+/// Runs a service to its end. Dropping it ends the service at once.
+type Life = BoxFuture<'static, Result<()>>;
+
 /// Owns all parts of a running service, so that they end although clones of the handle remain.
 struct RunningApp {
     app: App,
-    stops: Vec<BoxFuture<'static, ()>>,
-    /// The mode, until the start of a fixed member or a remote client begins.
-    unstarted: Option<(AppStart, NodeOptions)>,
+    /// The result of the start of a fixed member or a remote client, until it has arrived.
+    starting: Option<oneshot::Receiver<Result<AnyParticipant>>>,
     /// The application's client, if it is needed before the participant has started.
     relay: Option<Relay>,
     background: Vec<Task>,
-    signals: Option<StopSignals>,
-    handles_signals: bool,
     _folder: Option<Box<dyn Send>>,
 }
 
@@ -74,12 +74,11 @@ impl AppBuilder {
     ///
     /// Dropping the future drops the [`Replica`](crate::Replica) or the [`Node`](crate::Node).
     pub async fn start(self) -> Result<App> {
-        let running = RunningApp::open(self, START).await?;
-        let app = running.app.clone();
+        let (app, life) = RunningApp::open(self, START).await?;
         let watchdog = Arc::clone(&app.0.watchdog);
         let mut task = Tasks::default();
         task.spawn(async move {
-            _ = watchdog.watch("the runtime".to_owned(), running.live_beside(async {})).await;
+            _ = watchdog.watch("the runtime".to_owned(), life).await;
         });
         task.detach_all();
         Ok(app)
@@ -101,7 +100,8 @@ impl AppBuilder {
     /// - Why the process cannot start, or why its member has failed. That includes a replica that
     ///   has found no group within its [patience](crate::NodeBuilder::patience), unless it has
     ///   passed a [readiness probe](App::readiness).
-    /// - Why supervised work can never run, such as a wrong number of shards.
+    /// - Why work that `main` has spawned at its start can never run, such as a wrong number of
+    ///   shards. Later work, and work whose name is too long, fails alone.
     /// - The error of [`Replica::shutdown`](crate::Replica::shutdown).
     ///
     /// # Panics
@@ -117,8 +117,7 @@ impl AppBuilder {
         main: impl AsyncFnOnce(App) -> Result<(), E>,
     ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
         Work::new(async move {
-            let running = RunningApp::open(self, RUN).await?;
-            let app = running.app.clone();
+            let (app, life) = RunningApp::open(self, RUN).await?;
             let main = Box::pin(async { main(app.clone()).await.map_err(Error::of_work) });
             let main = app.0.watchdog.watch("the application".to_owned(), main);
             let application = async {
@@ -128,9 +127,10 @@ impl AppBuilder {
                 };
                 let ended = ended.map(|result| note_result(&app, result));
                 let outcome = app.shutdown().await;
-                ended.map(|()| outcome)
+                Ok(ended.map(|()| outcome))
             };
-            running.live_beside(application).await?.unwrap_or_else(|panic| resume_unwind(panic))
+            let ((), ended) = try_join(life, application).await?;
+            ended.unwrap_or_else(|panic| resume_unwind(panic))
         })
     }
 }
@@ -158,9 +158,11 @@ impl App {
 
 fn overdue(app: &App) -> BoxFuture<'_, ()> {
     Box::pin(async move {
-        let limit = app.0.settings.stop_within;
+        let limit = app.0.settings.stop_within();
+        let mut is_overdue = app.0.lifecycle.is_overdue.subscribe();
         app.stopping().await;
-        sleep(limit).await;
+        // This timer stands still if work blocks the runtime. The steps of the stop have their own.
+        _ = timeout(limit, is_overdue.wait_for(|is_overdue| *is_overdue)).await;
         tracing::warn!(
             ?limit,
             "the application is dropped: let it return after `App::stopping`, or raise QUORATE_STOP_WITHIN"
@@ -185,30 +187,6 @@ fn note_result(app: &App, result: Result<()>) {
     }
 }
 
-/// Ends the supervised work when the service stops, and then waits for the call of `shutdown`.
-async fn serve(app: &App, stops: Vec<BoxFuture<'static, ()>>) {
-    select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
-    app.stop();
-    if let Some(error) = app.outlasted_failure() {
-        tracing::error!(error = with_causes(error), "all work stops: restart the process");
-    }
-    app.look(Participant::begin_drain);
-    let mut tasks = app.0.tasks.lock().ignore_poison().take().unwrap_or_default();
-    let limit = app.0.settings.stop_within;
-    if timeout(limit, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        let work = app.0.work.added_within(Duration::MAX);
-        if !work.is_empty() {
-            tracing::warn!(
-                ?limit,
-                ?work,
-                "supervised work is dropped, because it has not stopped in time"
-            );
-        }
-        _ = timeout(ABORT_TIME, tasks.shutdown()).await;
-    }
-    app.0.lifecycle.reached(Stage::Closing).await;
-}
-
 fn warn_if_unspecified(address: &str) {
     let socket = address.rsplit("//").next().unwrap_or(address).parse::<SocketAddr>();
     if socket.is_ok_and(|socket| socket.ip().is_unspecified()) {
@@ -227,7 +205,12 @@ fn start_participant(
         match start {
             AppStart::Mode(StartMode::Remote(builder)) => connect(&builder, awaited).await,
             #[cfg(feature = "node")]
-            AppStart::Mode(StartMode::Solo) => options.start().await.map(member::of_node),
+            AppStart::Mode(StartMode::Solo(default_folder)) => {
+                if let Some(folder) = default_folder {
+                    folder.claim().await?;
+                }
+                options.start().await.map(member::of_node)
+            }
             #[cfg(feature = "node")]
             AppStart::Mode(StartMode::Member) => member::start(&options, awaited).await,
             #[cfg(feature = "node")]
@@ -240,8 +223,30 @@ fn start_participant(
     })
 }
 
+/// Starts a fixed member or a remote client, unless the service no longer needs it.
+async fn start_until_end(
+    app: App,
+    start: AppStart,
+    options: NodeOptions,
+    started: oneshot::Sender<Result<AnyParticipant>>,
+) {
+    let drains = app.0.settings.entry.drains_after_stop;
+    let end = app.0.lifecycle.reached(if drains { Stage::Closing } else { Stage::Stopping });
+    let result = select_biased! {
+        () = end.fuse() => return,
+        result = start_participant(start, options, &app.0.awaited).fuse() => result,
+    };
+    _ = started.send(result);
+}
+
+async fn stop_at_first(app: App, stops: Vec<BoxFuture<'static, ()>>) {
+    select_all(stops.into_iter().chain([app.stopping().boxed()])).await;
+    app.stop();
+}
+
 impl RunningApp {
-    fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<Self>> {
+    /// Also returns the life of the service, which fails if the operator cuts the shutdown short.
+    fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<(App, Life)>> {
         Box::pin(async move {
             let AppBuilder {
                 start, options, settings, handles_signals, stops, opened, folder, ..
@@ -254,20 +259,20 @@ impl RunningApp {
             if let Some(address) = settings.address.get() {
                 warn_if_unspecified(address);
             }
-            let assemble = |app, unstarted, relay| Self {
+            let assemble = |app, starting, relay| Self {
                 app,
-                stops,
-                unstarted,
+                starting,
                 relay,
                 background: Vec::new(),
-                signals,
-                handles_signals,
                 _folder: folder,
             };
+            let mut start_in_background = ready(()).boxed();
             let running = if matches!(&start, AppStart::Mode(mode) if mode.waits_for_others()) {
                 let relay = Relay::new(runtime.clone());
                 let app = App::new(settings, runtime, &relay.client, None);
-                assemble(app, Some((start, options)), Some(relay))
+                let (started, starting) = oneshot::channel();
+                start_in_background = start_until_end(app.clone(), start, options, started).boxed();
+                assemble(app, Some(starting), Some(relay))
             } else {
                 let participant = start_participant(start, options, &Awaited::default()).await?;
                 let app =
@@ -276,8 +281,17 @@ impl RunningApp {
                 running.adopt(participant);
                 running
             };
-            opened.get_or_init(|| running.app.clone());
-            Ok(running)
+            let app = running.app.clone();
+            opened.get_or_init(|| app.clone());
+            let ended = app.clone();
+            let afterwards = move |owner_gone| match handles_signals {
+                true => outlast_blocked_work(ended, owner_gone).boxed(),
+                false => ready(()).boxed(),
+            };
+            let steps = on_own_thread(running.live(signals), afterwards)?;
+            // These may need the application's runtime.
+            let beside = join(start_in_background, stop_at_first(app.clone(), stops));
+            Ok((app, try_join(beside.map(Ok), steps).map_ok(drop).boxed()))
         })
     }
 
@@ -297,25 +311,28 @@ impl RunningApp {
         self.background.push(client.spawn(self.app.clone().keep_reports()));
     }
 
-    /// Runs the service and `application` to their ends. Fails if the operator cuts that short.
-    async fn live_beside<T>(mut self, application: impl Future<Output = T>) -> Result<T> {
-        let interrupted = match self.signals.take() {
-            Some(signals) => signals.until_repeated(self.app.clone()).boxed(),
-            None => pending().boxed(),
-        };
-        select_biased! {
-            error = interrupted.fuse() => Err(error),
-            (output, ()) = join(application, self.live()).fuse() => Ok(output),
-        }
+    fn live(self, signals: Option<StopSignals>) -> Life {
+        let Some(signals) = signals else { return self.run_to_end().map(Ok).boxed() };
+        Box::pin(async move {
+            select_biased! {
+                error = signals.until_repeated(self.app.clone()).fuse() => Err(error),
+                () = self.run_to_end().fuse() => Ok(()),
+            }
+        })
     }
 
-    fn live(mut self) -> BoxFuture<'static, ()> {
+    fn run_to_end(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let app = self.app.clone();
-            let stops = std::mem::take(&mut self.stops);
             select_biased! {
-                () = serve(&app, stops).fuse() => {}
+                () = app.end_work_at_stop().fuse() => {}
                 never = self.supervise().fuse() => match never {},
+            }
+            // A start that goes on would still have the folder and the port after `shutdown`.
+            if let Some(starting) = self.starting.take()
+                && let Ok(Ok(Ok(participant))) = timeout(ABORT_TIME, starting).await
+            {
+                _ = participant.shutdown().await;
             }
             if let Some(relay) = &self.relay {
                 relay.client.sender().runtime().end_sessions(RELEASE_TIME).await;
@@ -339,12 +356,16 @@ impl RunningApp {
         pending().await
     }
 
-    /// Starts the participant if necessary, and waits for its failure.
+    /// Waits for the start of the participant if necessary, and then for its failure.
     async fn failed(&mut self) -> Error {
-        if let Some((mode, options)) = self.unstarted.take() {
-            match start_participant(mode, options, &self.app.0.awaited).await {
-                Ok(participant) => self.adopt(participant),
-                Err(error) => return error,
+        if let Some(starting) = &mut self.starting {
+            let started = starting.await;
+            self.starting = None;
+            match started {
+                Ok(Ok(participant)) => self.adopt(participant),
+                Ok(Err(error)) => return error,
+                // The service ends before the start does.
+                Err(_) => {}
             }
         }
         let participant = self.app.0.participant.borrow().clone();
@@ -366,11 +387,9 @@ impl Drop for RunningApp {
         self.app.0.lifecycle.advance(Stage::Stopping);
         let tasks = self.app.0.tasks.lock().ignore_poison().take();
         drop(tasks);
+        self.app.0.locked_work.send_replace(true);
         drop(self.take_participant());
         self.relay = None;
-        if self.handles_signals {
-            outlast_blocked_work(&self.app);
-        }
         self.app.0.lifecycle.advance(Stage::Ended);
     }
 }

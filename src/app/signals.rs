@@ -7,13 +7,14 @@
 //! that keeps its runtime may handle the signals itself.
 
 use super::handle::App;
+use super::own_thread::OwnerGone;
 use crate::error::{Error, Reason, Result};
 use futures::stream::{BoxStream, poll_fn};
 use futures::{FutureExt, StreamExt, select_biased};
 use std::time::Duration;
 use std::{io, thread};
-use tokio::runtime::{Builder, Handle};
-use tokio::time::sleep;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 
 /// Signals within this time count as one. A wrapper such as `timeout` passes on a Ctrl-C that the
 /// terminal has already sent to this process.
@@ -21,6 +22,9 @@ const ECHO_TIME: Duration = Duration::from_millis(100);
 
 /// The pause between two checks of work that has outlasted its service.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The owner of a service counts as blocked if it has not noticed the end after this time.
+const RETURN_TIME: Duration = Duration::from_secs(1);
 
 /// The exit codes with which a shell reports a process that SIGINT or SIGTERM has ended.
 const EXIT_AT_INTERRUPT: i32 = 130;
@@ -80,7 +84,7 @@ impl StopSignals {
         app.stop();
         select_biased! {
             () = async { while self.interrupt.next().await.is_some() {} }.fuse() => {}
-            () = wait_for_echoes(&app).fuse() => {}
+            () = sleep(ECHO_TIME).fuse() => {}
         }
         self.interrupt.next().await;
         let text = "a second Ctrl-C has cut the shutdown short, which counts as a crash";
@@ -89,54 +93,44 @@ impl StopSignals {
     }
 }
 
-/// Waits on the member's timer, because the application's timers stand still if work blocks the
-/// only worker thread. The member's timer ends early if the member has shut down.
-async fn wait_for_echoes(app: &App) {
-    let own_timer = sleep(ECHO_TIME);
-    app.client().sleep(ECHO_TIME).await;
-    if app.client().ended().is_some() {
-        own_timer.await;
-    }
-}
-
-/// If work still runs after the end of its service, starts a thread that lasts as long as the work.
-pub(super) fn outlast_blocked_work(app: &App) {
-    if running_work(app).is_empty() {
-        return;
-    }
-    let app = app.clone();
-    let watch = move || {
-        let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
-        runtime.block_on(async {
-            select_biased! {
-                () = until_work_ends(&app).fuse() => {}
-                () = exit_at_signal(&app).fuse() => {}
-            }
-        });
+/// Lasts as long as work still runs after the end of its service.
+pub(super) async fn outlast_blocked_work(app: App, owner_gone: OwnerGone) {
+    let until_work_ends = async {
+        _ = owner_gone.clone().await;
+        while !running_work(&app).is_empty() {
+            sleep(CHECK_EVERY).await;
+        }
     };
-    // If the system refuses the thread, only SIGKILL ends the process.
-    _ = thread::Builder::new().name("quorate-signals".to_owned()).spawn(watch);
+    select_biased! {
+        () = until_work_ends.fuse() => {}
+        () = exit_at_signal(&app, owner_gone.clone()).fuse() => {}
+    }
 }
 
 fn running_work(app: &App) -> Vec<String> {
-    app.0.work.added_within(Duration::MAX)
+    let mut work = app.0.work.running(|_| true);
+    if !app.0.locked_work.is_closed() {
+        work.push("work under a lock".to_owned());
+    }
+    work
 }
 
-async fn until_work_ends(app: &App) {
-    while !running_work(app).is_empty() {
+/// Ends the process at the first signal that the program cannot handle any more.
+async fn exit_at_signal(app: &App, mut owner_gone: OwnerGone) {
+    // The service has ended, so `run` returns at once unless its thread is blocked.
+    let is_owner_blocked = timeout(RETURN_TIME, &mut owner_gone).await.is_err();
+    while !is_owner_blocked && !is_shut_down(&app.0.runtime) {
         sleep(CHECK_EVERY).await;
     }
-}
-
-/// Ends the process at the first signal after the drop of the application's runtime has begun.
-async fn exit_at_signal(app: &App) {
-    while !is_shut_down(&app.0.runtime) {
-        sleep(CHECK_EVERY).await;
-    }
+    let blocked_work = || {
+        let work = running_work(app).join(", ");
+        let is_blocked = is_owner_blocked && owner_gone.clone().now_or_never().is_none();
+        if work.is_empty() && is_blocked { "the application".to_owned() } else { work }
+    };
     // The runtime needs a moment to drop work that does not block.
     sleep(CHECK_EVERY).await;
     let Ok(mut signals) = StopSignals::listen() else { return };
-    let work = running_work(app).join(", ");
+    let work = blocked_work();
     if work.is_empty() {
         return;
     }
@@ -150,7 +144,7 @@ async fn exit_at_signal(app: &App) {
     };
     _ = thread::Builder::new().name("quorate-warn".to_owned()).spawn(warn);
     let exit_code = signals.next().await;
-    if !running_work(app).is_empty() {
+    if !blocked_work().is_empty() {
         std::process::exit(exit_code);
     }
 }

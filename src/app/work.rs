@@ -9,12 +9,13 @@ use super::handle::{App, KnownShards};
 use super::work_states::{WorkRow, labels};
 use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::error::{AnyError, Error, ErrorKind, Result, with_causes};
+use crate::error::{AnyError, Error, ErrorKind, Reason, Result, with_causes};
 use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::config::IN_WORK;
 use crate::recipes::job::register_job_meters;
 use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Job, JobRun, Leadership, Schedule, Shard};
+use crate::types::shown_name;
 use futures::future::{BoxFuture, select};
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;
@@ -47,6 +48,8 @@ struct Supervisor {
     name: Arc<str>,
     is_ended: watch::Receiver<bool>,
     row: Arc<WorkRow>,
+    /// Whether the application has spawned the work before the process served or worked.
+    is_of_start: bool,
 }
 
 #[derive(Clone)]
@@ -54,6 +57,16 @@ enum Supervised {
     Leader(BoxedWork<Leadership>),
     Shards { count: u32, work: BoxedWork<Shard> },
     Job { schedule: Box<Schedule>, options: JobOptions, work: BoxedWork<JobRun> },
+}
+
+impl Supervised {
+    fn kind(&self) -> WorkKind {
+        match self {
+            Self::Leader(_) => WorkKind::Election,
+            Self::Shards { .. } => WorkKind::Shards,
+            Self::Job { .. } => WorkKind::Job,
+        }
+    }
 }
 
 impl App {
@@ -115,7 +128,8 @@ impl App {
     /// Calls `work` for each slot of the [job](crate::recipes::job), in one of the processes.
     ///
     /// A run that fails or panics is logged and recorded with its causes. Its slot is not repeated.
-    /// This process then starts a second late, so that another one gets the next slot.
+    /// This process then starts a second late, so that another one gets the next slot. At a stop,
+    /// a run that has begun [gets 15 s](super::AppBuilder::stop_within).
     pub fn spawn_job<S, F, E>(
         &self,
         name: impl Into<String>,
@@ -200,18 +214,16 @@ impl App {
     }
 
     fn supervise(&self, name: String, work: Supervised) {
-        let (method, kind) = match work {
-            Supervised::Leader(_) => ("spawn_leader", WorkKind::Election),
-            Supervised::Shards { .. } => ("spawn_shards", WorkKind::Shards),
-            Supervised::Job { .. } => ("spawn_job", WorkKind::Job),
-        };
-        let is_ended = self.0.work.add(&name, method);
+        let kind = work.kind();
+        let is_ended = self.0.work.add(&name, kind);
         if kind == WorkKind::Job {
             register_job_meters(&self.client().metric_store(), &name);
         }
         let row = Arc::new(self.add_work_row(kind, &name));
-        let supervisor = Supervisor { app: self.clone(), name: name.into(), is_ended, row };
-        self.spawn_work(Box::pin(supervisor.run(work)));
+        let is_of_start = self.0.configs.is_starting() && !self.0.work_states.has_any_begun();
+        let supervisor =
+            Supervisor { app: self.clone(), name: name.into(), is_ended, row, is_of_start };
+        self.spawn_work(kind, Box::pin(supervisor.run(work)));
     }
 
     pub(super) fn add_work_row(&self, kind: WorkKind, name: &str) -> WorkRow {
@@ -226,9 +238,9 @@ impl Supervisor {
         let restarts = task.answer_during(self.restart_until_stop(&work));
         select_biased! {
             ended = restarts.fuse() => ended.unwrap_or_else(|error| self.app.fail(error)),
-            () = self.overdue().fuse() => {}
+            () = self.overdue(work.kind()).fuse() => {}
         }
-        let Self { app, name, is_ended, row } = self;
+        let Self { app, name, is_ended, row, .. } = self;
         drop(row);
         if *is_ended.borrow() {
             drop(is_ended);
@@ -236,9 +248,9 @@ impl Supervisor {
         }
     }
 
-    async fn overdue(&self) {
+    async fn overdue(&self, kind: WorkKind) {
         self.ended_or(std::future::pending()).await;
-        sleep(self.app.0.settings.stop_within).await;
+        sleep(self.app.0.settings.stop_time_of(kind)).await;
         let warning = "ended work is dropped, because it has not stopped in time";
         self.app.client().warn(warning, &self.name);
     }
@@ -251,9 +263,20 @@ impl Supervisor {
         })
     }
 
-    /// Fails only if the recipe can never run.
+    /// Whether `error` shows a mistake in the program or its deployment, which has to stop a
+    /// rollout. The name of the work, and any later work, can come from one tenant's data.
+    fn stops_service(&self, error: &Error) -> bool {
+        match error.kind() {
+            ErrorKind::WrongGroup => true,
+            _ if matches!(error.reason(), Reason::KeyTooLong { .. }) => false,
+            kind => kind == ErrorKind::InvalidInput && self.is_of_start,
+        }
+    }
+
+    /// Fails only with an error that stops the service.
     async fn restart_until_stop(&self, work: &Supervised) -> Result<()> {
-        let name = &*self.name;
+        let name = shown_name(&self.name);
+        let mut logged_input = None;
         let mut pauses = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while !self.app.is_stopping() && !*self.is_ended.borrow() {
             let began = Instant::now();
@@ -267,7 +290,15 @@ impl Supervisor {
             if let Err(error) = ended {
                 match error.kind() {
                     ErrorKind::Closed => break,
-                    ErrorKind::InvalidInput | ErrorKind::WrongGroup => return Err(error),
+                    _ if self.stops_service(&error) => return Err(error),
+                    // Each attempt fails in the same way, so one line is enough.
+                    ErrorKind::InvalidInput => {
+                        let text = error.to_string();
+                        if logged_input.as_ref() != Some(&text) {
+                            tracing::error!(work = name, %error, "supervised work cannot run");
+                        }
+                        logged_input = Some(text);
+                    }
                     _ => tracing::warn!(work = name, %error, ?pause, "supervised work has failed"),
                 }
                 self.row.note_failure(error.to_string());
@@ -287,7 +318,7 @@ impl Supervisor {
             Supervised::Shards { count, work } => self.clone().own(session, count, work).await,
             Supervised::Job { schedule, options, work } => {
                 let job = session.job(&*self.name, *schedule).metrics_label(&self.name);
-                let job = job.of_service(self.app.0.settings.stop_within);
+                let job = job.of_service(self.app.0.settings.finish_within());
                 let job = options(job.late_after_failure(PAUSE_MIN));
                 self.clone().run_job(job, work).await
             }
@@ -320,7 +351,7 @@ impl Supervisor {
 
     async fn own(self, session: Session, count: u32, work: BoxedWork<Shard>) -> Result<()> {
         let shards = session.shards(&*self.name, count).metrics_label(&self.name);
-        let shards = shards.stop_within(self.app.0.settings.stop_within).restart_failed();
+        let shards = shards.stop_within(self.app.0.settings.stop_within()).restart_failed();
         let known = self.app.known_shards(&self.name);
         known.count.get_or_init(|| count);
         let _logger = session.client().spawn(log_moves(self.name.to_string(), Arc::clone(&known)));

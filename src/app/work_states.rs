@@ -8,9 +8,9 @@ use super::attempts::{Attempts, RESTART_TIME};
 use super::watchdog::WatchedTask;
 use crate::meters::{GaugeMeter, Metric, MetricStore, RaisedGauge};
 use crate::poison::IgnorePoison;
-use crate::recipes::work_reports::{WorkKind, WorkReport, WorkState, shortened};
+use crate::recipes::work_reports::{WorkKind, WorkReport, WorkState, reported_name, shortened};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,6 +40,7 @@ pub(super) struct WorkStates {
     /// The rows by their numbers.
     rows: Mutex<BTreeMap<u64, LocalWork>>,
     last_number: AtomicU64,
+    has_any_begun: AtomicBool,
     /// Wakes the writer of the reports when a row is added or removed, or its report has changed.
     pub(super) changes: watch::Sender<()>,
 }
@@ -124,12 +125,17 @@ impl WorkStates {
             _declared: gauge(DECLARED).raise(),
             running: FlagGauge { meter: gauge(RUNNING), raised: None },
             stalled: FlagGauge { meter: gauge(STALLED), raised: None },
-            name: name.to_owned(),
+            name: reported_name(name),
         };
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         self.rows().insert(number, work);
         self.changes.send_replace(());
         WorkRow { states: self, number }
+    }
+
+    /// Whether the process has ever begun an attempt.
+    pub(super) fn has_any_begun(&self) -> bool {
+        self.has_any_begun.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -295,6 +301,7 @@ impl WorkRow {
 
     pub(super) fn begin_attempt(&self, shard: Option<u32>) -> RunningAttempt<'_> {
         let began = Instant::now();
+        self.states.has_any_begun.store(true, Ordering::Relaxed);
         self.edit(|work| {
             work.attempts.begin(began);
             if let Some(failed) = shard.and_then(|index| work.shards.get_mut(&index)) {

@@ -18,7 +18,7 @@ pub(crate) fn create_file(path: &Path) -> io::Result<File> {
 }
 
 /// Makes folders that only their owner may enter.
-pub(super) fn private_folder() -> DirBuilder {
+pub(crate) fn private_folder() -> DirBuilder {
     let mut builder = DirBuilder::new();
     builder.mode(0o700);
     builder

@@ -24,6 +24,8 @@
 mod anchor;
 mod check;
 #[cfg(feature = "node")]
+mod default_folder;
+#[cfg(feature = "node")]
 mod effective;
 mod fields;
 #[cfg(feature = "node")]

@@ -13,18 +13,31 @@
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
 
+use super::bad_option;
 use super::process_name::process_name;
 use super::session_key::SessionKey;
 use super::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
-use crate::error::{AnyError, DefaultsTo, Error, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::meters::{Metric, TimeMeter};
-use crate::types::{Compare, FencingToken};
+use crate::types::{Compare, FencingToken, LeaseId};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::future::Future;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 const KIND: &str = "lock";
+
+tokio::task_local! {
+    /// The locks under which the work runs that is being polled, each with its session's lease.
+    static HELD_BY_WORK: Vec<(LeaseId, String)>;
+}
+
+/// Whether the caller is work of `App::with_lock`.
+pub(crate) fn is_under_lock() -> bool {
+    HELD_BY_WORK.try_with(|_| ()).is_ok()
+}
 
 const WAITED: Metric = Metric {
     name: "quorate_lock_wait_seconds",
@@ -63,6 +76,24 @@ const HELD: Metric = Metric {
 pub struct LockGuard {
     entry: SessionKey,
     _held: Stopwatch,
+}
+
+/// Gives the lock up when it is dropped, even if tasks of the application still have the guard.
+struct LentGuard(Option<Arc<LockGuard>>);
+
+impl LentGuard {
+    /// Returns the guard if no task has it any more.
+    fn take_back(mut self) -> Option<LockGuard> {
+        Arc::try_unwrap(self.0.take()?).map_err(|shared| self.0 = Some(shared)).ok()
+    }
+}
+
+impl Drop for LentGuard {
+    fn drop(&mut self) {
+        if let Some(guard) = &self.0 {
+            guard.entry.give_up();
+        }
+    }
 }
 
 /// Records the time from its start to its drop.
@@ -121,8 +152,7 @@ impl Session {
     /// # Ok(()) }
     /// ```
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
-        let queue = WaitQueue::new(KIND, name.as_ref());
-        LockGuard::wait(self, &queue, process_name()).await
+        LockGuard::wait(self, name.as_ref(), process_name()).await
     }
 
     /// Like [`lock`](Self::lock), but the key shows operators the text `holder` instead of this process's `host:pid`.
@@ -141,8 +171,7 @@ impl Session {
         name: impl AsRef<str>,
         holder: impl Into<String>,
     ) -> Result<LockGuard> {
-        let queue = WaitQueue::new(KIND, name.as_ref());
-        LockGuard::wait(self, &queue, Bytes::from(holder.into())).await
+        LockGuard::wait(self, name.as_ref(), Bytes::from(holder.into())).await
     }
 
     /// Takes the lock with this name if no other contender holds it or waits for it.
@@ -201,9 +230,38 @@ impl LockGuard {
         Self { _held: Stopwatch::start(HELD, entry.session()), entry }
     }
 
-    async fn wait(session: &Session, queue: &WaitQueue, holder: Bytes) -> Result<Self> {
+    async fn wait(session: &Session, name: &str, holder: Bytes) -> Result<Self> {
+        let is_same =
+            |(lease, held): &(LeaseId, String)| *lease == session.lease_id() && held == name;
+        if HELD_BY_WORK.try_with(|held| held.iter().any(is_same)) == Ok(true) {
+            return Err(bad_option(format!(
+                "this work holds the lock {name:?} already, and would wait for itself: pass its \
+                 guard on"
+            )));
+        }
         let _waiting = Stopwatch::start(WAITED, session);
-        queue.wait_for_head(session, holder).await.map(Self::new)
+        WaitQueue::new(KIND, name).wait_for_head(session, holder).await.map(Self::new)
+    }
+
+    /// Runs `work` until it ends or the lock `name` is lost. Then releases the lock, also if the
+    /// work has given its guard to another task.
+    pub(crate) async fn run_and_release<T>(
+        self,
+        name: String,
+        work: impl FnOnce(Arc<Self>) -> BoxFuture<'static, Result<T>>,
+    ) -> Result<T> {
+        let mut held = HELD_BY_WORK.try_with(Vec::clone).unwrap_or_default();
+        held.push((self.entry.session().lease_id(), name));
+        let mut lent = LentGuard(None);
+        let guard = lent.0.insert(Arc::new(self));
+        let output = guard.run(HELD_BY_WORK.scope(held, work(Arc::clone(guard)))).await??;
+        let Some(guard) = lent.take_back() else { return Ok(output) };
+        match guard.release().await {
+            // The key was deleted during the work, so another contender may have begun.
+            Err(error) if *error.reason() == Reason::SessionLost => Err(error),
+            // The work is done, and a release that has failed goes on in the background.
+            _ => Ok(output),
+        }
     }
 
     /// The fencing token of this lock. It is larger than that of every earlier holder. The protected resource should

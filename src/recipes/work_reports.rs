@@ -8,13 +8,15 @@
 
 use crate::client::{Client, Codec};
 use crate::error::Result;
-use crate::types::{KeyRange, recipe_prefix};
+use crate::types::{KeyRange, limits, recipe_prefix, shown_name};
 use serde::{Deserialize, Serialize};
 
 /// Work counts as failing from this many failures in a row on.
 pub const FAILING_AFTER: u32 = 2;
 /// The characters of an error that a report, or the record of a job's run, keeps.
 const ERROR_CHARS_MAX: usize = 500;
+/// The lease and the number at the end of a report's key.
+const KEY_END_BYTES_MAX: usize = 30;
 
 /// The state of one election, job or set of shards in one process. Returned by
 /// [`Client::work_reports`].
@@ -114,6 +116,12 @@ impl Client {
 
 pub(crate) fn work_reports_prefix(name: &str) -> String {
     recipe_prefix("work-report", name)
+}
+
+/// A name that is too long for the key of a report is cut, so that its failure can be reported.
+pub(crate) fn reported_name(name: &str) -> String {
+    let fits = work_reports_prefix(name).len() + KEY_END_BYTES_MAX <= limits::KEY_BYTES_MAX;
+    if fits { name.to_owned() } else { shown_name(name) }
 }
 
 /// Cuts the middle out of a long error, because its root cause comes last.

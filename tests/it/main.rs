@@ -9,6 +9,7 @@ mod blocked;
 mod cancel;
 mod clients;
 mod crash;
+mod default_folder;
 mod disk;
 mod folder_backup;
 mod group;

@@ -199,7 +199,7 @@ async fn a_job_and_shards_go_to_another_process_if_they_panic_in_one() {
 #[tokio::test]
 async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
     let folder = tempfile::tempdir().unwrap();
-    for end in ["return", "error", "panic", "future", "wrong count"] {
+    for end in ["return", "error", "panic", "future"] {
         let has_drained = Arc::<AtomicBool>::default();
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let mut kept = None;
@@ -217,8 +217,7 @@ async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
                 "return" => return Ok(()),
                 "error" => return Err("no database".into()),
                 "panic" => panic!("a panic that the test expects"),
-                "future" => stop.send(()).unwrap(),
-                _ => app.spawn_shards("carts", 0, (), |(), _| pending::<Result<()>>()),
+                _ => stop.send(()).unwrap(),
             }
             app.stopping().await;
             Ok(())
@@ -227,8 +226,7 @@ async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
         match (end, outcome.map(|it| it.map_err(|it| it.kind()))) {
             ("return" | "future", Ok(Ok(())))
             | ("error", Ok(Err(ErrorKind::Work)))
-            | ("panic", Err(_))
-            | ("wrong count", Ok(Err(ErrorKind::InvalidInput))) => {}
+            | ("panic", Err(_)) => {}
             other => panic!("{other:?}"),
         }
         assert!(has_drained.load(Ordering::Relaxed), "{end}");
@@ -236,6 +234,17 @@ async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
         lock.lost().await;
         assert_eq!(app.lock("lock").await.unwrap_err().kind(), ErrorKind::Closed);
     }
+}
+
+#[tokio::test]
+async fn invalid_work_of_the_start_ends_the_service() {
+    let folder = tempfile::tempdir().unwrap();
+    let running = alone(folder.path()).run(async |app| {
+        app.spawn_shards("carts", 0, (), |(), _| pending::<Result<()>>());
+        app.stopping().await;
+        Ok(())
+    });
+    assert_eq!(running.await.unwrap_err().kind(), ErrorKind::InvalidInput);
 }
 
 #[tokio::test]

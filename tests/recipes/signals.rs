@@ -105,22 +105,48 @@ fn sigterm_ends_a_process_whose_work_blocks_after_its_shutdown() {
     assert_eq!(service.exit_code(), Some(143));
 }
 
+/// The first SIGTERM stops the service within its limits, and a further one ends the process.
+fn assert_ends_at_second_sigterm(main: fn(AppBuilder)) {
+    let service = Service::spawn(main);
+    service.signal_after(BLOCKS, Signal::TERM);
+    service.signal_after(CANNOT_END, Signal::TERM);
+    assert_eq!(service.exit_code(), Some(143));
+}
+
 #[test]
-fn ctrl_c_ends_a_process_whose_work_blocks_the_only_worker_thread() {
-    let service = Service::spawn(|builder| {
+fn run_returns_although_work_blocks_the_only_worker_thread() {
+    assert_ends_at_second_sigterm(|builder| {
         let main = async |app: App| {
-            block(app.clone()).await?;
-            // Signals count as one for a tenth of a second on this clock.
-            app.client().sleep(Duration::from_secs(1)).await;
-            eprintln!("the service drains");
-            Result::<()>::Ok(())
+            block(app).await?;
+            std::future::pending::<Result<()>>().await
         };
-        runtime(1).block_on(builder.run(main)).unwrap_err();
+        runtime(1).block_on(builder.run(main)).unwrap();
     });
-    service.signal_after(BLOCKS, Signal::INT);
-    service.signal_after("the service drains", Signal::INT);
-    service.signal_after(CANNOT_END, Signal::INT);
-    assert_eq!(service.exit_code(), Some(130));
+}
+
+#[test]
+fn shutdown_returns_although_work_blocks_the_only_worker_thread() {
+    assert_ends_at_second_sigterm(|builder| {
+        runtime(1).block_on(async {
+            let app = builder.start().await.unwrap();
+            block(app.clone()).await.unwrap();
+            app.shutdown().await.unwrap();
+        });
+    });
+}
+
+#[test]
+fn a_service_stops_although_its_closure_blocks_a_runtime_of_one_thread() {
+    assert_ends_at_second_sigterm(|builder| {
+        let main = async |_| -> Result<()> {
+            eprintln!("{BLOCKS}");
+            loop {
+                std::thread::park();
+            }
+        };
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(builder.run(main)).unwrap();
+    });
 }
 
 async fn handle_ctrl_c() {

@@ -134,7 +134,7 @@ async fn one_failing_shard_does_not_slow_the_others_and_recovers() {
 async fn a_run_that_a_shutdown_drops_or_stops_is_repeated_on_request_and_always_named() {
     static DONE: AtomicU32 = AtomicU32::new(0);
     async fn bill(watches_stop: bool, run: Arc<JobRun>) -> anyhow::Result<()> {
-        for _ in 0..15 {
+        for _ in 0..25 {
             anyhow::ensure!(!watches_stop || !run.is_stop_requested(), "stopped");
             sleep(SECOND).await;
         }
@@ -144,7 +144,7 @@ async fn a_run_that_a_shutdown_drops_or_stops_is_repeated_on_request_and_always_
     async fn check(job: &str, runs: u32, spawn: fn(&App)) {
         let group = start(Group::builder(3), spawn).await;
         stop_the_winner(&group, job).await;
-        group.run_for(40 * SECOND).await;
+        group.run_for(60 * SECOND).await;
         assert_eq!(DONE.swap(0, Relaxed), runs, "{job}");
         let words = if runs == 0 { "is not repeated" } else { "starts again" };
         let lines = warnings(job);

@@ -25,6 +25,9 @@ pub(crate) struct Args {
     /// The name that others see for this holder or candidate [default: host name and process id]
     #[arg(long = "as", value_name = "HOLDER")]
     pub(super) holder: Option<String>,
+    /// The prefix that the application gives to `Client::namespace`
+    #[arg(long, value_name = "PREFIX")]
+    pub(super) namespace: Option<OsString>,
     /// Is refused, with what replaces it
     #[arg(long, hide = true, overrides_with = "_no_detect_exits")]
     detect_exits: bool,

@@ -209,7 +209,8 @@ impl<'a> Contender<'a> {
             Some(client) => client,
             None => client.insert(builder.clone().connect().await?),
         };
-        let session = client.session(self.args.ttl).await?;
+        let namespace = self.args.namespace.as_deref().unwrap_or_default();
+        let session = client.namespace(namespace.as_encoded_bytes()).session(self.args.ttl).await?;
         self.session.replace(Some(session.clone()));
         let guard = match self.contest {
             Contest::Lock => self.lock(&session).await?,

@@ -223,3 +223,16 @@ async fn forward(proxy: Arc<TcpListener>, target: String) {
             .spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut member).await });
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_in_a_namespace_is_that_of_the_application() {
+    let group = Group::start(1);
+    let client = group.client().await.namespace("shop/");
+    let session = client.session(std::time::Duration::from_secs(60)).await.unwrap();
+    let _held =
+        (session.lock("a").await.unwrap(), session.election("a").campaign("app").await.unwrap());
+    for command in ["lock", "elect"] {
+        group.run(&[command, "a", "--wait=0", "--namespace=shop/", "--", "true"]).exits(124, "");
+        group.run(&[command, "a", "--wait=0", "--", "true"]).ok();
+    }
+}

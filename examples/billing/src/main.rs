@@ -19,13 +19,12 @@ use quorate::recipes::{Config, JobRun, Leadership, LockGuard, Schedule, Shard};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::RwLock;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{fmt, reload};
 
-/// `quorate put billing/settings '{"log":"debug","batch":10}'` changes these in all processes.
+/// `quorate config set billing/settings '{"log":"debug","batch":10}'` changes these.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Settings {
     log: String,
@@ -37,8 +36,6 @@ struct Billing {
     app: App,
     database: String,
     settings: Config<Settings>,
-    /// Each payment in flight has a read guard, so the shutdown can wait for all of them.
-    payments: Arc<RwLock<()>>,
 }
 
 #[tokio::main]
@@ -64,15 +61,13 @@ async fn main() -> Result<()> {
         let set_level = move |it: &Settings| anyhow::Ok(log.reload(it.log.parse::<Targets>()?)?);
         let _level = settings.map(set_level).await?;
 
-        let billing = Billing { app: app.clone(), database, settings, payments: Arc::default() };
+        let billing = Billing { app: app.clone(), database, settings };
         let schedule = Schedule::cron("*/5 * * * * *", "UTC")?;
         app.spawn_leader("relay", billing.clone(), Billing::relay);
         app.spawn_shards("carts", 16, billing.clone(), Billing::keep_carts);
         app.spawn_job("invoices", schedule, billing.clone(), Billing::write_invoices);
         let routes = http::router(billing.clone());
         axum::serve(listener, routes).with_graceful_shutdown(app.stopping()).await?;
-        // axum waits only for clients that are still connected, and the locks end with the closure.
-        drop(billing.payments.write().await);
         anyhow::Ok(())
     });
     Ok(running.await?)
@@ -112,21 +107,14 @@ impl Billing {
         Ok(())
     }
 
-    /// axum drops a handler when its client hangs up. That may end the wait for the lock, but not
-    /// the payment, so the guard moves into a task of its own.
-    #[expect(clippy::disallowed_methods, reason = "the shutdown waits for `payments`")]
+    /// A client that hangs up ends the wait for the lock, but not the payment.
     async fn charge(self, customer: String, payment: Duration) -> Result<i64> {
-        let lock = self.app.lock(format!("customer/{customer}"));
-        let lock = timeout(Duration::from_secs(10), lock).await??;
-        let in_flight = self.payments.clone().read_owned().await;
-        ensure!(!self.app.is_stopping(), "the process is stopping: send the request again");
-        let task = tokio::spawn(async move {
-            let _in_flight = in_flight;
-            let paid = self.pay(&customer, &lock, payment).await;
-            // If the client has hung up, only the log tells of the error.
-            paid.inspect_err(|error| tracing::warn!(customer, "a payment has failed: {error:#}"))
+        let app = self.app.clone();
+        let paid = app.with_lock(format!("customer/{customer}"), async move |lock| {
+            ensure!(!self.app.is_stopping(), "the process is stopping: send the request again");
+            self.pay(&customer, &lock, payment).await
         });
-        task.await?
+        Ok(paid.await?)
     }
 
     /// Adds a cent, and returns the new balance. No transaction spans the call of the payment
@@ -147,7 +135,7 @@ impl Billing {
             .map_or(0, |it| it.get::<_, i64>(0));
         transaction.commit().await?;
 
-        lock.run(sleep(payment)).await?;
+        sleep(payment).await;
 
         let transaction = fenced(&mut db, &name, lock.token()).await?;
         let write = "INSERT INTO balances VALUES ($1, $2)

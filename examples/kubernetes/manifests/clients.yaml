@@ -17,7 +17,7 @@ spec:
         app.kubernetes.io/name: quorate
         app.kubernetes.io/component: client
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 40
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

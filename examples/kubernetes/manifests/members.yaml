@@ -42,7 +42,7 @@ spec:
         app.kubernetes.io/name: quorate
         app.kubernetes.io/component: member
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 40
       automountServiceAccountToken: false
       enableServiceLinks: false # a service named quorate-something would add variables that begin with QUORATE_
       securityContext:

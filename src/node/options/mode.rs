@@ -1,5 +1,7 @@
 //! Chooses from the variables of a service how its process takes part in the group.
 
+#[cfg(feature = "node")]
+use super::default_folder::DefaultFolder;
 use super::values::{self, OptionValue};
 use super::variables::{PREFIX, clean_name};
 use super::{NodeOptions, bad_option};
@@ -26,7 +28,8 @@ const FIELDS_TO_START: &str = "no option says how to start. Set `solo`, `anchor`
 /// How the process of a service starts.
 pub(crate) enum StartMode {
     #[cfg(feature = "node")]
-    Solo,
+    /// Has the data directory, unless the application has chosen one.
+    Solo(Option<DefaultFolder>),
     #[cfg(feature = "node")]
     Replica,
     #[cfg(feature = "node")]
@@ -73,8 +76,11 @@ impl StartMode {
                     "QUORATE_SOLO and QUORATE_ENDPOINTS exclude each other: unset one of them";
                 return Err(bad_option(why.to_owned()));
             }
-            options.data_dir.get_or_insert(folder);
-            return Ok(Self::Solo);
+            if options.data_dir.is_some() {
+                return Ok(Self::Solo(None));
+            }
+            options.data_dir = Some(folder.clone());
+            return Ok(Self::Solo(Some(DefaultFolder { service: service.to_owned(), folder })));
         }
         #[cfg(feature = "node")]
         if options.is_replica() {

@@ -63,7 +63,7 @@ pub(super) fn check(store: &Store) {
     let view = view(store);
     view.verify().expect("a state that was taken is whole");
     let everything = TxnOp::single(Op::range(KeyRange::all()).0);
-    view.query(&everything).expect("each row can be read").expect("it only reads");
+    _ = view.query(&everything).expect("each row can be read").expect("it only reads");
     view.leases().expect("each lease can be read");
 }
 

@@ -1,0 +1,223 @@
+//! The locks of a service: work under a lock, and guards for code that manages a lock itself.
+
+use super::handle::{App, stop_error};
+use crate::backoff::Backoff;
+use crate::erased::Tasks;
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, with_causes};
+use crate::recipes::LockGuard;
+use crate::recipes::config::is_in_work;
+use crate::recipes::lock::is_under_lock;
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
+use std::fmt;
+use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Work that runs under a lock when this is awaited. Made by [`App::with_lock`].
+#[must_use = "the work does not run until this is awaited"]
+pub struct WithLock<F, E> {
+    app: App,
+    name: String,
+    timeout: Option<Duration>,
+    work: F,
+    _error: PhantomData<fn() -> E>,
+}
+
+impl App {
+    /// Waits for the lock with this name, runs `work`, and releases the lock. The work gets the
+    /// guard, for its [token](LockGuard::token), and may fail with [any error](crate::Work).
+    ///
+    /// ```
+    /// # async fn pay(_: u64, _: quorate::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// # async fn f(app: quorate::App, customer: u64) -> quorate::Result<()> {
+    /// app.with_lock(format!("customer/{customer}"), async move |lock| {
+    ///     pay(customer, lock.token()).await?;
+    ///     Ok(())
+    /// }).await
+    /// # }
+    /// ```
+    ///
+    /// - The wait has the [timeout](WithLock::timeout) of the client. The work has none.
+    /// - If the lock is lost, the work is dropped at its current `await`.
+    /// - A [stop](Self::stop) of the service waits for the work, by default for 15 s.
+    ///
+    /// # Errors
+    ///
+    /// - The error of `work`, or [`SessionLost`](Reason::SessionLost) if the lock was lost.
+    /// - [`DeadlinePassed`](Reason::DeadlinePassed) if the wait ends without the lock.
+    /// - [`BadOption`](Reason::BadOption) if the caller itself is work under this lock.
+    /// - [`Closed`](Reason::Closed) if the service has stopped, and those of [`lock`](Self::lock).
+    ///
+    /// # Panics
+    ///
+    /// If `work` panics, after the lock is given up.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future during the wait withdraws from the queue. Work that has begun runs in a
+    /// task of its own, and goes on, as when the client of a handler hangs up. But inside a leader,
+    /// a shard, a job or another `with_lock`, it is a part of that work, and is dropped with it.
+    pub fn with_lock<T, F, E>(
+        &self,
+        name: impl AsRef<str>,
+        work: impl FnOnce(Arc<LockGuard>) -> F + Send + 'static,
+    ) -> WithLock<
+        impl FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>>
+        + DefaultsTo<AnyError>
+        + Send
+        + 'static,
+        E,
+    >
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        E: Into<AnyError>,
+    {
+        WithLock {
+            app: self.clone(),
+            name: name.as_ref().to_owned(),
+            timeout: None,
+            work: move |lock| async move { work(lock).await.map_err(Error::of_work) }.boxed(),
+            _error: PhantomData,
+        }
+    }
+
+    /// Waits for the lock with this name without a time limit, also through an outage of the group.
+    /// Code that has the guard is not interrupted when the lock is lost, unless it is inside
+    /// [`LockGuard::run`]. [`with_lock`](Self::with_lock) takes care of both.
+    ///
+    /// # Errors
+    ///
+    /// As for [`session`](Self::session), and the error of the group if it refuses the lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future withdraws from the queue.
+    pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
+        self.wait_for_lock(name.as_ref()).await
+    }
+
+    /// Takes the lock with this name, unless another contender holds it or waits for it. In an
+    /// outage it waits for a session, and fails if that is lost.
+    ///
+    /// # Errors
+    ///
+    /// As for [`lock`](Self::lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `lock`.
+    pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
+        self.session().await?.try_lock_as(name, self.address()).await
+    }
+
+    fn wait_for_lock<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(async move {
+            let mut pauses = Backoff::outage();
+            loop {
+                match self.session().await?.lock_as(name, self.address()).await {
+                    Err(error)
+                        if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
+                    locked => return locked,
+                }
+                self.client().sleep(pauses.next()).await;
+            }
+        })
+    }
+
+    fn lock_within<'a>(
+        &'a self,
+        name: &'a str,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(async move {
+            let sender = self.client().sender();
+            // A first start with an anchor takes longer than the default timeout.
+            sender.await_first_group(timeout).await?;
+            let waited = timeout.unwrap_or_else(|| self.default_timeout());
+            select_biased! {
+                locked = self.wait_for_lock(name).fuse() => return locked,
+                () = self.client().sleep(waited).fuse() => {}
+            }
+            if let Some(error) = self.client().ended() {
+                return Err(error);
+            }
+            let cause = match self.live_session() {
+                Some(_) => "other contenders hold it: see `quorate locks`, or raise `timeout`",
+                None => "the group is unavailable: see `quorate health`",
+            };
+            let text = format!("the lock {name:?} is not taken after {waited:?}, because {cause}");
+            Err(Error::new(Reason::DeadlinePassed { waited }).worded(text))
+        })
+    }
+
+    /// The client of the participant has the timeout that the application has chosen.
+    fn default_timeout(&self) -> Duration {
+        let chosen = self.look(|participant| participant.client().sender().timeout());
+        chosen.unwrap_or_else(|| self.client().sender().timeout())
+    }
+
+    /// Runs `work` in a task that ends only with the service. The stop waits for it.
+    fn spawn_locked_work(&self, work: BoxFuture<'static, ()>) {
+        let mut is_over = self.0.locked_work.subscribe();
+        let until_over = async move {
+            select_biased! {
+                () = is_over.wait_for(|is_over| *is_over).map(drop) => {}
+                () = work.fuse() => {}
+            }
+        };
+        let mut task = Tasks::default();
+        task.spawn_on(until_over, &self.0.runtime);
+        task.detach_all();
+    }
+}
+
+impl<F, E> WithLock<F, E> {
+    /// Sets how long to wait for the lock. The default is the timeout of the client, which is ten
+    /// seconds unless you set it. `Duration::MAX` waits without a limit.
+    pub fn timeout(mut self, wait: Duration) -> Self {
+        self.timeout = Some(wait);
+        self
+    }
+}
+
+impl<T, F, E> IntoFuture for WithLock<F, E>
+where
+    T: Send + 'static,
+    F: FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>> + DefaultsTo<E> + Send + 'static,
+{
+    type Output = Result<T>;
+    type IntoFuture = BoxFuture<'static, Result<T>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { app, name, timeout, work, .. } = self;
+        Box::pin(async move {
+            let lock = app.lock_within(&name, timeout).await?;
+            let working = lock.run_and_release(name.clone(), work);
+            // In a task of its own, the work would outlast the loss of the outer lock or work.
+            if is_under_lock() || is_in_work() {
+                return working.await;
+            }
+            let (sender, result) = oneshot::channel();
+            let client = app.client().clone();
+            app.spawn_locked_work(Box::pin(async move {
+                if let Err(Ok(Err(error))) =
+                    sender.send(AssertUnwindSafe(working).catch_unwind().await)
+                {
+                    let detail = format_args!("{name:?}: {}", with_causes(&error));
+                    client.warn("work under a lock has failed after its caller has gone", detail);
+                }
+            }));
+            let ended = result.await.map_err(|_| stop_error())?;
+            ended.unwrap_or_else(|panic| resume_unwind(panic))
+        })
+    }
+}
+
+impl<F, E> fmt::Debug for WithLock<F, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WithLock").field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,58 @@
+//! A solo service without a chosen data directory, in several working directories.
+//!
+//! The test starts itself again, because the working directory belongs to the whole process.
+
+use quorate::App;
+use std::path::Path;
+use std::process::Command;
+
+/// Only the child process has this variable.
+const IS_CHILD: &str = "STARTS_SOLO";
+
+#[tokio::main]
+async fn count_starts() {
+    let counted = async {
+        let app = App::from_env("shop")?.start().await?;
+        let starts = app.client().counter("starts").add(1).await?;
+        app.shutdown().await.map(|()| starts)
+    };
+    match counted.await {
+        Ok(starts) => eprintln!("start {starts}"),
+        Err(error) => eprintln!("{error}"),
+    }
+}
+
+#[test]
+fn a_second_working_directory_is_refused_unless_it_has_data_or_a_directory_is_chosen() {
+    if std::env::var_os(IS_CHILD).is_some() {
+        return count_starts();
+    }
+    let root = tempfile::tempdir().unwrap();
+    let start = |folder: &str, home: &Path, variables: &[(&str, &str)]| {
+        let folder = root.path().join(folder);
+        std::fs::create_dir_all(&folder).unwrap();
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args([std::thread::current().name().unwrap(), "--exact", "--nocapture"]);
+        command.env_clear().env(IS_CHILD, "").env("QUORATE_SOLO", "true").env("HOME", home);
+        let output = command.envs(variables.iter().copied()).current_dir(folder).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let home = &root.path().join("home");
+    // Without a home that it can write, the service keeps no note, like the release before.
+    assert_eq!(start("old", Path::new("/dev/null"), &[]), "start 1\n");
+    assert_eq!(start("one", home, &[]), "start 1\n");
+
+    let refusal = start("two", home, &[]);
+    assert!(refusal.contains("one/quorate-data/shop, and would begin with empty"), "{refusal}");
+    assert!(!root.path().join("two/quorate-data").exists());
+    assert_eq!(start("one", home, &[]), "start 2\n");
+    assert_eq!(start("old", home, &[]), "start 2\n");
+    assert_eq!(
+        start("two", home, &[("QUORATE_DATA_DIR", "../one/quorate-data/shop")]),
+        "start 3\n"
+    );
+    assert_eq!(start("two", home, &[("QUORATE_DATA_DIR", "own")]), "start 1\n");
+
+    std::fs::remove_dir_all(root.path().join("one")).unwrap();
+    assert_eq!(start("three", home, &[]), "start 1\n");
+}

@@ -140,7 +140,7 @@ sim.seeds.run = $(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 # 20 to 100 seeds of each scenario, with the build of CI. `cargo test` would wait for a build that
 # runs beside it, so this part calls the program itself.
 SHORT_RUNS = takeover:40 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 \
-	lasting:24 failover:30 slow:21 settings:20
+	lasting:24 failover:30 rollouts:20 slow:21 settings:20
 define sim.short.run
 set -e -o pipefail; \
 program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
@@ -156,11 +156,11 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--config profile.sim.codegen-units=1 --config profile.sim.package.validit.debug-assertions=false \
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 versions:5000 auth:5000 transact:2000 \
-	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 failover:5000 slow:5000 \
+	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 failover:5000 rollouts:3000 slow:5000 \
 	settings:3000
 # The 19,700 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 versions:500 auth:400 transact:200 \
-	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 failover:1500 slow:3000 \
+	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 failover:1500 rollouts:1000 slow:3000 \
 	settings:500
 define sim.long.run
 set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done

@@ -256,6 +256,9 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::ClaimsBesideOtherPrimary
         | Bug::ResumesWithoutAsking
         | Bug::OldPrimaryFounds => "failover",
+        Bug::MissedSlotsLeaveNoTrace | Bug::StartOutlastsOutage | Bug::DropCountsAsDeath => {
+            "rollouts"
+        }
         _ => "",
     }
 }

@@ -57,6 +57,9 @@ pub fn run(seed: u64) -> Report {
     if std::env::var("SCENARIO").is_ok_and(|name| name.trim() == "failover") {
         return crate::replicas::anchored::run_failover(seed, root.path(), &book);
     }
+    if std::env::var("SCENARIO").is_ok_and(|name| name.trim() == "rollouts") {
+        return crate::replicas::anchored::run_rollouts(seed, root.path(), &book);
+    }
     if std::env::var("SCENARIO").is_ok_and(|name| name.trim() == "slow") {
         return crate::replicas::anchored::run_slow(seed, root.path(), &book);
     }

@@ -27,7 +27,7 @@ pub fn setup(seed: u64) -> Setup {
         "transact" => transact(seed),
         "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, failover, slow, settings, or none"
+            "there is no scenario {other:?}: choose versions, takeover, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, failover, rollouts, slow, settings, or none"
         ),
     }
 }

@@ -68,6 +68,10 @@ pub fn run_failover(seed: u64, root: &Path, book: &Book) -> Report {
     run_one_of(&super::failover::PLOTS, seed, root, book)
 }
 
+pub fn run_rollouts(seed: u64, root: &Path, book: &Book) -> Report {
+    run_one_of(&super::rollouts::PLOTS, seed, root, book)
+}
+
 pub fn run_slow(seed: u64, root: &Path, book: &Book) -> Report {
     run_one_of(&super::slow::PLOTS, seed, root, book)
 }
@@ -85,6 +89,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
         done: Arc::default(),
         is_outsider: false,
         is_tool: false,
+        ledger: None,
         is_old: false,
         holds_level: run.dice.percent(10),
         has_key: run.dice.fork("key").percent(70),
@@ -97,6 +102,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
     run.store().is_sealed_only = has_key;
     plot(&mut run);
     run.await_healing();
+    run.check_slots_and_tasks();
     run.check_origins();
     run.check_writes();
     let mut counts = run.fleet.stop();
@@ -375,7 +381,7 @@ impl Run {
         self.store().on_old_primary.clear();
     }
 
-    fn await_healing(&mut self) {
+    pub(super) fn await_healing(&mut self) {
         self.mend();
         self.store().late.clear();
         self.fleet.require(200, "a shutdown does not end", Fleet::all_stay);

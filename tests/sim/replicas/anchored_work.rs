@@ -3,6 +3,7 @@
 use super::acknowledged::Acknowledged;
 use super::anchored::PERMIT;
 use super::process::{Ack, HEARTBEAT, Process};
+use super::rollouts::{Ledger, Service};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
 use crate::group::OLDEST;
@@ -39,6 +40,8 @@ pub struct AnchoredWork {
     pub is_tool: bool,
     /// Whether the replicas also run a service with [`Settings`].
     pub has_settings: bool,
+    /// Set if the replicas also run a [`Service`].
+    pub ledger: Option<Arc<Mutex<Ledger>>>,
     /// Whether the replicas act as the release before.
     pub is_old: bool,
     /// Whether the replicas keep the group at the level of that release.
@@ -88,12 +91,17 @@ impl AnchoredWork {
         };
         let client = replica.client();
         let mut settings = None;
-        if self.has_settings && !self.is_outsider {
-            let service = quorate::sim::service_of(replica).address(format!("h{}", process.host));
-            let app = service.start().await.unwrap();
+        let mut service = None;
+        if (self.has_settings || self.ledger.is_some()) && !self.is_outsider {
+            let builder = quorate::sim::service_of(replica).address(format!("h{}", process.host));
+            let app = builder.start().await.unwrap();
             process.seen.lock().unwrap().app = Some(app.clone());
             let refusals = Arc::clone(&self.done.lock().unwrap().refused_settings);
-            settings = Some(Settings { app, process: process.clone(), refusals }.run());
+            let process = process.clone();
+            match self.ledger.clone() {
+                Some(ledger) => service = Some(Service { app, process, ledger }.run()),
+                None => settings = Some(Settings { app, process, refusals }.run()),
+            }
         } else {
             process.seen.lock().unwrap().replica = Some(replica);
         }
@@ -109,6 +117,7 @@ impl AnchoredWork {
             repeat(1, || self.hold(&process, &client)),
             repeat(1, || self.run_job(&process, &client)),
             OptionFuture::from(settings),
+            OptionFuture::from(service),
         );
     }
 

@@ -184,13 +184,13 @@ impl<T> ValueUpdater<T> {
 
     /// Reports that the value of `revision` has no effect.
     pub(super) fn report_refusal(&self, error: Error, revision: Revision, known_at: Revision) {
-        let in_use = self.sender.borrow().status.revision;
+        let lacks_value = self.sender.borrow().status.lacks_value();
         let is_derived = self.row.as_ref().is_some_and(|row| row.derived.is_some());
         let subject = if is_derived { "derived refusal" } else { "refusal" };
-        match in_use.get() {
+        match lacks_value {
             _ if !self.is_first_time(subject, revision) => {}
-            0 => tracing::warn!(%error, "a stored value is refused; the default stays"),
-            _ => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
+            true => tracing::warn!(%error, "a stored value is refused; only the default is left"),
+            false => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
         }
         let reason = error.to_string().chars().take(REASON_CHARS_MAX).collect();
         self.meters.refused.increment();

@@ -12,6 +12,7 @@ use crate::logging::LoggedCondition;
 use crate::member::addresses::locator::Locator;
 use crate::member::context::MemberContext;
 use crate::member::roster::Roster;
+use crate::types::StoreTimeline;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;
@@ -162,10 +163,10 @@ impl<'a> RecordTask<'a> {
         let is_new_claim = anchor.rules().is_new_claim(Instant::now());
         if let Some(record) = &own
             && is_resuming
-            && record.read_on.is_some()
+            && let Some(timeline) = record.read_on
             && !is_new_claim
         {
-            self.compare_timelines(leader, record).await;
+            self.compare_timelines(leader, record, timeline).await;
         }
         // Replicas without an anchor may have renewed sessions for longer than a permit.
         let ends_sessions =
@@ -198,14 +199,20 @@ impl<'a> RecordTask<'a> {
 
     /// Rule 17: while the group had no permit, one of its replicas may have founded a successor on
     /// a promoted standby. The old primary's record would not show that.
-    async fn compare_timelines(&self, leader: &MemberContext, record: &AnchorRecord) {
+    async fn compare_timelines(
+        &self,
+        leader: &MemberContext,
+        record: &AnchorRecord,
+        timeline: StoreTimeline,
+    ) {
         if bug(Bug::ResumesWithoutAsking) {
             return;
         }
         let all = BTreeSet::from_iter(record.addresses().cloned().chain(leader.other_addresses()));
         let own = leader.addresses.own();
         let others = all.into_iter().filter(|address| Some(address) != own.as_ref());
-        let requests = others.map(|address| (address, Locate::default())).collect();
+        // A callee tells its timeline only to a caller that names its own.
+        let requests = others.map(|address| (address, Locate::of_timeline(timeline))).collect();
         let mut locator = Locator::new(leader.security.clone(), leader.timing);
         for (_, answer) in locator.ask(requests, &mut |_| false).await {
             answer.iter().for_each(|located| self.roster.compare_timelines(&located.callee));

@@ -21,7 +21,7 @@
 //! async fn service(app: App) -> Result<()> {
 //!     let batch = app.config("batch", 100).await?; // reloads everywhere
 //!     app.spawn_leader("relay", batch, relay);
-//!     app.stopping().await; // your server, whose handlers can call `app.lock`
+//!     app.stopping().await; // your server, whose handlers call `app.with_lock`
 //!     Ok(())
 //! }
 //!

@@ -46,7 +46,8 @@ impl App {
     ///
     /// # Errors
     ///
-    /// - The error of `work`, or [`SessionLost`](Reason::SessionLost) if the lock was lost.
+    /// - The error of `work`, or [`SessionLost`](Reason::SessionLost) if the lock was lost. If
+    ///   work has begun, that error and each retryable one [says so](Error::may_have_applied).
     /// - [`DeadlinePassed`](Reason::DeadlinePassed) if the wait ends without the lock.
     /// - [`BadOption`](Reason::BadOption) if the caller itself is work under this lock.
     /// - [`Closed`](Reason::Closed) if the service has stopped, and those of [`lock`](Self::lock).
@@ -145,7 +146,9 @@ impl App {
                 return Err(error);
             }
             let cause = match self.live_session() {
-                Some(_) => "other contenders hold it: see `quorate locks`, or raise `timeout`",
+                Some(_) => {
+                    "it is held, or the time is too short: see `quorate locks`, or raise `timeout`"
+                }
                 None => "the group is unavailable: see `quorate health`",
             };
             let text = format!("the lock {name:?} is not taken after {waited:?}, because {cause}");

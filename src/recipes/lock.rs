@@ -254,11 +254,18 @@ impl LockGuard {
         held.push((self.entry.session().lease_id(), name));
         let mut lent = LentGuard(None);
         let guard = lent.0.insert(Arc::new(self));
-        let output = guard.run(HELD_BY_WORK.scope(held, work(Arc::clone(guard)))).await??;
+        // Without the mark, such an error would look like that of a wait in which no work has run.
+        let mark =
+            |error: Error| match error.is_retryable() || *error.reason() == Reason::SessionLost {
+                true => error.unknown_outcome(),
+                false => error,
+            };
+        let worked = guard.run(HELD_BY_WORK.scope(held, work(Arc::clone(guard)))).await;
+        let output = worked.and_then(|output| output).map_err(mark)?;
         let Some(guard) = lent.take_back() else { return Ok(output) };
         match guard.release().await {
             // The key was deleted during the work, so another contender may have begun.
-            Err(error) if *error.reason() == Reason::SessionLost => Err(error),
+            Err(error) if *error.reason() == Reason::SessionLost => Err(mark(error)),
             // The work is done, and a release that has failed goes on in the background.
             _ => Ok(output),
         }

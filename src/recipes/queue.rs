@@ -135,7 +135,9 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
                 .client
                 .txn()
                 .when(Compare::absent(&key))
-                .when(Compare::absent(self.keys.of("dead", id)));
+                .when(Compare::absent(self.keys.of("dead", id)))
+                // This refuses a name that is too long for the keys that a worker needs.
+                .when(Compare::absent(self.keys.longest()));
             match txn.then(Op::put(&key, value.clone())).await {
                 Ok(outcome) if !outcome.succeeded => {}
                 // A comparison needs the right to read, which a producer may lack.

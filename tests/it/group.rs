@@ -84,7 +84,10 @@ async fn a_full_sorted_page_does_not_skip_large_entries_to_fit_a_later_small_one
         client.put(key.to_string(), vec![0; if key < 8 { 1 << 20 } else { 1 }]).await.unwrap();
     }
     let sorted = || client.range(KeyRange::all()).sort(SortBy::ModRevision);
-    let page = sorted().await.unwrap();
+    assert_eq!(sorted().await.unwrap().entries.len(), 9);
+    let one_page = quorate::Op::range(KeyRange::all()).sort(SortBy::ModRevision);
+    let results = client.txn().then(one_page).await.unwrap().results;
+    let [quorate::OpResult::Range(page)] = &results[..] else { panic!("{results:?}") };
     let keys: Vec<_> = page.entries.iter().map(|entry| entry.key.clone()).collect();
     assert_eq!(keys, ["0", "1", "2"]);
     assert!(page.more);

@@ -77,7 +77,7 @@ async fn the_wait_has_a_timeout_and_the_work_has_none() {
     let holder = begin_charge(&group, 0, &steps, 40).await;
     let error = group.on(1, async |_| charge(app.clone(), Steps::default(), SECOND).await).await;
     let text = error.unwrap_err().to_string();
-    assert!(text.contains("\"customer/7\" is not taken after 10s, because other"), "{text}");
+    assert!(text.contains("\"customer/7\" is not taken after 10s, because it is"), "{text}");
     let patient = app.with_lock("customer/7", async |lock| Ok(lock.is_held()));
     assert!(group.on(1, async |_| patient.timeout(Duration::MAX).await).await.unwrap());
     finish(&group, holder).await.unwrap();
@@ -142,4 +142,19 @@ async fn the_lock_is_free_after_an_error_and_after_a_guard_has_left_the_work() {
         app.try_lock("a").await
     };
     assert!(group.on(0, calls).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_timeout_says_whether_the_work_has_begun() {
+    let group = group(1).await;
+    let app = group.app(0).await;
+    let calls = async |_| {
+        let _held = app.lock("held").await.unwrap();
+        let waits = async |app: App| app.with_lock("held", async |_| Ok(())).timeout(SECOND).await;
+        let inner = app.clone();
+        let worked = app.with_lock("outer", async move |_| waits(inner).await).await.unwrap_err();
+        assert!(worked.may_have_applied(), "{worked}");
+        assert!(!waits(app.clone()).await.unwrap_err().may_have_applied());
+    };
+    group.on(0, calls).await;
 }

@@ -114,3 +114,13 @@ async fn invalid_work_that_is_spawned_after_the_start_fails_alone() {
     group.run_for(SECOND * 10).await;
     assert!(app.leadership("acme").is_some() && !app.is_stopping());
 }
+
+#[tokio::test]
+async fn a_queue_accepts_no_task_that_a_worker_could_not_take_or_drop() {
+    let pushes = async |client: quorate::Client| {
+        client.queue("q".repeat(900)).push(&1).await.unwrap();
+        let error = client.queue("q".repeat(975)).push(&1).await.unwrap_err();
+        assert!(matches!(error.reason(), quorate::Reason::KeyTooLong { .. }), "{error}");
+    };
+    crate::kit::with_clients(0).await.on(0, pushes).await;
+}

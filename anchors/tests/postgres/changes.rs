@@ -53,7 +53,13 @@ async fn the_adapter_conforms_with_the_table_and_the_grants_of_the_manual() {
     server.execute(&format!("CREATE USER billing; {statements}"));
     server.execute("ALTER USER postgres SET search_path = quorate");
     let url = format!("postgres://billing@127.0.0.1:{}/postgres?schema=quorate", server.port());
-    conforms(&server, &open(&url, "billing").unwrap()).await.unwrap();
+    // The checks write plain text, which the table refuses until it lacks its constraint.
+    let anchor = open(&url, "billing").unwrap();
+    let refusal =
+        anchor.swap(quorate::anchor::AnchorSlot::Backup, None, "plain".into()).await.unwrap_err();
+    assert!(refusal.to_string().contains("only encrypted data"), "{refusal}");
+    server.execute("ALTER TABLE quorate.quorate_anchor DROP CONSTRAINT quorate_sealed_only");
+    conforms(&server, &anchor).await.unwrap();
     server.stop().await;
 }
 

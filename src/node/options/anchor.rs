@@ -63,12 +63,12 @@ impl NodeOptions {
         }
         let [secret, key, plaintext] =
             ["secret", "anchor_key", "plaintext"].map(|field| self.naming.of(field));
-        let remedy = match keys.security {
-            Security::Loopback => format!(
+        let remedy = match matches!(keys.security, Security::Loopback) {
+            true => format!(
                 "set {secret} to the output of `quorate secret`, or set {plaintext} to true to \
                  store them unencrypted"
             ),
-            _ => format!(
+            false => format!(
                 "set {key} on all replicas to the same output of `quorate secret`. If the group \
                  has had a secret before its certificates, use that one"
             ),

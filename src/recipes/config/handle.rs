@@ -217,8 +217,12 @@ impl<T> Config<T> {
         // Without the value in use, the second entry would be the value before the previous one.
         self.history.copy_now().await;
         let mut copies = self.history.all_copies().await?;
-        if self.history.has_room(copies.len()) {
-            copies.extend(self.rules.encode(&self.default).ok().map(|json| (0.into(), json)));
+        // A history from version 0.1.5 begins with a copy of the default.
+        if self.history.has_room(copies.len())
+            && let Ok(default) = self.rules.encode(&self.default)
+            && copies.last().is_none_or(|(_, oldest)| *oldest != default)
+        {
+            copies.push((0.into(), default));
         }
         let good = copies.into_iter().filter_map(|(revision, stored)| {
             Some(ConfigVersion { revision, value: self.rules.decode_good(&stored).ok()? })

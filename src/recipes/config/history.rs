@@ -225,8 +225,10 @@ impl ValueHistory {
             if values.is_empty() && seen.is_none() && deleted_at.is_none() {
                 continue;
             }
+            // Only this record lets a process that restarts now take its default again.
+            let refuses_first = values.is_empty() && seen.is_some_and(|seen| seen.follow_default());
             // The backup of an anchor has no other history, and its replicas are few.
-            if !has_anchor {
+            if !has_anchor && !refuses_first {
                 self.client.sleep(delay(random() as u32)).await;
             }
             let mut pauses = Backoff::outage();

@@ -39,9 +39,14 @@ impl SeenWrites {
         Self { first, first_version, ..Self::of(refused) }
     }
 
+    /// Whether processes have used the default before these writes.
+    pub(super) fn follow_default(&self) -> bool {
+        self.first.get() == 0
+    }
+
     /// Whether processes have used the default, and have then seen each write before `entry`.
     pub(super) fn lead_from_default_to(&self, entry: &KeyValue) -> bool {
-        self.first.get() == 0
+        self.follow_default()
             && self.created == entry.create_revision
             && entry.version <= self.last_version.saturating_add(1)
     }

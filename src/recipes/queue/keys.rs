@@ -49,6 +49,11 @@ impl QueueKeys {
         format!("{}/{id:020}/{deliveries}/{drops}", self.of("retry", due_ms))
     }
 
+    /// A key that does not exist, and is as long as that of a task after a million drops.
+    pub(super) fn longest(&self) -> String {
+        self.retry(TaskState { id: 0, due_ms: 0, deliveries: 1_000_000, drops: 1_000_000 })
+    }
+
     /// `None` for a key that is neither below `task/` nor below `retry/`.
     pub(super) fn state(&self, kv: &KeyValue) -> Option<TaskState> {
         let deliveries_here = kv.version.saturating_sub(1);

@@ -76,7 +76,9 @@ async fn the_fences_accept_a_service_that_is_restored_after_a_restart_and_restor
         let highest = number(&db, "SELECT max(token) FROM fences").await;
         let address = free_address();
         Backup::restore(&file, service.folder_of(&address)).await.unwrap();
-        db.batch_execute("DELETE FROM quorate_anchor WHERE name = 'billing'").await.unwrap();
+        db.batch_execute("DELETE FROM quorate.quorate_anchor WHERE name = 'billing'")
+            .await
+            .unwrap();
         service.pods.push(service.spawn(&address, &service.postgres.url()));
         service.peers = vec![address];
         service.works().await;

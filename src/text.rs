@@ -6,8 +6,12 @@
 pub mod pem;
 
 use std::borrow::Cow;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
+
+/// A bundle of all public authorities has about a twentieth of this.
+const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Line ends stay.
 ///
@@ -24,7 +28,18 @@ pub fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
 
 /// Reads a whole file, and [decodes](decode) it. The error does not name the file.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode(&std::fs::read(path)?)?.into_owned())
+    Ok(decode(&read_bytes(path)?)?.into_owned())
+}
+
+/// Reads a file of settings, secrets or certificates. A wrong path can name one without an end.
+pub fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > FILE_BYTES_MAX {
+        let cause = format!("it has more than {FILE_BYTES_MAX} bytes: check the path");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
+    }
+    Ok(bytes)
 }
 
 /// Whether a character has no shape, or reorders the text around it. The joiners are not among

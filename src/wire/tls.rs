@@ -60,11 +60,11 @@ use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::Secret;
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use std::{fs, io};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, rustls};
 
@@ -483,7 +483,7 @@ impl Tls {
 
     fn read(&self) -> Result<TlsFiles> {
         let read = |path: &Path| {
-            fs::read(path)
+            crate::text::read_bytes(path)
                 .map_err(|error| bad_option(format!("cannot read {}: {error}", path.display())))
         };
         let identity = match &self.settings.identity {

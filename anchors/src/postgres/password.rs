@@ -47,7 +47,7 @@ pub(super) fn read_file<T>(
     parse: fn(&[u8]) -> io::Result<T>,
 ) -> io::Result<Option<T>> {
     let Some(path) = parameters.text(name) else { return Ok(None) };
-    let parsed = std::fs::read(path).and_then(|bytes| parse(&bytes));
+    let parsed = text::read_bytes(path).and_then(|bytes| parse(&bytes));
     parsed.map(Some).map_err(|error| invalid(format!("cannot read {name}: {error}")))
 }
 

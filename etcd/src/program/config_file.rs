@@ -1,10 +1,9 @@
 //! Reads the YAML file of `--config-file`, and names each setting like the flag that it stands for.
 
+use super::yaml::{self, Content, Node};
 use crate::text::normal_name;
 use std::collections::{BTreeMap, BTreeSet};
-use yaml_rust2::parser::{MarkedEventReceiver, Parser};
-use yaml_rust2::scanner::{Marker, TScalarStyle};
-use yaml_rust2::{Event, Yaml, YamlLoader};
+use std::rc::Rc;
 
 /// The settings by their names. A value is `None` if it is a map, or has one.
 type Values = BTreeMap<String, Option<String>>;
@@ -25,71 +24,68 @@ impl ConfigFile {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let not_yaml = |error| format!("it is not YAML: {error}");
-        let values = settings(&YamlLoader::load_from_str(text).map_err(not_yaml)?)?;
-        let mut literal = LiteralLoader::default();
-        Parser::new_from_str(text).load(&mut literal, true).map_err(not_yaml)?;
+        let file = yaml::load(text)?;
         Ok(Self {
-            values,
-            spelled: settings(literal.loader.documents())?,
-            anchored: literal.anchored,
+            values: settings(&file.documents, as_read)?,
+            spelled: settings(&file.documents, str::to_owned)?,
+            anchored: file.anchored.iter().map(|key| normal_name(key)).collect(),
         })
     }
 }
 
-/// Loads each scalar but null as a text, and notes the anchors.
-#[derive(Default)]
-struct LiteralLoader {
-    loader: YamlLoader,
-    last_scalar: String,
-    anchored: BTreeSet<String>,
-}
+/// Gives the text of a plain scalar that is not null.
+type Spelling = fn(&str) -> String;
 
-impl MarkedEventReceiver for LiteralLoader {
-    fn on_event(&mut self, mut event: Event, mark: Marker) {
-        if let Event::Scalar(_, _, 1.., _)
-        | Event::MappingStart(1.., _)
-        | Event::SequenceStart(1.., _) = event
-        {
-            self.anchored.insert(normal_name(&self.last_scalar));
-        }
-        if let Event::Scalar(text, style, ..) = &mut event
-            && !Yaml::from_str(text).is_null()
-        {
-            self.last_scalar.clone_from(text);
-            *style = TScalarStyle::DoubleQuoted;
-        }
-        self.loader.on_event(event, mark);
+/// The text of the number or the switch that YAML reads.
+fn as_read(plain: &str) -> String {
+    let in_base = |prefix, base| i64::from_str_radix(plain.strip_prefix(prefix)?, base).ok();
+    match in_base("0x", 16).or(in_base("0o", 8)).or(in_base("", 10)) {
+        Some(number) => number.to_string(),
+        None if ["True", "TRUE", "False", "FALSE"].contains(&plain) => plain.to_lowercase(),
+        None => plain.to_owned(),
     }
 }
 
-fn settings(documents: &[Yaml]) -> Result<Values, String> {
-    let [document @ Yaml::Hash(_)] = documents else {
-        return Err("it must be one YAML document with lines such as `name: north`".to_owned());
+fn settings(documents: &[Rc<Node>], spelling: Spelling) -> Result<Values, String> {
+    let document = match documents {
+        [document] if matches!(document.content, Content::Map(_)) => document,
+        _ => {
+            return Err("it must be one YAML document with lines such as `name: north`".to_owned());
+        }
     };
     let mut values = Values::new();
-    add_section(&mut values, "", document)?;
+    add_section(&mut values, "", document, spelling)?;
     Ok(values)
 }
 
 /// The entries of a map, with those that `<<` merges into it. The map's own keys win, and then the earlier merged ones.
-fn entries(map: &Yaml) -> Result<Vec<(String, &Yaml)>, String> {
-    let own = map.as_hash().ok_or("`<<` must refer to a map, as in `<<: *common`")?;
-    let own =
-        own.iter().map(|(key, value)| (normal_name(&yaml_text(key).unwrap_or_default()), value));
-    let (merges, mut all): (Vec<_>, Vec<_>) = own.partition(|(key, _)| key == "<<");
+fn entries(map: &Node) -> Result<Vec<(String, &Node)>, String> {
+    let Content::Map(own) = &map.content else {
+        return Err("`<<` must refer to a map, as in `<<: *common`".to_owned());
+    };
+    let own = own.iter().map(|(key, value)| (normal_name(key.scalar().unwrap_or_default()), value));
+    let (merges, own): (Vec<_>, Vec<_>) = own.partition(|(key, _)| key == "<<");
+    let mut known = BTreeSet::from_iter(own.iter().map(|(key, _)| key.clone()));
+    let mut all = Vec::from_iter(own.into_iter().map(|(key, value)| (key, &**value)));
     for (_, merged) in merges {
-        for map in merged.as_vec().map_or(std::slice::from_ref(merged), Vec::as_slice) {
-            let mut further = entries(map)?;
-            further.retain(|(key, _)| all.iter().all(|(known, _)| known != key));
-            all.extend(further);
+        let maps = match &merged.content {
+            Content::List(maps) => maps.as_slice(),
+            _ => std::slice::from_ref(merged),
+        };
+        for map in maps {
+            all.extend(entries(map)?.into_iter().filter(|(key, _)| known.insert(key.clone())));
         }
     }
     Ok(all)
 }
 
 /// Adds the keys of a map. The flag for a key in a section has the prefix of that section in front.
-fn add_section(values: &mut Values, prefix: &str, section: &Yaml) -> Result<(), String> {
+fn add_section(
+    values: &mut Values,
+    prefix: &str,
+    section: &Node,
+    spelling: Spelling,
+) -> Result<(), String> {
     for (key, value) in entries(section)? {
         let inner = match (prefix, &*key) {
             (_, "client-transport-security") => Some(""),
@@ -100,8 +96,8 @@ fn add_section(values: &mut Values, prefix: &str, section: &Yaml) -> Result<(), 
             }
             _ => None,
         };
-        if let Some(inner) = inner.filter(|_| value.is_hash()) {
-            add_section(values, inner, value)?;
+        if let Some(inner) = inner.filter(|_| matches!(value.content, Content::Map(_))) {
+            add_section(values, inner, value, spelling)?;
             continue;
         }
         let name = match (prefix, &*key) {
@@ -110,20 +106,43 @@ fn add_section(values: &mut Values, prefix: &str, section: &Yaml) -> Result<(), 
             ("discovery-", "username") => "discovery-user".to_owned(),
             _ => format!("{prefix}{key}"),
         };
-        values.insert(name, yaml_text(value).map(|text| text.trim().to_owned()));
+        values.insert(name, yaml_text(value, spelling).map(|text| text.trim().to_owned()));
     }
     Ok(())
 }
 
-fn yaml_text(value: &Yaml) -> Option<String> {
-    match value {
-        Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
-        Yaml::Integer(number) => Some(number.to_string()),
-        Yaml::Boolean(switch) => Some(switch.to_string()),
-        Yaml::Null => Some(String::new()),
-        Yaml::Array(items) => {
-            Some(items.iter().map(yaml_text).collect::<Option<Vec<_>>>()?.join(","))
+fn yaml_text(value: &Node, spelling: Spelling) -> Option<String> {
+    match &value.content {
+        Content::Scalar { text, is_plain: false } => Some(text.clone()),
+        Content::Scalar { text, .. } if ["~", "null"].contains(&&**text) => Some(String::new()),
+        Content::Scalar { text, .. } => Some(spelling(text)),
+        Content::List(items) => {
+            let texts = items.iter().map(|item| yaml_text(item, spelling));
+            Some(texts.collect::<Option<Vec<_>>>()?.join(","))
         }
-        Yaml::Hash(_) | Yaml::Alias(_) | Yaml::BadValue => None,
+        Content::Map(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deep_lists_many_aliases_and_repeated_keys_are_refused() {
+        let deep = "- ".repeat(20_000) + "1";
+        let mut aliases = "a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned();
+        for level in 1..=12 {
+            let items = vec![format!("*a{}", level - 1); 9].join(",");
+            aliases += &format!("a{level}: &a{level} [{items}]\n");
+        }
+        for (text, cause) in [
+            (&*deep, "nests more than 127"),
+            (&aliases, "beyond 1572864 bytes"),
+            ("name: a\nname: b", "line 2 repeats the key"),
+        ] {
+            let error = ConfigFile::parse(text).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

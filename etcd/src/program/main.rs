@@ -13,6 +13,7 @@ mod systemd;
 mod text;
 mod tls;
 mod urls;
+mod yaml;
 
 use flags::Flags;
 use process::{Failure, print};

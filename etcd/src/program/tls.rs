@@ -24,7 +24,7 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn read_pem<T>(path: &str, parse: fn(&[u8]) -> io::Result<T>) -> Result<T, String> {
-    let parsed = std::fs::read(path).and_then(|bytes| parse(&bytes));
+    let parsed = quorate::text::read_bytes(path).and_then(|bytes| parse(&bytes));
     parsed.map_err(|error| format!("cannot read {path}: {error}"))
 }
 

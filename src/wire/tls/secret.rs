@@ -119,7 +119,7 @@ fn split(list: &[u8]) -> Result<Vec<String>, String> {
 
 /// Blocks. The error leaves the path out if that is a secret in the wrong option.
 pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| {
+    crate::text::read_bytes(path).map_err(|error| {
         let name = path.as_os_str().as_encoded_bytes();
         bad_option(match split(name).is_ok() && warnings(name, "").is_empty() {
             true => format!(

@@ -41,7 +41,11 @@ fn enter_pod() -> Option<ApiServer> {
     let mut pod = Command::new("unshare");
     pod.args(["--map-root-user", "--mount", "sh", "-ec", MAKE_POD]);
     pod.arg(std::env::current_exe().unwrap()).arg(std::thread::current().name().unwrap());
-    pod.env("IS_IN_POD", "true").env("KUBECONFIG", KUBECONFIG);
+    pod.env("IS_IN_POD", "true").env("HOME", "/var/run/home");
+    match std::thread::current().name().unwrap().contains("home_directory") {
+        true => pod.env_remove("KUBECONFIG"),
+        false => pod.env("KUBECONFIG", format!("/var/run/missing:{KUBECONFIG}")),
+    };
     pod.env("KUBERNETES_SERVICE_HOST", "127.0.0.1").env("KUBERNETES_SERVICE_PORT", port);
     let ended = pod.output().unwrap();
     let said = String::from_utf8_lossy(&ended.stdout) + String::from_utf8_lossy(&ended.stderr);
@@ -180,7 +184,17 @@ async fn a_token_is_refused_at_its_second_failure_and_then_sent_less_often() {
 
 #[tokio::test]
 async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_replica() {
+    prefers_kubeconfig(KUBECONFIG).await;
+}
+
+#[tokio::test]
+async fn a_tool_reads_the_kubeconfig_in_the_home_directory_as_kubectl_does() {
+    prefers_kubeconfig("/var/run/home/.kube/config").await;
+}
+
+async fn prefers_kubeconfig(file: &str) {
     let Some(own) = enter_pod() else { return };
+    std::fs::create_dir_all("/var/run/home/.kube").unwrap();
     let port = free_port();
     let other = ApiServer::new(port);
     let authority = std::path::absolute("ca.crt").unwrap();
@@ -192,7 +206,7 @@ async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_rep
         "users": [{ "name": "other", "user": { "token": "word" } }],
         "contexts": [{ "name": "other", "context": { "cluster": "other", "user": "other" } }],
     });
-    std::fs::write(KUBECONFIG, kubeconfig.to_string()).unwrap();
+    std::fs::write(file, kubeconfig.to_string()).unwrap();
     anchor().read(Record).await.unwrap();
     assert_eq!([own.take_requests(), other.take_requests()], [1, 0]);
     let of_tool = || quorate_anchors::open_for_tool("kubernetes:shop/billing", "billing").unwrap();
@@ -203,7 +217,7 @@ async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_rep
     }
     assert_eq!(requests, [0, 1]);
 
-    std::fs::write(KUBECONFIG, "[").unwrap();
+    std::fs::write(file, "[").unwrap();
     assert_eq!(of_tool().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
 }
 

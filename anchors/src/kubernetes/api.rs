@@ -9,6 +9,7 @@ use hyper::{Method, Request, StatusCode};
 use quorate::anchor::AnchorSlot;
 use serde_json::Value;
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -38,10 +39,14 @@ pub(super) struct Answer {
     json: Value,
 }
 
-/// Whether `KUBECONFIG` names a file. Otherwise `kubectl` also uses the pod's service account.
-fn has_kubeconfig() -> bool {
-    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    std::env::split_paths(&paths).any(|path| path.exists())
+/// The kubeconfigs that `kubectl` reads. Without one, it too uses the pod's service account.
+fn kubeconfigs() -> Vec<PathBuf> {
+    let named = std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty());
+    let paths = match named {
+        Some(paths) => Vec::from_iter(std::env::split_paths(&paths)),
+        None => Vec::from_iter(std::env::home_dir().map(|home| home.join(".kube/config"))),
+    };
+    paths.into_iter().filter(|path| path.exists()).collect()
 }
 
 impl Api {
@@ -49,11 +54,12 @@ impl Api {
         namespace: Option<String>,
         prefers_kubeconfig: bool,
     ) -> io::Result<Self> {
+        let files = unblocked(|| Ok(kubeconfigs())).await?;
         let pod = match unblocked(Pod::load).await {
             Ok(pod) => Self::new(Transport::Pod(Box::new(pod)), namespace.clone()),
             #[cfg(feature = "kubernetes")]
             Err(error) => {
-                let client = super::kubeconfig::connect(&error).await?;
+                let client = super::kubeconfig::connect(&files, &error).await?;
                 return Ok(Self::new(Transport::Kubeconfig(client), namespace));
             }
             #[cfg(not(feature = "kubernetes"))]
@@ -65,19 +71,19 @@ impl Api {
                 )));
             }
         };
-        match prefers_kubeconfig && unblocked(|| Ok(has_kubeconfig())).await? {
+        match prefers_kubeconfig && !files.is_empty() {
             false => Ok(pod),
             #[cfg(feature = "kubernetes")]
             true => {
-                let client = super::kubeconfig::connect_in_pod().await?;
+                let client = super::kubeconfig::connect_in_pod(&files).await?;
                 Ok(Self::new(Transport::Kubeconfig(client), namespace))
             }
             // An error would stop a script whose kubeconfig is meant for its own work.
             #[cfg(not(feature = "kubernetes"))]
             true => {
                 tracing::warn!(
-                    "the anchor ignores KUBECONFIG, and uses the pod's own cluster: a kubeconfig \
-                     needs a build with the feature `kubernetes`"
+                    "the anchor ignores KUBECONFIG and ~/.kube/config, and uses the pod's own \
+                     cluster: a kubeconfig needs a build with the feature `kubernetes`"
                 );
                 Ok(pod)
             }

@@ -6,15 +6,15 @@ use hyper::{Request, Response};
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
-use kube::config::KubeConfigOptions;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use std::io;
+use std::path::PathBuf;
 use tower::{BoxError, ServiceBuilder};
 
 /// `no_pod` says why the process has no service account.
-pub(super) async fn connect(no_pod: &io::Error) -> io::Result<Client> {
-    // The error of a kubeconfig can quote its credentials.
-    let config = Config::infer().await.map_err(|_| {
+pub(super) async fn connect(files: &[PathBuf], no_pod: &io::Error) -> io::Result<Client> {
+    let config = load(files).await.ok_or_else(|| {
         invalid(format!(
             "there is neither a service account ({no_pod}) nor a valid kubeconfig: set \
              automountServiceAccountToken to true in a pod, or else KUBECONFIG"
@@ -23,13 +23,24 @@ pub(super) async fn connect(no_pod: &io::Error) -> io::Result<Client> {
     new_client(config)
 }
 
-/// Unlike [`connect`], does not turn to the pod's cluster if the kubeconfig is invalid.
-pub(super) async fn connect_in_pod() -> io::Result<Client> {
-    let config = Config::from_kubeconfig(&KubeConfigOptions::default()).await;
-    let config = config.map_err(|_| {
-        invalid("KUBECONFIG names no valid kubeconfig: unset it to use the pod's service account")
+/// Does not turn to the pod's cluster if the kubeconfig is invalid.
+pub(super) async fn connect_in_pod(files: &[PathBuf]) -> io::Result<Client> {
+    let config = load(files).await.ok_or_else(|| {
+        invalid(
+            "KUBECONFIG names no valid kubeconfig, or ~/.kube/config is none: set KUBECONFIG to a \
+             missing file to use the pod's service account",
+        )
     })?;
     new_client(config)
+}
+
+/// Drops the error, because that of a kubeconfig can quote its credentials.
+async fn load(files: &[PathBuf]) -> Option<Config> {
+    let mut merged = Kubeconfig::default();
+    for file in files {
+        merged = merged.merge(Kubeconfig::read_from(file).ok()?).ok()?;
+    }
+    Config::from_custom_kubeconfig(merged, &KubeConfigOptions::default()).await.ok()
 }
 
 fn new_client(config: Config) -> io::Result<Client> {

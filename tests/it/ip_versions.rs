@@ -26,7 +26,10 @@ fn enter(test: &str, steps: &[&str]) -> bool {
     let tried = Command::new("unshare").args(arguments).arg("true").output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         let note = format!("{test} needs user namespaces and iproute2. {tried:?}");
-        assert!(["CI", "THOROUGH"].iter().all(|name| std::env::var_os(name).is_none()), "{note}");
+        assert!(
+            ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|name| std::env::var_os(name).is_none()),
+            "{note}"
+        );
         println!("skipped: {note}");
         return false;
     }

@@ -176,7 +176,7 @@ async fn each_service_has_its_own_metrics_as_text_without_a_recorder() {
     match Command::new("promtool").args(["check", "metrics"]).stdin(file.reopen().unwrap()).output()
     {
         Ok(output) => assert!(output.status.success(), "{output:?}"),
-        Err(error) => assert!(std::env::var_os("CI").is_none(), "promtool: {error}"),
+        Err(error) => assert!(std::env::var_os("REQUIRE_TOOLS").is_none(), "promtool: {error}"),
     }
 }
 

@@ -38,7 +38,10 @@ pub(crate) fn enter(test: &str, size: &str) -> Option<Disk> {
     let mounts = on_a_disk(size, place.path(), &["true"]).output();
     if !mounts.as_ref().is_ok_and(|it| it.status.success()) {
         let note = format!("{test} cannot mount a file system: allow user namespaces. {mounts:?}");
-        assert!(["CI", "THOROUGH"].iter().all(|it| std::env::var_os(it).is_none()), "{note}");
+        assert!(
+            ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|it| std::env::var_os(it).is_none()),
+            "{note}"
+        );
         println!("skipped: {note}");
         return None;
     }

@@ -43,7 +43,10 @@ impl Browser {
     pub fn start() -> Option<Self> {
         let Some(program) = chromium() else {
             let note = "Chromium is neither on PATH nor named by the variable CHROMIUM";
-            assert!(["CI", "THOROUGH"].iter().all(|it| env::var_os(it).is_none()), "{note}");
+            assert!(
+                ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|it| env::var_os(it).is_none()),
+                "{note}"
+            );
             // The test harness would hide the output of `eprintln`.
             let _ = writeln!(std::io::stderr(), "skipped: {note}");
             return None;

@@ -84,7 +84,8 @@ struct Prometheus {
 impl Prometheus {
     fn is_installed() -> bool {
         let is_installed = Command::new("prometheus").arg("--version").output().is_ok();
-        let is_required = ["CI", "THOROUGH"].iter().any(|name| std::env::var_os(name).is_some());
+        let is_required =
+            ["REQUIRE_TOOLS", "THOROUGH"].iter().any(|name| std::env::var_os(name).is_some());
         assert!(is_installed || !is_required, "install Prometheus: apt-get install prometheus");
         is_installed
     }

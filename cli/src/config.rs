@@ -368,13 +368,12 @@ async fn get_default(client: &Client, key: &str, out: Output) -> Result<(), Fail
     print_value(default.as_bytes(), out)
 }
 
-/// The different defaults that processes use. Empty if the user may not read the reports.
-async fn reported_defaults(client: &Client, key: &str) -> quorate::Result<Vec<String>> {
-    let reports = match client.config_uses(key).await {
+/// The different defaults that processes use. Empty if the user may not read them.
+pub(crate) async fn reported_defaults(client: &Client, key: &str) -> quorate::Result<Vec<String>> {
+    let mut defaults = match client.config_defaults(key).await {
         Err(error) if error.is_retryable() => return Err(error),
         read => read.unwrap_or_default(),
     };
-    let mut defaults = Vec::from_iter(reports.into_iter().filter_map(|report| report.default));
     // Each process writes a map in an order of its own.
     let mut seen = HashSet::new();
     defaults.retain(|json| seen.insert(serde_json::from_str::<Value>(json).ok()));

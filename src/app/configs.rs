@@ -5,13 +5,13 @@ use super::participant::Participant;
 use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE, may_pass};
 use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::meters::{GaugeMeter, Metric};
-use crate::recipes::config::{ConfigUse, reports_prefix};
+use crate::recipes::config::{ConfigUse, defaults_prefix, reports_prefix};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -111,6 +111,7 @@ impl App {
         let mut keys = table.borrow().open_keys();
         let mut pauses = Backoff::outage();
         let mut retry_at = None;
+        let is_denied = &AtomicBool::new(false);
         loop {
             table.send_if_modified(|table| {
                 keys.append(&mut table.unreported);
@@ -123,7 +124,18 @@ impl App {
                     let path = format!("{}{}", reports_prefix(&key), session.lease_id());
                     let sign = |report, process, member| ConfigUse { process, member, ..report };
                     let write = self.write_report(session, path, report.clone(), sign);
-                    writes.push(async move { (write.await, key, report) });
+                    let default = report.as_ref().and_then(|report| report.default.clone());
+                    let is_default_stored = match stored.get(&key) {
+                        Some(earlier) => earlier.as_ref().is_some_and(|old| old.default == default),
+                        None => default.is_none(),
+                    };
+                    writes.push(async move {
+                        let mut written = Ok(());
+                        if !is_default_stored {
+                            written = write_default(session, &key, default, is_denied).await;
+                        }
+                        (written.and(write.await), key, report)
+                    });
                 }
             }
             let mut writes = stream::iter(writes).buffer_unordered(WRITES_AT_ONCE);
@@ -155,4 +167,31 @@ impl App {
             }
         }
     }
+}
+
+/// Puts the default of `key` on the session, or deletes it. Only tools show it, so a process does
+/// without the right. It asks only once, because each denial is a record in an audit log.
+async fn write_default(
+    session: &Session,
+    key: &str,
+    default: Option<String>,
+    is_denied: &AtomicBool,
+) -> Result<()> {
+    if is_denied.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let client = session.client().for_sessions();
+    let path = format!("{}{}", defaults_prefix(key), session.lease_id());
+    let written = match default {
+        Some(json) => client.put(path, json).lease(session.lease_id()).await.map(drop),
+        None => client.delete(path).await.map(drop),
+    };
+    match written {
+        Err(error) if may_pass(&error) => return Err(error),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            is_denied.store(true, Ordering::Relaxed);
+        }
+        _ => {}
+    }
+    Ok(())
 }

@@ -52,9 +52,12 @@ impl ReportWarning {
     }
 }
 
-/// Whether the write of a report may succeed soon.
+/// Whether the write of a report may succeed soon. A long pause after any other error, such as a
+/// full group, would let failing work look healthy.
 pub(super) fn may_pass(error: &Error) -> bool {
-    error.is_retryable() || error.kind() == ErrorKind::LeaseExpired
+    use ErrorKind::{Closed, InvalidInput, PermissionDenied, Unauthenticated};
+    error.is_retryable()
+        || !matches!(error.kind(), PermissionDenied | Unauthenticated | InvalidInput | Closed)
 }
 
 impl App {

@@ -201,6 +201,7 @@ impl LocalWork {
             failures: failed.failures,
             detail: obstacle.or_else(|| failed.last_error.clone()),
             failing_shards: failing.iter().map(|(index, _)| **index).collect(),
+            lease: None,
         }
     }
 

@@ -61,6 +61,8 @@ pub(crate) struct PolicyState {
 #[derive(Debug)]
 pub(super) struct RoleGrants {
     pub(super) read: KeySet,
+    /// `read`, and the keys that the role may read only outside of a write.
+    pub(super) read_outside_log: KeySet,
     pub(super) write: KeySet,
     /// The permissions that have no keys.
     pub(super) others: Vec<Permission>,
@@ -293,9 +295,17 @@ impl RoleGrants {
         }
         sort_by(&mut keys, |(one, _), (other, _)| one.start.cmp(&other.start));
         let read = keys.iter().filter(|(_, access)| access.reads());
+        let mut outside_log = Vec::from_iter(read.clone().map(|(range, _)| range.clone()));
+        // Members of 0.1.5 lack this right, and all members have to judge a write alike.
+        if others.contains(&Permission::Monitor) {
+            outside_log
+                .extend(["quorate/work-report/", "quorate/config-use/"].map(KeyRange::prefix));
+            sort_by(&mut outside_log, |one, other| one.start.cmp(&other.start));
+        }
         let write = keys.iter().filter(|(_, access)| access.writes());
         Self {
             read: KeySet::of(read.map(|it| &it.0)),
+            read_outside_log: KeySet::of(outside_log.iter()),
             write: KeySet::of(write.map(|it| &it.0)),
             others,
         }

@@ -35,6 +35,8 @@ pub(crate) struct Rights<'a> {
     /// The owner of the leases that the caller grants.
     pub(super) owner: u64,
     is_root: bool,
+    /// The keys that a role may read.
+    readable: fn(&RoleGrants) -> &KeySet,
 }
 
 /// The owner that the client id in a caller's write must have. `None` if the caller may use any id.
@@ -52,7 +54,9 @@ pub(super) fn client_owner(caller: Caller) -> Option<u64> {
 impl PolicyState {
     /// The rights of a caller. Fails if the caller is not served at all.
     pub(crate) fn rights(&self, caller: Caller) -> Result<Rights<'_>, Reason> {
-        let all = |owner| Rights { policy: self, user: None, roles: &[], owner, is_root: true };
+        let readable: fn(&RoleGrants) -> &KeySet = |grants| &grants.read;
+        let all =
+            |owner| Rights { policy: self, user: None, roles: &[], owner, is_root: true, readable };
         let (user, roles, owner) = match caller {
             _ if !self.is_enabled() => return Ok(all(NO_OWNER)),
             Caller::Member => return Ok(all(MEMBERS)),
@@ -66,11 +70,16 @@ impl PolicyState {
             }
         };
         let is_root = roles.iter().any(|role| role == ROOT);
-        Ok(Rights { policy: self, user, roles, owner, is_root })
+        Ok(Rights { policy: self, user, roles, owner, is_root, readable })
     }
 }
 
 impl<'a> Rights<'a> {
+    /// The rights for reads and watches, which one member judges by itself.
+    pub(crate) fn outside_log(self) -> Self {
+        Self { readable: |grants| &grants.read_outside_log, ..self }
+    }
+
     pub(crate) fn is_root(&self) -> bool {
         self.is_root
     }
@@ -191,12 +200,12 @@ impl<'a> Rights<'a> {
             self.grants().any(|grants| set(grants).end_after(key).is_some())
         };
         self.is_root
-            || (!access.reads() || has(|it| &it.read)) && (!access.writes() || has(|it| &it.write))
+            || (!access.reads() || has(self.readable)) && (!access.writes() || has(|it| &it.write))
     }
 
     fn allows(&self, range: &KeyRange, access: Access) -> bool {
         self.is_root
-            || (!access.reads() || covers(&self.grants().map(|it| &it.read), range))
+            || (!access.reads() || covers(&self.grants().map(self.readable), range))
                 && (!access.writes() || covers(&self.grants().map(|it| &it.write), range))
     }
 }

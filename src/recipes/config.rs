@@ -33,8 +33,8 @@ pub use builder::ConfigBuilder;
 pub use derived::Derived;
 pub use handle::{Config, ConfigVersion};
 pub(crate) use open_configs::{IN_WORK, OpenConfigs, SavedKeysReader, is_in_work};
-pub(crate) use uses::reports_prefix;
 pub use uses::{ConfigRefusal, ConfigUse};
+pub(crate) use uses::{defaults_prefix, reports_prefix};
 
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@
 
 use crate::client::{Client, Codec};
 use crate::error::Result;
-use crate::types::{KeyRange, limits, recipe_prefix, shown_name};
+use crate::types::{KeyRange, KeyValue, LeaseId, limits, recipe_prefix, shown_name};
 use serde::{Deserialize, Serialize};
 
 /// Work counts as failing from this many failures in a row on.
@@ -43,6 +43,9 @@ pub struct WorkReport {
     pub detail: Option<String>,
     /// Up to ten shards of this process that keep failing, while its other shards work.
     pub failing_shards: Vec<u32>,
+    /// The lease of the session of the process.
+    #[serde(skip)]
+    pub lease: Option<LeaseId>,
 }
 
 /// The recipe of a [`WorkReport`].
@@ -110,7 +113,10 @@ impl Client {
         let (entries, _) = self.range(KeyRange::prefix(prefix)).read_all().await?;
         // A key without a lease comes from an import, so its process is gone.
         let of_sessions = entries.iter().filter(|entry| entry.lease.is_some());
-        Ok(of_sessions.filter_map(|entry| Codec::Json.decode(b"", &entry.value).ok()).collect())
+        let report = |entry: &KeyValue| {
+            Some(WorkReport { lease: entry.lease, ..Codec::Json.decode(b"", &entry.value).ok()? })
+        };
+        Ok(of_sessions.filter_map(report).collect())
     }
 }
 

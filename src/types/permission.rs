@@ -50,7 +50,8 @@ pub enum Permission {
         namespace: Bytes,
     },
     /// Reading a member's events, the status of replicas and the list of leases, and the locks, elections, shards and jobs
-    /// outside of namespaces.
+    /// outside of namespaces. It includes what processes report about their work and
+    /// configurations.
     Monitor,
     /// Compacting the history, changing the members, moving the leadership, and founding a group again.
     Operate,

@@ -42,9 +42,15 @@ async fn a_release_uses_and_reports_its_own_default() {
     let group = start(1).await;
     let new = group.add_replica(release(50)).await.unwrap();
     group.run_for(SECOND * 2).await;
-    let uses = group.on(new, async |client| client.config_uses("limit").await).await.unwrap();
-    let defaults = Vec::from_iter(uses.iter().filter_map(|report| report.default.as_deref()));
-    assert_eq!((defaults, count(&group, "limit").await), (vec!["20", "50"], 0));
+    let read = async |client: Client| client.config_defaults("limit").await;
+    let mut defaults = group.on(new, read).await.unwrap();
+    defaults.sort();
+    assert_eq!(defaults, ["20", "50"]);
+    assert_eq!(count(&group, "limit").await, 0);
+
+    group.on(0, async |client| client.put("limit", "30").await).await.unwrap();
+    group.run_for(SECOND * 2).await;
+    assert_eq!(count(&group, "quorate/config-default/").await, 0);
 }
 
 #[tokio::test]
@@ -53,8 +59,17 @@ async fn the_default_of_a_secret_is_not_reported() {
     let app = group.app(0).await;
     let _key = group.on(0, async |_| app.config("key", "secret".to_owned()).keep(0).await).await;
     group.run_for(SECOND * 2).await;
-    let uses = group.on(0, async |client| client.config_uses("key").await).await.unwrap();
-    assert_eq!(uses[0].default, None);
+    assert_eq!(count(&group, "quorate/config-use/key/").await, 1);
+    assert_eq!(count(&group, "quorate/config-default/key/").await, 0);
+}
+
+#[tokio::test]
+async fn a_typo_in_place_of_the_default_is_recorded_before_a_quick_restart() {
+    let group = Group::builder(1).start_service(release(20)).await.unwrap();
+    group.run_for(SECOND * 4).await;
+    group.on(0, async |client| client.put("limit", "typo").await).await.unwrap();
+    group.run_for(SECOND / 20).await;
+    assert_eq!(count(&group, "quorate/config/limit/seen").await, 1);
 }
 
 #[tokio::test]

@@ -262,3 +262,32 @@ async fn work_counts_as_failing_after_a_crash_until_it_has_lasted() {
     group.run_for(7 * SECOND).await;
     assert_eq!(count(&group, WorkState::Running).await, 1);
 }
+
+#[tokio::test]
+async fn reports_go_on_as_soon_as_a_full_group_has_space_again() {
+    static IS_BROKEN: AtomicBool = AtomicBool::new(false);
+    let service = async |_, builder: AppBuilder| {
+        let app = builder.start().await?;
+        app.spawn_leader("relay", (), async |(), _| -> io::Result<()> {
+            while !IS_BROKEN.load(Relaxed) {
+                sleep(SECOND / 10).await;
+            }
+            Err(io::Error::other("the broker is down"))
+        });
+        app.stopping().await;
+        app.shutdown().await
+    };
+    let group = Group::builder(1).fixed_members().node(|node| node.quota(1 << 20));
+    let group = group.start_service(service).await.unwrap();
+    group.run_for(10 * SECOND).await;
+    group.on(0, async |client| crate::kit::fill(&client).await).await;
+    IS_BROKEN.store(true, Relaxed);
+    group.run_for(6 * SECOND).await;
+    let free = async |client: quorate::Client| {
+        let (_, revision) = client.delete(KeyRange::prefix("fill/")).with_revision().await?;
+        client.compact(revision).await
+    };
+    group.on(0, free).await.unwrap();
+    group.run_for(30 * SECOND).await;
+    assert_eq!(count(&group, WorkState::Failing).await, 1);
+}

@@ -55,7 +55,10 @@ impl CallerProof {
 /// The check for the watches of a caller.
 pub(crate) fn range_check(proof: Arc<ArcSwap<CallerProof>>) -> RangeCheck {
     RangeCheck(Box::new(move |policy, range| match policy.is_enabled() {
-        true => policy.rights(proof.load().caller(policy)?)?.require_range(range, Access::Read),
+        true => policy
+            .rights(proof.load().caller(policy)?)?
+            .outside_log()
+            .require_range(range, Access::Read),
         false => Ok(()),
     }))
 }

@@ -2,7 +2,10 @@
 //!
 //! ```text
 //! quorate/config-use/api%2Flimits/<lease> = {"process":"10.0.0.7:8080","revision":57}
+//! quorate/config-default/api%2Flimits/<lease> = {"burst":20}
 //! ```
+//!
+//! A default can be a secret, so it is not in the report, which the permission `monitor` can read.
 
 use crate::client::{Client, Codec};
 use crate::erased::sort_by;
@@ -21,10 +24,9 @@ pub struct ConfigUse {
     pub member: Option<String>,
     /// The revision of the value in use; 0 for the default.
     pub revision: Revision,
-    /// The default as JSON, while the process uses it. `None` if it has more than 16 KiB, or if the
-    /// configuration [keeps no history](super::ConfigBuilder::keep).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub default: Option<String>,
+    /// The default as JSON, while the process uses it.
+    #[serde(skip)]
+    pub(crate) default: Option<String>,
     /// A later value that the process refuses.
     pub refused: Option<ConfigRefusal>,
     /// Whether that refusal keeps the process from working, and from becoming ready.
@@ -71,10 +73,32 @@ impl Client {
         let (entries, _) = self.range(reports).read_all().await?;
         Ok(reports_in(&entries))
     }
+
+    /// The default of this key as JSON, from each process of an `App` that uses it now. A process
+    /// leaves out a default of more than 16 KiB, or [without a
+    /// history](super::ConfigBuilder::keep).
+    ///
+    /// # Errors
+    ///
+    /// As for [`config_uses`](Self::config_uses).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn config_defaults(&self, key: impl AsRef<str>) -> Result<Vec<String>> {
+        let (entries, _) =
+            self.range(KeyRange::prefix(defaults_prefix(key.as_ref()))).read_all().await?;
+        let of_sessions = entries.into_iter().filter(|entry| entry.lease.is_some());
+        Ok(of_sessions.filter_map(|entry| String::from_utf8(entry.value.into()).ok()).collect())
+    }
 }
 
 pub(crate) fn reports_prefix(key: &str) -> String {
     recipe_prefix("config-use", key)
+}
+
+pub(crate) fn defaults_prefix(key: &str) -> String {
+    recipe_prefix("config-default", key)
 }
 
 /// An unreadable report counts as a process that has seen no value.

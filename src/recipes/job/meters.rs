@@ -1,5 +1,6 @@
 //! The metrics of a job in one process.
 
+use super::state::{RunRecord, failures_in_a_row, is_interrupted};
 use crate::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge, TimeMeter};
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ const FAILURES_IN_A_ROW: Metric = Metric {
     name: "quorate_job_failures_in_a_row",
     meaning: "The latest runs in any process that have not succeeded; 0 while the job is suspended",
 };
+const INTERRUPTED: Metric =
+    Metric { name: "quorate_job_interrupted", meaning: "1 if one of those runs was interrupted" };
 
 /// Makes the series of a job exist before the process takes part in it.
 pub(crate) fn register_job_meters(store: &MetricStore, label: &str) {
@@ -32,26 +35,29 @@ pub(crate) fn register_job_meters(store: &MetricStore, label: &str) {
     FailuresGauge::new(store, label);
 }
 
-/// This runner's share of the gauge. Jobs without a label share one series.
+/// This runner's share of the gauges. Jobs without a label share one series.
 pub(super) struct FailuresGauge {
-    meter: GaugeMeter,
-    added: u32,
+    meters: [GaugeMeter; 2],
+    added: [f64; 2],
 }
 
 impl FailuresGauge {
     pub(super) fn new(store: &MetricStore, label: &str) -> Self {
-        Self { meter: GaugeMeter::new(store, FAILURES_IN_A_ROW, &[("job_name", label)]), added: 0 }
+        let meter = |metric| GaugeMeter::new(store, metric, &[("job_name", label)]);
+        Self { meters: [FAILURES_IN_A_ROW, INTERRUPTED].map(meter), added: [0.0; 2] }
     }
 
-    pub(super) fn set(&mut self, failures: u32) {
-        self.meter.add(f64::from(failures) - f64::from(self.added));
-        self.added = failures;
+    pub(super) fn set(&mut self, runs: &[RunRecord]) {
+        let values = [failures_in_a_row(runs).into(), is_interrupted(runs).into()];
+        for ((meter, added), value) in self.meters.iter().zip(&mut self.added).zip(values) {
+            meter.add(value - std::mem::replace(added, value));
+        }
     }
 }
 
 impl Drop for FailuresGauge {
     fn drop(&mut self) {
-        self.set(0);
+        self.set(&[]);
     }
 }
 

@@ -9,7 +9,7 @@ use super::meters::{FailuresGauge, JobMeters};
 use super::missed::{MissLog, StoredMisses};
 use super::run_warnings::RunWarnings;
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
-use super::state::{JobKeys, JobState, StoredRun, failures_in_a_row, order_of_run};
+use super::state::{JobKeys, JobState, StoredRun, order_of_run};
 use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
@@ -338,7 +338,7 @@ impl Runner<'_> {
             let is_idle = copy.below(&keys.running).all(|kv| kv.key == keys.suspended);
             let is_active = copy.get(&keys.suspended).is_none();
             let is_requested = copy.get(&keys.requested).is_some();
-            self.failures.set(if is_active { failures_in_a_row(&keys.runs_in(&copy)) } else { 0 });
+            self.failures.set(&if is_active { keys.runs_in(&copy) } else { Vec::new() });
             let may_start = is_idle && (is_active || is_requested);
             let Some(schedule) = self.schedule_in(&state).filter(|_| may_start) else {
                 copy.changed().await?;

@@ -13,7 +13,7 @@ use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
 use crate::error::Result;
 use crate::recipes::range_copy::{RangeCopy, from_json};
-use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_prefix};
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_of, recipe_prefix};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
@@ -145,6 +145,17 @@ impl JobStatus {
     pub fn failures_in_a_row(&self) -> u32 {
         failures_in_a_row(&self.runs)
     }
+
+    /// Whether one of those runs was interrupted, and so may have left its slot half done.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        is_interrupted(&self.runs)
+    }
+}
+
+pub(super) fn is_interrupted(runs: &[RunRecord]) -> bool {
+    let mut since_success = runs.iter().take_while(|run| run.outcome != RunOutcome::Succeeded);
+    since_success.any(|run| run.outcome == RunOutcome::Interrupted)
 }
 
 pub(super) fn failures_in_a_row(runs: &[RunRecord]) -> u32 {
@@ -194,11 +205,42 @@ impl Client {
     pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
         let keys = JobKeys::new(name.as_ref());
         let (entries, _) = self.range(keys.all.clone()).read_all().await?;
-        let is_suspended = entries.iter().any(|kv| kv.key == keys.suspended);
-        let Some(state) = entries.iter().find(|kv| kv.key == keys.state) else { return Ok(None) };
+        keys.status_in(&entries)
+    }
+
+    /// Reads all jobs at one revision, in the order of their keys. A job of which another program
+    /// has overwritten a key has its error in place of its status.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn job_statuses(&self) -> Result<Vec<(String, Result<JobStatus>)>> {
+        const JOBS: &str = "quorate/job/";
+        fn escaped_name(kv: &KeyValue) -> Option<&[u8]> {
+            kv.key[JOBS.len()..].split(|byte| *byte == b'/').next()
+        }
+        let (entries, _) = self.range(KeyRange::prefix(JOBS)).read_all().await?;
+        let job = |entries: &[KeyValue]| {
+            let (_, name) = recipe_of(&entries[0].key)?;
+            let status = JobKeys::new(&name).status_in(entries).transpose()?;
+            Some((name, status))
+        };
+        let by_name = entries.chunk_by(|one, next| escaped_name(one) == escaped_name(next));
+        Ok(by_name.filter_map(job).collect())
+    }
+}
+
+impl JobKeys {
+    fn status_in(&self, entries: &[KeyValue]) -> Result<Option<JobStatus>> {
+        let is_suspended = entries.iter().any(|kv| kv.key == self.suspended);
+        let Some(state) = entries.iter().find(|kv| kv.key == self.state) else { return Ok(None) };
         let JobState { schedule, done_ms } = from_json(state)?;
-        let running = entries.iter().find(|kv| keys.is_of_running(kv));
-        let records = entries.iter().filter(|kv| kv.key.starts_with(keys.runs.as_bytes()));
+        let running = entries.iter().find(|kv| self.is_of_running(kv));
+        let records = entries.iter().filter(|kv| kv.key.starts_with(self.runs.as_bytes()));
         let records = Vec::from_iter(records);
         let missed = missed_slots(&records)?;
         let runs = newest_first(records, running)?;
@@ -206,7 +248,7 @@ impl Client {
             schedule: schedule.to_string(),
             next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),
             is_suspended,
-            is_requested: entries.iter().any(|kv| kv.key == keys.requested),
+            is_requested: entries.iter().any(|kv| kv.key == self.requested),
             lease: running.and_then(|kv| kv.lease),
             runs,
             missed,

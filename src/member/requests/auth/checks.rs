@@ -80,7 +80,8 @@ impl Gateway {
         if let Some(reason) = self.context.closure(policy).filter(|_| !self.is_trusted()) {
             return Err(reason);
         }
-        policy.rights(if policy.is_enabled() { self.caller(policy)? } else { Caller::Member })
+        let caller = if policy.is_enabled() { self.caller(policy)? } else { Caller::Member };
+        Ok(policy.rights(caller)?.outside_log())
     }
 
     /// Checks a read. The empty transaction is open to all: clients use it to test for a majority.

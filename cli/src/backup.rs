@@ -3,6 +3,8 @@
 //! A backup gets its name last: it is written to a temporary file, synced and verified first. So a file with the
 //! requested name is always a whole backup.
 
+mod pipe;
+
 use crate::anchor::copy::{self, BackupCopy};
 use crate::anchor::locate::{anchor_of_member, required_group};
 use crate::anchor::replace::{self, ReplacingAll, RestoreSource};
@@ -24,7 +26,7 @@ use tempfile::NamedTempFile;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Save {
-    /// The file to write
+    /// The file to write; - is the standard output
     file: PathBuf,
     /// Replace the file if it exists
     #[arg(long)]
@@ -36,13 +38,13 @@ pub(crate) struct Save {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Inspect {
-    /// The backup
+    /// The backup; - is the standard input
     file: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// The backup
+    /// The backup; - is the standard input
     file: PathBuf,
     /// The new data folder
     #[arg(required_unless_present = "into_anchor")]
@@ -94,8 +96,15 @@ fn refuse_bump(_: &str) -> Result<u64, &'static str> {
 }
 
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
-    check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
-    let draft = Draft::create_in(folder_of(&args.file))?;
+    let is_piped = args.file == Path::new("-");
+    let draft = if is_piped {
+        pipe::check_output(out)?;
+        // The reader of the pipe gets no byte before the backup is verified.
+        Draft::create_in(&std::env::temp_dir())?
+    } else {
+        check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
+        Draft::create_in(folder_of(&args.file))?
+    };
     let (info, doubt) = match connection.unserved() {
         Some(Unserved { group, cause }) => {
             out.note(format!("{cause}: the command reads the anchor's backup"));
@@ -108,6 +117,11 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
     if let Some(doubt) = &doubt {
         args.check_stale(doubt)?;
         out.note(format!("warning: the backup may lack acknowledged writes, because {doubt}"));
+    }
+    if is_piped {
+        pipe::send(draft.path(), out)?;
+        out.note(format!("the backup of revision {} is verified, and written", info.revision));
+        return Ok(());
     }
     let name = args.file.display();
     draft.persist(&args.file, args.force)?;
@@ -201,9 +215,10 @@ fn doubt_about(contents: &AnchorContents) -> Option<String> {
 }
 
 pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
+    let received = pipe::receive(&args.file)?;
     let spinner = progress::spinner("verifying");
     let name = args.file.display();
-    let info = Backup::inspect(&args.file).await;
+    let info = Backup::inspect(received.as_deref().unwrap_or(&args.file)).await;
     let info =
         info.map_err(|error| Failure::from(error).context(format!("cannot verify {name}")))?;
     drop(spinner);
@@ -216,13 +231,12 @@ pub(crate) async fn restore(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
+    let received = pipe::receive(&args.file)?;
+    let file = received.as_deref().unwrap_or(&args.file);
     let Some(dir) = args.dir.as_ref().filter(|_| !args.into_anchor) else {
         let group = args.replacing.applied_to(required_group(connection).await?);
-        let source = RestoreSource {
-            file: &args.file,
-            without_auth: args.without_auth,
-            allows_other_name: args.force,
-        };
+        let source =
+            RestoreSource { file, without_auth: args.without_auth, allows_other_name: args.force };
         return until_interrupted(replace::restore(
             &group,
             source,
@@ -232,7 +246,7 @@ pub(crate) async fn restore(
         ))
         .await;
     };
-    let restored = restore_into(&args.file, dir, args.without_auth).await?;
+    let restored = restore_into(file, dir, args.without_auth).await?;
     let flag = if args.without_auth { ", also with --without-auth" } else { "" };
     let new = dir.display();
     let mut steps = vec![
@@ -391,7 +405,7 @@ fn info_table(info: &BackupInfo) -> Table {
 fn check_target(file: &Path, may_replace: bool, advice: &str) -> Result<(), Failure> {
     let name = file.display();
     if file == Path::new("-") {
-        return Err(Failure::usage("a backup is verified after it is written: name a file, not -"));
+        return Err(Failure::usage("this command needs the name of a file, not -"));
     }
     let is_file = fs::symlink_metadata(file).ok().map(|found| found.is_file());
     if is_file == Some(false) || name.to_string().ends_with(std::path::is_separator) {

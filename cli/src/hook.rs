@@ -16,6 +16,8 @@ pub(crate) struct Change<'a> {
     pub(crate) kind: &'a str,
     pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
+    /// Whether this is a key that existed when the watch began. Its revision may be compacted.
+    pub(crate) is_existing: bool,
 }
 
 /// Unlike a pipe, a file gives the command the whole value even if a signal ends `watch`.
@@ -32,7 +34,7 @@ pub(crate) async fn run(
     arguments: &[OsString],
     change: Change<'_>,
 ) -> Result<(), Failure> {
-    let Change { revision, kind, key, value } = change;
+    let Change { revision, kind, key, value, is_existing } = change;
     let mut command = Command::new(program);
     command.args(arguments);
     command.env("QUORATE_WATCH_REVISION", revision.to_string()).env("QUORATE_WATCH_TYPE", kind);
@@ -42,9 +44,11 @@ pub(crate) async fn run(
             false => command.env_remove(name),
         };
     }
-    let failure = |exit, text: String| {
-        Failure::new(exit, text).hint(format!("--from {revision} continues with this change"))
+    let advice = match is_existing {
+        true => "--with-existing begins again with all keys".to_owned(),
+        false => format!("--from {revision} continues with this change"),
     };
+    let failure = |exit, text: String| Failure::new(exit, text).hint(&advice);
     let input = file_with(value).map_err(|error| {
         let text = format!("cannot write the value into a temporary file: {error}");
         failure(Exit::Failed, text).hint("TMPDIR chooses the folder of that file")

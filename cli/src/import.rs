@@ -1,7 +1,7 @@
 //! `import`: writes the keys of a file of JSON Lines.
 //!
 //! ```text
-//! the input ─▶ a temporary copy in UTF-8 ─▶ first pass: checks each line ─▶ second pass: writes batches, in order
+//! the input ─▶ first pass: checks and copies each line ─▶ second pass: writes batches, in order
 //! ```
 //!
 //! The copy lets both passes see the same lines, also those of a pipe, and keeps the values out of memory.
@@ -18,10 +18,16 @@ use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 const FORM: &str = r#"each line has one object like {"key":"a","value":"1"}"#;
+const OF_CONSUL: &str = "this is an export of Consul, whose values are in base64. Convert it with \
+    `jq -c '.[] | {key, value_base64: (.value // \"\")}'`";
+const OF_ETCDCTL: &str = "this is the JSON of etcdctl, whose keys and values are in base64. \
+    Convert it with `jq -c '.kvs[] | {key_base64: .key, value_base64: (.value // \"\")}'`";
+/// An input in UTF-16 is decoded as a whole.
+const UTF16_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -57,9 +63,10 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     if input::is_standard_input(&args.file) && io::stdin().is_terminal() {
         out.note("type the lines, and end them with Ctrl-D");
     }
-    let copy = copy_of(&args.file)?;
+    let source = open(&args.file)?;
+    let copy = tempfile::tempfile().map_err(not_copied)?;
     let mut needs = RecipeNeeds::default();
-    let count = check(&copy, &mut needs)
+    let count = check(source, &copy, &mut needs)
         .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
     // A command that fails in front of the pipe leaves the input empty.
     if count == 0 && input::is_standard_input(&args.file) {
@@ -84,34 +91,41 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     out.either(format!("imported {keys}"), &json!({ "imported": count }))
 }
 
-fn copy_of(path: &Path) -> Result<File, Failure> {
+/// Returns the input in UTF-8.
+fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
     let unreadable = |error: io::Error| input::unreadable(path, "keys", error);
-    let not_copied = |error: io::Error| {
-        Failure::from(error)
-            .context("cannot copy the input into a temporary file")
-            .hint("TMPDIR chooses its folder")
-    };
     let mut source: Box<dyn Read> = match input::is_standard_input(path) {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).map_err(unreadable)?),
     };
-    let (mut copy, mut head) = (tempfile::tempfile().map_err(not_copied)?, Vec::new());
+    let mut head = Vec::new();
     source.by_ref().take(2).read_to_end(&mut head).map_err(unreadable)?;
     // The keys may not fit into the memory, so UTF-8 is decoded later, a line at a time.
     if matches!(head[..], [0xff, 0xfe] | [0xfe, 0xff]) {
-        source.read_to_end(&mut head).map_err(unreadable)?;
+        source.by_ref().take(UTF16_BYTES_MAX as u64).read_to_end(&mut head).map_err(unreadable)?;
+        if head.len() > UTF16_BYTES_MAX {
+            let cause =
+                format!("it has more than {UTF16_BYTES_MAX} bytes of UTF-16: save it as UTF-8");
+            return Err(input::unreadable(path, "keys", cause));
+        }
         head = quorate::text::decode(&head).map_err(unreadable)?.into_owned().into_bytes();
     }
-    copy.write_all(&head).and_then(|()| io::copy(&mut source, &mut copy)).map_err(not_copied)?;
-    Ok(copy)
+    Ok(Box::new(io::Cursor::new(head).chain(source)))
 }
 
-/// Returns the number of keys.
-fn check(file: &File, needs: &mut RecipeNeeds) -> Result<u64, Failure> {
-    let bar = progress::bar("checking");
-    bar.set_length(file.metadata()?.len());
-    let (mut records, mut lines) = (Records::of(bar.wrap_read(file))?, HashMap::new());
-    while let Some(Record { line, key, value }) = records.next()? {
+fn not_copied(error: io::Error) -> Failure {
+    Failure::from(error)
+        .context("cannot copy the input into a temporary file")
+        .hint("TMPDIR chooses its folder")
+}
+
+/// Returns the number of keys. An input without an end fails at its first bad line.
+fn check(source: impl Read, copy: &File, needs: &mut RecipeNeeds) -> Result<u64, Failure> {
+    let bar = progress::bytes("checking");
+    let mut records = Records::of(bar.wrap_read(source));
+    let mut copy = BufWriter::new(copy);
+    let mut lines = HashMap::new();
+    while let Some(Record { line, key, value }) = records.next(&mut copy)? {
         needs.add(&key, &value);
         if let Some(first) = lines.get(&key) {
             let key = escape::bytes(&key);
@@ -121,14 +135,15 @@ fn check(file: &File, needs: &mut RecipeNeeds) -> Result<u64, Failure> {
         }
         lines.insert(key, line);
     }
+    copy.rewind().map_err(not_copied)?;
     Ok(lines.len() as u64)
 }
 
 async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> {
     let bar = progress::bar("importing");
     bar.set_length(count);
-    let mut records = Records::of(file)?;
-    let mut next = records.next()?;
+    let mut records = Records::of(file);
+    let mut next = records.next(&mut io::sink())?;
     while let Some(Record { line, .. }) = next {
         let (mut txn, mut keys, mut room) = (client.txn(), 0, limits::REQUEST_BYTES_MAX);
         while let Some(record) = next.take_if(|it| {
@@ -138,7 +153,7 @@ async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> 
         }) {
             (keys, room) = (keys + 1, room - record.bytes());
             txn = txn.then(Op::put(record.key, record.value));
-            next = records.next()?;
+            next = records.next(&mut io::sink())?;
         }
         _ = txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
         bar.inc(keys as u64);
@@ -164,13 +179,13 @@ struct Records<R> {
     line: u64,
 }
 
-impl<R: Read + Seek> Records<R> {
-    fn of(mut file: R) -> io::Result<Self> {
-        file.rewind()?;
-        Ok(Self { reader: BufReader::new(file), line: 0 })
+impl<R: Read> Records<R> {
+    fn of(source: R) -> Self {
+        Self { reader: BufReader::new(source), line: 0 }
     }
 
-    fn next(&mut self) -> Result<Option<Record>, Failure> {
+    /// Also writes the lines that it reads to `copy`.
+    fn next(&mut self, copy: &mut impl Write) -> Result<Option<Record>, Failure> {
         loop {
             let mut bytes = Vec::new();
             if self.reader.by_ref().take(JSON_BYTES_MAX as u64 + 1).read_until(b'\n', &mut bytes)?
@@ -179,15 +194,32 @@ impl<R: Read + Seek> Records<R> {
                 return Ok(None);
             }
             self.line += 1;
+            copy.write_all(&bytes).map_err(not_copied)?;
             match Record::parse(self.line, &bytes) {
                 Ok(None) => {}
                 parsed => {
-                    return parsed
-                        .map_err(|why| Failure::usage(format!("line {}: {why}", self.line)));
+                    return parsed.map_err(|why| {
+                        // An export with indentation has its telling fields in the next lines.
+                        if matches!(bytes.trim_ascii(), b"[" | b"{") {
+                            _ = self.reader.by_ref().take(4096).read_to_end(&mut bytes);
+                        }
+                        let why = conversion_of(&bytes).map_or(why, str::to_owned);
+                        Failure::usage(format!("line {}: {why}", self.line))
+                    });
                 }
             }
         }
     }
+}
+
+/// Recognizes the exports of other stores, whose values would otherwise be stored as base64.
+fn conversion_of(input: &[u8]) -> Option<&'static str> {
+    let input = String::from_utf8_lossy(input);
+    let has = |field: &str| input.contains(&format!("\"{field}\":"));
+    if has("flags") && has("key") {
+        return Some(OF_CONSUL);
+    }
+    (has("header") || has("create_revision")).then_some(OF_ETCDCTL)
 }
 
 impl Record {

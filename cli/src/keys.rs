@@ -3,10 +3,12 @@
 //! Keys and values are bytes, and are used exactly as they are given. Nothing is trimmed from them.
 
 use crate::connection::Connection;
+use crate::delete_in_pieces;
 use crate::expiries::Expiries;
 use crate::failure::{Exit, Failure};
 use crate::ids::TypedLease;
 use crate::output::{Output, Table, counted, millis, or_dash, rounded};
+use crate::survey::confirm_majority;
 use crate::{escape, histories, hook, progress, typed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -452,9 +454,19 @@ pub(crate) async fn delete(
         ));
     }
     let (client, compares) = (connection.connect().await?, args.condition.compares(&key));
-    let deleted = match write_if(&client, &key, compares, Op::delete(range)).await? {
-        (_, Some(OpResult::Deleted { count, .. })) => count,
-        _ => 0,
+    let deleted = if args.extent.is_one_key() {
+        match write_if(&client, &key, compares, Op::delete(range)).await? {
+            (_, Some(OpResult::Deleted { count, .. })) => count,
+            _ => 0,
+        }
+    } else {
+        match client.delete(range.clone()).await {
+            Err(error) if matches!(error.reason(), Reason::TooManyKeys { .. }) => {
+                out.note("the range is too large for one transaction, so it is deleted in pieces");
+                delete_in_pieces::run(&client, &range).await?
+            }
+            deleted => deleted?,
+        }
     };
     if args.extent.end.is_none() && !args.extent.from_key {
         histories::delete(&client, &key, args.extent.prefix, out).await?;
@@ -503,10 +515,14 @@ pub(crate) async fn watch(
         None => client.watch(range).await?,
     };
     out.note(format!("watching from revision {}", args.from.unwrap_or(watch.position())));
+    let existed_at = match args.with_existing {
+        true => confirm_majority(&client).await?,
+        false => Revision::from(0),
+    };
     let (mut table, mut was_stale) = (Table::default(), false);
     loop {
         if let Ok(changes) = tokio::time::timeout(STALE_CHECK, watch.recv()).await {
-            report(&changes?, &args.command, &mut table, out).await?;
+            report(&changes?, &args.command, existed_at, &mut table, out).await?;
         }
         match (std::mem::replace(&mut was_stale, watch.is_stale()), was_stale) {
             (false, true) => out.note("the watch may be stale: it reaches no member with a leader"),
@@ -520,6 +536,7 @@ pub(crate) async fn watch(
 async fn report(
     changes: &Changes,
     command: &[OsString],
+    existed_at: Revision,
     table: &mut Table,
     out: Output,
 ) -> Result<(), Failure> {
@@ -531,7 +548,9 @@ async fn report(
         };
         if let [program, arguments @ ..] = command {
             let value = entry.map_or(&[][..], |entry| &entry.value);
-            let change = hook::Change { revision: changes.revision, kind, key: event.key(), value };
+            let revision = changes.revision;
+            let is_existing = entry.is_some() && revision <= existed_at;
+            let change = hook::Change { revision, kind, key: event.key(), value, is_existing };
             hook::run(program, arguments, change).await?;
         } else if out.is_json() {
             let mut object = entry.map_or(json!({}), |entry| entry_json(entry, true));

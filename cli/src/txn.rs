@@ -157,8 +157,15 @@ async fn condition(text: &str, client: &Client) -> Result<Compare, Failure> {
     let rest = rest.trim_start().strip_prefix(')').ok_or_else(wrong)?.trim_start();
     let (sign, rest) = rest.split_at(rest.find(|it| !"=!<>".contains(it)).ok_or_else(wrong)?);
     let [operand] = <[String; 1]>::try_from(words(rest)?).map_err(|_| wrong())?;
+    let is_bare_number = rest.trim().parse::<f64>().is_ok_and(f64::is_finite);
     let (key, number) = (KeyRange::key(key), || typed::number(&operand).map_err(Failure::usage));
     let compare = match target.trim().to_ascii_lowercase().as_str() {
+        "value" | "val" if matches!(sign, "<" | ">") && is_bare_number => {
+            return Err(Failure::usage(
+                "values are compared as text, in which 100 is below 99: read the number with \
+                 `quorate get`, and write with --if-revision. To compare text, put it in quotes",
+            ));
+        }
         "value" | "val" => relate(Compare::value(key), sign, operand),
         "mod" | "m" => relate(Compare::mod_revision(key), sign, number()?),
         "create" | "c" => relate(Compare::create_revision(key), sign, number()?),

@@ -143,3 +143,48 @@ async fn a_queue_of_0_1_2_is_imported_and_later_pushes_replace_no_task() {
     }
     assert_eq!(queue.count().await.unwrap(), 15);
 }
+
+#[test]
+fn an_export_of_another_store_is_refused_with_the_way_to_convert_it() {
+    let group = Group::start(1);
+    let consul =
+        "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"MQ==\"\n\t}\n]\n";
+    import(&group, consul).exits(2, "'.[] | {key, value_base64");
+    let etcd = r#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}],"count":1}"#;
+    import(&group, etcd).exits(2, "'.kvs[] | {key_base64");
+    import(&group, line("a", r#"{"key":1,"flags":2,"header":3}"#)).ok();
+}
+
+#[test]
+fn a_backup_passes_through_a_pipe() {
+    let group = Group::start(1);
+    ask(&group, "put a 1").ok();
+    let piped = command(&group, "backup -").output().unwrap();
+    assert!(piped.status.success(), "{piped:?}");
+    let backup = piped.stdout;
+    let inspected = run_with_input(&mut command(&group, "inspect - --json"), &backup).ok();
+    assert_eq!(inspected.json()["keys"], 1);
+    let restore = |folder, bytes| run_with_input(&mut command(&group, folder), bytes);
+    assert_ne!(restore("restore - @cut", &backup[..backup.len() - 1]).code, Some(0));
+    restore("restore - @whole", &backup).ok();
+    ask(&group, "backup - --json").exits(2, "");
+}
+
+#[test]
+fn a_number_is_not_compared_as_text_unless_it_has_quotes() {
+    let group = Group::start(1);
+    ask(&group, "put build 100").ok();
+    let lower = |condition| group.run(&["txn", "--if", condition, "--then", "put build 99"]);
+    lower(r#"value("build") < 99"#).exits(2, "100 is below 99");
+    lower(r#"value("build") = 99"#).exits(11, "");
+    lower(r#"value("build") < "99""#).ok();
+}
+
+#[test]
+fn a_watch_whose_command_fails_at_an_existing_key_advises_no_compacted_revision() {
+    let group = Group::start(1);
+    ask(&group, "put conf/a 1").ok();
+    let revision = ask(&group, "put other 1 --json").ok().json()["revision"].take();
+    ask(&group, &format!("compact {revision}")).ok();
+    ask(&group, "watch conf/ --prefix --with-existing -- false").exits(1, "--with-existing begins");
+}

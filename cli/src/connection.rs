@@ -76,6 +76,12 @@ impl Connection {
         Self { endpoints: vec![address], recorded: Some(recorded), ..self.clone() }
     }
 
+    /// Undoes the search through the anchor.
+    pub(crate) fn unlocated(&self) -> Self {
+        let endpoints = if self.recorded.is_some() { Vec::new() } else { self.endpoints.clone() };
+        Self { endpoints, recorded: None, unserved: None, ..self.clone() }
+    }
+
     pub(crate) fn recorded(&self) -> Option<&[String]> {
         self.recorded.as_deref()
     }

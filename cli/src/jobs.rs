@@ -3,9 +3,9 @@
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, Table, millis, or_dash, rounded};
-use crate::{queues, scan};
+use crate::queues;
+use quorate::Client;
 use quorate::recipes::job::{JobStatus, MissedSlots, RunOutcome, RunRecord};
-use quorate::{Client, Reason};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -106,15 +106,14 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
     let mut table =
         Table::new(&["NAME", "SCHEDULE", "NEXT", "LAST", "OUTCOME", "PROCESS", "MISSED"]);
     let mut jobs = Vec::new();
-    for name in scan::recipe_names(client, "job", usize::MAX).await? {
-        let job = match client.job_status(&name).await {
-            Err(error) if matches!(error.reason(), Reason::WrongType { .. }) => {
+    for (name, job) in client.job_statuses().await? {
+        let job = match job {
+            Ok(job) => job,
+            Err(error) => {
                 out.note(format!("the job {name:?} is left out: {error}"));
-                None
+                continue;
             }
-            read => read?,
         };
-        let Some(job) = job else { continue };
         jobs.push(job_json(&name, &job));
         let last = job.runs.first();
         table.row([

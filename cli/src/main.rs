@@ -9,8 +9,10 @@ mod anchor;
 mod auth;
 mod backup;
 mod check;
+mod checkup;
 mod config;
 mod connection;
+mod delete_in_pieces;
 mod elections;
 mod escape;
 mod etcdctl;
@@ -201,9 +203,8 @@ impl Command {
             _ if self.has_no_client() => None,
             // The keeper of `lock` and `elect` looks for the members by itself.
             Self::Lock(_) | Self::Elect(_) | Self::Check(_) => None,
-            Self::Status | Self::Health | Self::Events | Self::Ui(_) | Self::Backup(_) => {
-                Some(Need::AnyMember)
-            }
+            Self::Status | Self::Health | Self::Work(_) | Self::Ui(_) => Some(Need::AnyMember),
+            Self::Events | Self::Backup(_) => Some(Need::AnyMember),
             Self::Etcdctl(Endpoint(_) | Snapshot(_)) => Some(Need::AnyMember),
             Self::Get(args) if args.is_serializable() => Some(Need::AnyMember),
             _ => Some(Need::Majority),
@@ -293,7 +294,7 @@ impl Command {
             Self::Recover(args) => until_interrupted(backup::recover(args, out)).await,
             Self::Refound(args) => replicas::refound(args, connection, out).await,
             Self::Check(args) => check::run(args, connection, out).await,
-            Self::Ui(args) => ui::run(args, connection).await,
+            Self::Ui(args) => ui::run(args, connection, out).await,
             Self::Completions(args) => help::completions(&args, Arguments::command(), out),
             Self::Etcdctl(spelling) => spelling.run(connection, out).await,
         };

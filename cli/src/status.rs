@@ -1,41 +1,27 @@
 //! `status`, `health` and `events`: the commands that show how a group is, also without a majority.
 
-mod rollout;
-
-use crate::anchor::locate::recorded_wait;
 use crate::anchor::usage_json;
-use crate::anchor::wait::PermitWait;
+use crate::checkup::verdict::{Health, STARTING, is_starting};
+use crate::checkup::{Checkup, Scope};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
-use crate::progress;
-use crate::replicas::{self, MAJORITY_LOST, has_lost_majority};
-use crate::resilience::{WITHOUT_ANCHOR, WITHOUT_MAJORITY};
-use crate::survey::{Answer, Row, Survey, confirm_majority};
-use futures::future::{join_all, select_ok};
+use crate::replicas;
+use crate::survey::{Row, Survey};
 use indicatif::HumanBytes;
-use quorate::admin::{Alarm, AnchorStatus, AnchorUsage, AutopilotStatus, RecentEvent, Status};
-use quorate::{GroupEvent, NodeId, Problem, Reason};
+use quorate::GroupEvent;
+use quorate::admin::{AnchorStatus, AnchorUsage, AutopilotStatus, RecentEvent, Status};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 /// How many of the leader's latest decisions `status` shows.
 const DECISIONS_SHOWN: usize = 3;
-/// The next step for a group that has a leader, and no permit from its anchor.
-const WITHOUT_PERMIT: &str =
-    "check that the leader can read and write the anchor's store: its log has the cause";
-const ONLY_JOINER: &str = "the group may work: try again, or give the address of another member";
-/// The next step if an endpoint is starting, and the command knows no anchor that says why.
-const STARTING: &str = "the log of a starting process says what it waits for. Replicas with an \
-    anchor wait for one permit at a first start: with their QUORATE_ANCHOR, this command says for \
-    how long";
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
-    let survey = take_survey(connection).await;
-    let wait = permit_wait(connection, &survey).await;
-    let survey = survey.map_err(|failure| match &wait {
+    let Checkup { survey, facts, verdict } = Checkup::once(connection, Scope::All).await?;
+    let wait = &facts.wait;
+    let survey = survey.map_err(|failure| match wait {
         Some(wait) if wait.is_certain => Failure::new(Exit::Unavailable, &wait.text),
         Some(wait) => failure.hint(&wait.text),
         None if is_starting(&failure) => failure.hint(STARTING),
@@ -46,8 +32,11 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
         Some(answer) => names::of_group(&answer.client).await,
         None => None,
     };
-    let autopilot = autopilot(&survey).await;
-    let anchor = anchor(&survey).await;
+    let autopilot = match facts.autopilot.clone() {
+        Some(status) => Some((status, decisions(&survey).await)),
+        None => None,
+    };
+    let anchor = &facts.anchor;
     let usage = anchor.as_ref().and_then(|it| it.usage.as_ref());
     if out.is_json() {
         let members = survey.rows.iter().map(|row| {
@@ -62,8 +51,10 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             "voters": survey.newest.voters,
             "quorum": survey.newest.quorum,
             "members": members.collect::<Vec<_>>(),
-            "stray_endpoints": survey.stray_endpoints,
-            "is_majority_lost": is_majority_lost(&survey),
+            "stray_endpoints": Vec::from_iter(survey.stray_endpoints.iter().map(|one| &one.text)),
+            "is_majority_lost": facts.is_majority_lost(),
+            "health": verdict.health.word(),
+            "problems": verdict.texts(),
             "autopilot": autopilot.as_ref().map(autopilot_json),
             "anchor": anchor.as_ref().map(anchor_json),
             "wait_left_ms": wait.as_ref().map(|wait| millis(wait.left)),
@@ -101,23 +92,18 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             out.line(format!("decided {} ago: {}", rounded(it.age), it.event))?;
         }
     }
-    let mut lines = problems(&survey, &BTreeSet::new());
-    lines.extend(wait.map(|wait| wait.text));
-    lines.iter().try_for_each(|line| out.line(line))
+    out.line(format!("health: {}", verdict.health.word()))?;
+    let notes = verdict.notes.iter().map(String::as_str);
+    verdict.texts().into_iter().chain(notes).try_for_each(|line| out.line(line))
 }
 
-/// For a group of replicas: what the leader aims for, and its latest decisions, oldest first.
-async fn autopilot(survey: &Survey) -> Option<(AutopilotStatus, Vec<RecentEvent>)> {
-    let asked = nearest_to_leader(survey)?;
-    let status = replicas::autopilot(&asked.client).await?;
+/// The latest decisions of the leader of a group of replicas, oldest first.
+async fn decisions(survey: &Survey) -> Vec<RecentEvent> {
+    let Some(asked) = survey.nearest_to_leader() else { return Vec::new() };
     let mut decisions = asked.client.recent_events().await.unwrap_or_default();
     decisions.retain(|it| matches!(it.event, GroupEvent::Decided { .. }));
     decisions.drain(..decisions.len().saturating_sub(DECISIONS_SHOWN));
-    Some((status, decisions))
-}
-
-async fn anchor(survey: &Survey) -> Option<AnchorStatus> {
-    replicas::anchor(&nearest_to_leader(survey)?.client).await
+    decisions
 }
 
 /// The text has these figures in the leader's summary.
@@ -130,12 +116,6 @@ fn anchor_json(status: &AnchorStatus) -> Value {
         "error": status.error,
         "usage": status.usage.as_ref().map(usage_json),
     })
-}
-
-/// If this host does not reach the leader, another member forwards a request.
-fn nearest_to_leader(survey: &Survey) -> Option<&Answer> {
-    let leader = survey.leader()?;
-    survey.answers().max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))
 }
 
 fn autopilot_json((status, decisions): &(AutopilotStatus, Vec<RecentEvent>)) -> Value {
@@ -152,59 +132,6 @@ fn autopilot_json((status, decisions): &(AutopilotStatus, Vec<RecentEvent>)) -> 
         "leaving": status.leaving,
         "decisions": decisions.collect::<Vec<_>>(),
     })
-}
-
-fn is_majority_lost(survey: &Survey) -> bool {
-    survey.leader().is_none() && survey.answers().any(|it| has_lost_majority(&it.status))
-}
-
-fn lacks_permit(survey: &Survey) -> bool {
-    let health = nearest_to_leader(survey).and_then(|it| it.status.health.as_ref());
-    health.is_some_and(|it| it.problems.contains(&Problem::NoPermit))
-}
-
-async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
-    let _spinner = progress::spinner("asking the members");
-    Survey::take_settled(connection).await
-}
-
-/// The library has this reason only as a part of the text of `Unreachable`.
-fn is_starting(failure: &Failure) -> bool {
-    failure.to_string().contains(&Reason::Starting.to_string())
-}
-
-/// The wait of the replicas for a permit, if the survey has found no leader.
-async fn permit_wait(
-    connection: &Connection,
-    survey: &Result<Survey, Failure>,
-) -> Option<PermitWait> {
-    match survey {
-        Ok(survey) if survey.leader().is_none() && !survey.has_only_joiner() => {
-            recorded_wait(connection, Some(survey.newest.group)).await
-        }
-        // With a wrong or malformed secret, the command has learnt nothing about the majority.
-        Err(failure) if failure.to_string().to_lowercase().contains("secret") => None,
-        Err(failure) if failure.is(Exit::Unavailable) => recorded_wait(connection, None).await,
-        _ => None,
-    }
-}
-
-/// The next step for a group that does not serve. It names `recover` or `refound` only if the
-/// members are known to have no anchor.
-async fn next_step(survey: &Survey) -> &'static str {
-    if survey.has_only_joiner() {
-        return ONLY_JOINER;
-    }
-    if is_majority_lost(survey) {
-        return MAJORITY_LOST;
-    }
-    if lacks_permit(survey) {
-        return WITHOUT_PERMIT;
-    }
-    let lack_anchor =
-        join_all(survey.answers().map(|answer| replicas::lacks_anchor(&answer.client))).await;
-    let may_have_anchor = lack_anchor.is_empty() || lack_anchor.contains(&false);
-    if may_have_anchor { WITHOUT_MAJORITY } else { WITHOUT_ANCHOR }
 }
 
 /// With an anchor, its limit takes the place of the quota, because the group reaches it first.
@@ -267,105 +194,25 @@ fn summary(survey: &Survey) -> String {
     format!("{line}; {answering} of {} voters answer, and a majority is {quorum}", voters.len())
 }
 
-/// One line for each thing that needs the attention of the operator. The members in `passing` join
-/// or leave in order.
-fn problems(survey: &Survey, passing: &BTreeSet<NodeId>) -> Vec<String> {
-    let counts = |alarm: &&Alarm| !matches!(alarm, Alarm::Unreachable { member } if passing.contains(member));
-    let mut lines = Vec::new();
-    for Row { id, answer, .. } in survey.rows.iter().filter(|row| !passing.contains(&row.id)) {
-        match answer {
-            Ok(Answer { status, .. }) => {
-                let unready = status.health.iter().filter(|health| !health.is_ready);
-                lines.extend(unready.map(|health| format!("member {id} is {health}")));
-                let alarms = status.alarms.iter().filter(counts);
-                lines.extend(alarms.map(|alarm| format!("alarm of member {id}: {alarm}")));
-            }
-            Err(failure) => lines.push(format!("member {id} does not answer: {failure}")),
-        }
-    }
-    lines.extend(survey.stray_endpoints.iter().map(|text| format!("endpoint: {text}")));
-    lines
-}
-
 pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), Failure> {
-    let survey = take_survey(connection).await;
-    let wait = permit_wait(connection, &survey).await;
-    let mut advice = connection.unserved().is_none().then_some(WITHOUT_MAJORITY);
-    let (has_majority, mut problems) = match survey {
-        Ok(survey) => {
-            let failed_read = read_through_any(&survey).await.err();
-            let mut passing = BTreeSet::new();
-            if failed_read.is_some() {
-                advice = Some(next_step(&survey).await);
-            } else if let Some(leader) = nearest_to_leader(&survey) {
-                passing = rollout::passing_members(&survey, leader).await;
-            }
-            let mut problems = problems(&survey, &passing);
-            if !problems.is_empty() {
-                let has_trouble = |it: &AnchorStatus| {
-                    it.error.is_some()
-                        || survey
-                            .answers()
-                            .any(|it| it.status.alarms.contains(&Alarm::AnchorNearlyFull))
-                };
-                problems.extend(anchor(&survey).await.filter(has_trouble).map(|it| it.to_string()));
-            }
-            let led = survey.answers().find(|it| it.status.leader == Some(it.status.id));
-            if let Some(leader) = led.or(survey.answers().next()).filter(|_| failed_read.is_none())
-            {
-                // A user that may only monitor the group cannot read the reports.
-                problems.extend(
-                    crate::config::status::blocking(&leader.client).await.unwrap_or_default(),
-                );
-                let others = survey.answers().filter(|other| other.status.id != leader.status.id);
-                let clients =
-                    Vec::from_iter([leader].into_iter().chain(others).map(|one| &one.client));
-                problems.extend(crate::work::problems(&clients, out).await);
-            }
-            (failed_read.is_none(), failed_read.into_iter().chain(problems).collect())
-        }
-        // That no member answers is no further problem while the replicas wait.
-        Err(_) if wait.as_ref().is_some_and(|wait| wait.is_certain) => (false, Vec::new()),
-        Err(failure) if failure.is(Exit::Unavailable) => {
-            if is_starting(&failure) {
-                advice = Some(STARTING);
-            }
-            (false, vec![failure.to_string()])
-        }
-        Err(failure) => return Err(failure),
-    };
-    if let Some(wait) = &wait {
-        problems.push(wait.text.clone());
-        advice = None;
-    }
-    let (verdict, exit) = match (has_majority, problems.is_empty()) {
-        (true, true) => ("healthy", None),
-        (true, false) => ("degraded", Some(Exit::Degraded)),
-        (false, _) => ("unavailable", Some(Exit::Unavailable)),
-    };
-    let mut result = json!({ "health": verdict, "problems": problems });
-    if let Some(wait) = wait {
+    let Checkup { facts, verdict, .. } = Checkup::once(connection, Scope::All).await?;
+    let mut result = json!({ "health": verdict.health.word(), "problems": verdict.texts() });
+    if let Some(wait) = &facts.wait {
         result["wait_left_ms"] = json!(millis(wait.left));
     }
-    out.either(verdict, &result)?;
+    out.either(verdict.health.word(), &result)?;
     if !out.is_json() {
-        problems.iter().try_for_each(|problem| out.line(problem))?;
+        verdict.texts().into_iter().try_for_each(|problem| out.line(problem))?;
     }
-    if !has_majority && let Some(advice) = advice {
+    verdict.notes.iter().for_each(|note| out.note(note));
+    if let Some(advice) = verdict.advice {
         out.note(advice);
     }
-    exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
-}
-
-/// A member reports its leader for some heartbeats after the majority is lost, so only a read proves a majority.
-async fn read_through_any(survey: &Survey) -> Result<(), String> {
-    let _spinner = progress::spinner("reading through a majority");
-    let led = survey.answers().filter(|answer| answer.status.leader.is_some());
-    let reads: Vec<_> = led.map(|answer| Box::pin(confirm_majority(&answer.client))).collect();
-    if reads.is_empty() {
-        return Err("no member that answers knows a leader".to_owned());
+    match verdict.health {
+        Health::Healthy => Ok(()),
+        Health::Degraded => Err(Failure::silent(Exit::Degraded as u8)),
+        Health::Unavailable => Err(Failure::silent(Exit::Unavailable as u8)),
     }
-    select_ok(reads).await.map(drop).map_err(|error| format!("a linearizable read fails: {error}"))
 }
 
 pub(crate) async fn events(connection: &Connection, out: Output) -> Result<(), Failure> {

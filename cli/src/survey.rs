@@ -2,34 +2,27 @@
 //!
 //! The endpoints are asked first. Each answer names the members, and those that are new are asked at once.
 
+mod asker;
+
+pub(crate) use asker::{Answer, Asker, ask};
+
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
-use crate::typed::{canonical_address, without_scheme};
+use crate::typed::canonical_address;
 use futures::future::select_ok;
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate::admin::{Member, Status};
-use quorate::{Client, ClientBuilder, NodeId, Reason};
+use quorate::{Client, NodeId, Reason};
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// After this time without an answer, `ask` looks whether anything listens at the address.
-const PROBE_AFTER: Duration = Duration::from_millis(300);
 /// How long the leader has for its list of members. An election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the members are asked, if they keep changing meanwhile.
 const SURVEYS_MAX: usize = 4;
 /// A new leader or member is known to all members after one default heartbeat.
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
-
-/// The status of a member, and a client that uses only that member.
-#[derive(Clone, Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: Status,
-    pub(crate) client: Client,
-}
 
 #[derive(Debug)]
 pub(crate) struct Row {
@@ -43,52 +36,39 @@ pub(crate) struct Survey {
     /// The status of the member that has applied most. The rows are the members that it knows.
     pub(crate) newest: Status,
     pub(crate) rows: Vec<Row>,
-    /// What is wrong with the endpoints that lead to no member of the group.
-    pub(crate) stray_endpoints: Vec<String>,
+    pub(crate) stray_endpoints: Vec<Stray>,
     /// A client for each node of the group that has answered, also if it is in no row.
     clients: Vec<Client>,
 }
 
 type Asked = (String, quorate::Result<Answer>);
 
-/// Asks the member at `address`, and no other.
-///
-/// The library repeats a refused connection until the timeout, because a member may be starting. An operator wants to
-/// see a member that is down without that wait.
-pub(crate) async fn ask(builder: ClientBuilder, address: &str) -> quorate::Result<Answer> {
-    let answer = async {
-        let client = builder.endpoints([address]).only_endpoints().connect().await?;
-        Ok(Answer { status: client.status().await?, client })
-    };
-    let refusal = async {
-        tokio::time::sleep(PROBE_AFTER).await;
-        let connected = TcpStream::connect(without_scheme(address)).await;
-        if !connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
-            std::future::pending::<()>().await;
-        }
-        Reason::Unreachable { detail: format!("{address} refuses the connection") }
-    };
-    tokio::select! {
-        answer = answer => answer,
-        reason = refusal => Err(reason.into()),
-    }
+/// An endpoint that leads to no member of the group.
+#[derive(Clone, Debug)]
+pub(crate) struct Stray {
+    pub(crate) text: String,
+    pub(crate) is_of_other_group: bool,
 }
 
 impl Survey {
     /// Fails if an endpoint is not an address, or if no endpoint answers.
     pub(crate) async fn take(connection: &Connection) -> Result<Self, Failure> {
-        Self::take_with(connection, connection.recorded().unwrap_or_default()).await
+        Self::take_with(connection, &Asker::new(connection.timeout()), &[]).await
     }
 
     /// Like [`take`](Self::take), but asks again if the members or the leader have changed
     /// meanwhile. The answers are of different moments, so a member that has just left in order
-    /// would look like one that has failed.
-    pub(crate) async fn take_settled(connection: &Connection) -> Result<Self, Failure> {
-        let mut survey = Self::take(connection).await?;
-        let deadline = Instant::now() + connection.timeout();
+    /// would look like one that has failed. `known` has the addresses of an earlier survey.
+    pub(crate) async fn take_settled(
+        connection: &Connection,
+        asker: &Asker,
+        known: &[String],
+    ) -> Result<Self, Failure> {
+        let mut survey = Self::take_with(connection, asker, known).await?;
+        let deadline = Instant::now() + asker.patience;
         while survey.has_only_joiner() && Instant::now() < deadline {
             tokio::time::sleep(SETTLING_PAUSE).await;
-            survey = Self::take(connection).await?;
+            survey = Self::take_with(connection, asker, known).await?;
         }
         for _ in 1..SURVEYS_MAX {
             if survey.is_faultless() {
@@ -100,7 +80,7 @@ impl Survey {
             }
             tokio::time::sleep(SETTLING_PAUSE).await;
             let addresses: Vec<_> = members.into_iter().map(|member| member.address).collect();
-            survey = Self::take_with(connection, &addresses).await?;
+            survey = Self::take_with(connection, asker, &addresses).await?;
         }
         Ok(survey)
     }
@@ -136,15 +116,21 @@ impl Survey {
     }
 
     /// Also asks at the `further` addresses, at which no member needs to answer.
-    async fn take_with(connection: &Connection, further: &[String]) -> Result<Self, Failure> {
+    async fn take_with(
+        connection: &Connection,
+        asker: &Asker,
+        further: &[String],
+    ) -> Result<Self, Failure> {
         let (endpoints, builder) = (connection.endpoints()?, connection.builder()?);
         let ask_at = async |address: String| {
-            let answer = ask(builder.clone(), &address).await;
+            let answer = asker.ask(builder.clone(), &address).await;
             (address, answer)
         };
         let mut known = Vec::new();
         let mut asking = FuturesUnordered::new();
-        for address in endpoints.iter().chain(further) {
+        for address in
+            endpoints.iter().chain(connection.recorded().unwrap_or_default()).chain(further)
+        {
             let canonical = canonical_address(address);
             if !address.is_empty() && !known.contains(&canonical) {
                 known.push(canonical);
@@ -170,6 +156,7 @@ impl Survey {
             }
             asked.push((address, answer));
         }
+        asker.forget_all_but(&known);
         asked.sort_by_key(|(address, _)| {
             known.iter().position(|it| *it == canonical_address(address))
         });
@@ -204,6 +191,10 @@ impl Survey {
             Ok(it) => Some(format!("{address} is node {}, which is no member", it.status.id)),
             Err(error) => Some(Failure::from(error.clone()).to_string()),
         };
+        let stray = |one: &Asked| {
+            let is_of_other_group = one.1.as_ref().is_ok_and(|it| it.status.group != group);
+            Some(Stray { text: stray(one)?, is_of_other_group })
+        };
         let stray_endpoints = asked[..endpoints].iter().filter_map(stray).collect();
         let clients = answers().map(|answer| answer.client.clone()).collect();
         Ok(Self { newest, rows, stray_endpoints, clients })
@@ -211,6 +202,15 @@ impl Survey {
 
     pub(crate) fn answers(&self) -> impl Iterator<Item = &Answer> {
         self.rows.iter().filter_map(|row| row.answer.as_ref().ok())
+    }
+
+    /// The leader, or else the most advanced member. Those that know a leader come first, because
+    /// they forward a request if this host does not reach the leader.
+    pub(crate) fn nearest_to_leader(&self) -> Option<&Answer> {
+        let leader = self.leader();
+        self.answers().max_by_key(|Answer { status, .. }| {
+            (Some(status.id) == leader, status.leader.is_some(), status.applied_index)
+        })
     }
 
     /// The leader of the highest term that an answering member knows.

@@ -1,6 +1,7 @@
 //! `config status`: what the processes of a service report about a configuration.
 
 use crate::failure::{Exit, Failure};
+use crate::holders::unescape;
 use crate::output::{Output, Table, or_dash};
 use crate::{replicas, scan};
 use quorate::admin::Member;
@@ -63,18 +64,16 @@ impl KeyStatus {
         }
     }
 
-    /// The default that a process reports.
-    pub(crate) fn default_value(&self) -> Option<&str> {
-        self.uses.iter().find_map(|report| report.default.as_deref())
-    }
-
     /// Those that lack the stored value come first.
     pub(crate) fn processes(&self) -> Vec<ProcessRow> {
         let silent = self.silent.iter().map(|address| ProcessRow {
             process: address.clone(),
             revision: None,
             state: "silent",
-            detail: Some("this member is down or older, or has not opened the key".to_owned()),
+            detail: Some(match self.members.in_touch.contains(address) {
+                true => "this member has not opened the key".to_owned(),
+                false => "this member is down, or lags behind the leader".to_owned(),
+            }),
         });
         let reporting = self.uses.iter().map(|it| ProcessRow {
             process: it.process.clone(),
@@ -184,21 +183,19 @@ pub(super) async fn show(client: &Client, key: Option<String>, out: Output) -> R
     all_agree.then_some(()).ok_or(Failure::silent(Exit::Degraded as u8))
 }
 
-/// A line for each configuration that keeps a process from working.
-pub(crate) async fn blocking(client: &Client) -> Result<Vec<String>, Failure> {
-    let mut lines = Vec::new();
-    for key in scan::recipe_names(client, "config-use", usize::MAX).await? {
-        let uses = client.config_uses(&key).await?;
-        let blocked = uses.iter().filter(|it| it.is_blocked).count();
-        if blocked > 0 {
-            lines.push(format!(
-                "{blocked} of {} processes do no work, because they refuse the configuration \
-                 {key:?}: see `quorate config status`",
-                uses.len()
-            ));
-        }
+/// The reports of all keys, which one read has.
+pub(crate) async fn all_uses(client: &Client) -> quorate::Result<BTreeMap<String, Vec<ConfigUse>>> {
+    const REPORTS: &str = "quorate/config-use/";
+    let (entries, _) = client.range(KeyRange::prefix(REPORTS)).read_all().await?;
+    let mut by_key = BTreeMap::<_, Vec<ConfigUse>>::new();
+    // A key without a lease comes from an import, so its process is gone.
+    for entry in entries.iter().filter(|entry| entry.lease.is_some()) {
+        let name = entry.key[REPORTS.len()..].split(|byte| *byte == b'/').next();
+        let key = String::from_utf8_lossy(&unescape(name.unwrap_or_default())).into_owned();
+        let report = serde_json::from_slice(&entry.value).unwrap_or_default();
+        by_key.entry(key).or_default().push(report);
     }
-    Ok(lines)
+    Ok(by_key)
 }
 
 #[cfg(test)]

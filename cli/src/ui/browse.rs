@@ -93,9 +93,9 @@ async fn granted(client: &Client) -> Result<Vec<KeyRange>> {
 
 fn value(entry: &KeyValue) -> Value {
     let shown = &entry.value[..entry.value.len().min(VALUE_BYTES_MAX)];
-    let lines: Vec<_> = shown.split(|byte| *byte == b'\n').map(escape::bytes).collect();
+    let lines: Vec<_> = shown.split(|byte| *byte == b'\n').map(as_stored).collect();
     json!({
-        "key": escape::bytes(&entry.key),
+        "key": as_stored(&entry.key),
         "value": lines.join("\n"),
         "size": entry.value.len(),
         "shown": shown.len(),
@@ -103,6 +103,14 @@ fn value(entry: &KeyValue) -> Value {
         "revision": entry.mod_revision.to_string(),
         "version": entry.version,
     })
+}
+
+/// Text stays as it is, so that an operator can copy it. Other bytes need escapes.
+fn as_stored(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) => Vec::from_iter(text.split('\t').map(escape::text)).join("\t"),
+        Err(_) => escape::bytes(bytes),
+    }
 }
 
 fn encoded(key: &[u8]) -> String {

@@ -3,7 +3,7 @@
 //! ```text
 //! page.js ──GET /state.json──▶ http ◀──latest view── monitor ──requests──▶ members
 //!                                                       │
-//!                    survey (members), history (events), holdings (locks, sessions), work (shards, jobs) ──▶ verdict, view
+//!     checkup (verdict), history (events), holdings (locks), work (shards) ──▶ shown ──▶ view
 //! ```
 //!
 //! After one check at the start, only the monitor talks to the group, and only while a page asks for the state. All pages
@@ -15,14 +15,16 @@ mod history;
 mod holdings;
 mod http;
 mod monitor;
-mod survey;
+mod moves;
+mod rates;
+mod shown;
 pub(crate) mod text;
-mod verdict;
 mod view;
 mod work;
 
 use crate::connection::Connection;
 use crate::failure::{Failure, is_denial};
+use crate::output::Output;
 use quorate::{ClientBuilder, ErrorKind};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,15 +39,23 @@ pub(crate) struct Args {
 }
 
 /// Serves the page until the process is ended. The group does not have to be up.
-pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failure> {
-    let (builder, endpoints) = (connection.builder()?, connection.endpoints()?);
+pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    let builder = connection.builder()?;
+    // Replicas that wait for their first permit have no address in the anchor yet.
+    let endpoints = match connection.unserved() {
+        Some(_) => None,
+        None => Some(connection.endpoints()?),
+    };
     let listener = TcpListener::bind(args.listen).await.map_err(|error| {
         let advice = "choose another address with --listen";
         io::Error::new(error.kind(), format!("cannot listen on {}: {error}: {advice}", args.listen))
     })?;
     let gate = http::Gate::new()?;
-    let checked = check(builder.clone().endpoints(&endpoints));
-    let (monitor, feed) = monitor::Monitor::new(builder, endpoints);
+    let checked = async {
+        let Some(endpoints) = endpoints else { return Ok(()) };
+        check(builder.endpoints(endpoints)).await
+    };
+    let (monitor, feed) = monitor::Monitor::new();
     let served = async {
         writeln!(
             io::stdout(),
@@ -60,7 +70,7 @@ pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failu
         biased;
         Err(failure) = checked => Err(failure),
         served = served => Ok(served?),
-        never = monitor.run() => match never {},
+        never = monitor.run(connection.clone(), out) => match never {},
     }
 }
 
@@ -70,7 +80,7 @@ async fn check(builder: ClientBuilder) -> Result<(), Failure> {
     let error = match builder.connect().await {
         Ok(client) => {
             let denial = client.recent_events().await.err().filter(is_denial);
-            return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(verdict::DENIED)));
+            return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(view::DENIED)));
         }
         Err(error) => error,
     };

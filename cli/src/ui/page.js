@@ -31,6 +31,11 @@ const figure = (...text) => element("p", "figure", ...text);
 // A name in a script that runs from right to left must not reorder the words around it.
 const isolated = (text) => element("bdi", "", text);
 
+// A browser hides spaces at the ends of a text, joins those in a row, and shows other kinds alike.
+const withSpaces = (key) => isolated(key
+  .replace(/^ +| +$| {2,}/g, (spaces) => "␣".repeat(spaces.length))
+  .replace(/[^\S ]/g, (space) => `\\u{${space.codePointAt(0).toString(16)}}`));
+
 // Each column is a title and a class. Each row has the content of a cell for each column.
 function table(columns, rows) {
   const head = columns.map(([title, className]) => element("th", className, title));
@@ -87,9 +92,8 @@ function showVerdict(level, text) {
   document.title = `${text} · quorate`;
 }
 
-function alarms({ alarms }) {
-  const items = alarms.map((alarm) =>
-    element("li", alarm.level, `Alarm: ${alarm.text} `, quiet(`· raised by ${alarm.by}`)));
+function problems({ problems }) {
+  const items = problems.map(({ level, text }) => element("li", level, isolated(sentence(text))));
   return items.length > 0 && element("ul", "", items);
 }
 
@@ -127,18 +131,18 @@ function requests({ requests: { points, span_ms } }) {
   const chart = { class: "chart", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true };
   const last = points.at(-1);
   return [
-    element("div", "", figure(last && last[0] < CURRENT_MS ? count(last[1]) : NONE), small("with about 4 from this page")),
+    element("div", "", figure(last && last[0] < CURRENT_MS ? count(last[1]) : NONE), small("with about 10 from this page")),
     element("div", "", shape("svg", chart, ...shapes), element("div", "axis",
       small(`${duration(span)} ago`), last && small(`peak ${count(peak)}`), small("now"))),
   ];
 }
 
-function members({ members, strays, autopilot }) {
+function members({ members, autopilot }) {
   const columns = [["Member"], ["Address"], ["Role", "short"], ["Health"], ["Version", "short"],
     ["Entries behind", "number"], ["In use", "number"], ["Requests/s", "number"]];
   const rows = members.map((member) => [
     [element("strong", "", member.id), member.name && " ", member.name && isolated(member.name)],
-    element("span", "mono", member.address),
+    [element("span", "mono", member.address), member.process && small("process ", isolated(member.process))],
     element("span", member.role === "leader" ? "leader" : "", member.role),
     [element("span", `dot ${member.level}`, member.health), member.why && small(member.why)],
     member.version ?? NONE,
@@ -149,13 +153,12 @@ function members({ members, strays, autopilot }) {
   return [
     rows.length > 0 ? table(columns, rows) : note("neutral", "The members are listed as soon as one answers."),
     ...autopilot.map((line) => note("neutral", ["Autopilot: ", isolated(line)])),
-    ...strays.map((stray) => note("neutral", `Endpoint ${stray.address}: ${stray.why}`)),
   ];
 }
 
 // Says how old a list is and why, unless it is current.
 function freshness({ last, age_ms, pause_ms, error }) {
-  if (!last) return note("neutral", error ? `Not read yet: ${error}.` : "Reading…");
+  if (!last) return note("neutral", error ? `Not read: ${error}.` : "Reading…");
   const age = `This list is ${duration(age_ms)} old`;
   if (error) return note("warning", `${age}: ${error}.`);
   if (pause_ms > CURRENT_MS) return note("neutral", `${age}. To spare the group, it is read every ${duration(pause_ms)}.`);
@@ -206,8 +209,7 @@ function workList(reading, command, columns, rowsOf) {
 }
 
 function work({ work }) {
-  const { denial, silent_members } = work.last ?? {};
-  if (denial) return note("neutral", denial);
+  const { silent_members } = work.last ?? {};
   const columns = [["Name"], ["State", "short"], ["Process"], ["Why"]];
   const level = ({ is_fault, state }) => (is_fault ? "bad" : ["running", "scheduled"].includes(state) ? "good" : "neutral");
   const since = ({ state, since_ms }) => {
@@ -314,13 +316,12 @@ function events({ events }) {
 
 const byId = (id) => document.getElementById(id);
 // The prefix of the list, the first key of each part up to the shown one, and that of the next part. All are percent-encoded.
-const position = { prefix: "", starts: [""], next: null };
+const position = { prefix: "", starts: [""], next: null, open: null };
 const questions = { keys: 0, value: 0 };
 
 // Fills an element with an answer of browse.rs. A slow answer does not replace that of a later question.
 async function ask(id, query, render) {
   const number = ++questions[id];
-  fill(id, note("neutral", "Reading…"));
   const answer = await fetch(`keys.json?${query}`, { signal: AbortSignal.timeout(2 * FETCH_TIMEOUT_MS) })
     .then(async (response) => (response.ok ? response.json() : { error: (await response.text()).trim() }))
     .catch(() => ({ error: "quorate ui does not answer" }));
@@ -329,9 +330,9 @@ async function ask(id, query, render) {
 
 function keyList({ listed, next, is_limited }) {
   position.next = next;
-  byId("next").disabled = !next;
+  enablePaging({ previous: position.starts.length > 1, next });
   const rows = listed.map(({ id, key, lease, revision }) => [
-    [Object.assign(element("button", "", isolated(key)), { value: id }), lease && small(`lease ${lease}`)],
+    [Object.assign(element("button", "", withSpaces(key)), { value: id }), lease && small(`lease ${lease}`)],
     revision,
   ]);
   return [
@@ -342,18 +343,35 @@ function keyList({ listed, next, is_limited }) {
 
 function keyValue({ key, value, size, shown, created, revision, version }) {
   return [
-    element("strong", "", isolated(key)),
+    element("strong", "", withSpaces(key)),
     small(`${bytes(size)} · version ${count(version)} · created at revision ${created}, written at ${revision}`),
     shown < size && note("warning", `Only the first ${bytes(shown)} are shown. quorate get prints all.`),
     size > 0 && element("pre", "mono", value),
   ];
 }
 
+// A button that is disabled loses the keyboard's focus, so the other one takes it.
+function enablePaging(enabled) {
+  const focused = document.activeElement.id;
+  for (const id of ["previous", "next"]) byId(id).disabled = !enabled[id];
+  if (focused in enabled && !enabled[focused]) byId(focused === "next" ? "previous" : "next").focus();
+}
+
+// A slow group gets no further question before it has answered.
+async function refreshValue() {
+  const { open } = position;
+  if (!open || open.isAsked || !byId("browse").open) return;
+  open.isAsked = true;
+  await ask("value", `key=${open.key}`, keyValue);
+  open.isAsked = false;
+}
+
 function listKeys(starts) {
   position.starts = starts;
-  byId("previous").disabled = starts.length === 1;
-  byId("next").disabled = true;
+  position.next = null;
+  position.open = null;
   questions.value++;
+  fill("keys", note("neutral", "Reading…"));
   fill("value", note("neutral", "Choose a key to see its value."));
   ask("keys", `prefix=${position.prefix}&from=${starts.at(-1)}`, keyList);
 }
@@ -364,16 +382,21 @@ byId("browse").addEventListener("submit", (event) => {
   position.prefix = encodeURIComponent(byId("prefix").value);
   listKeys([""]);
 });
-byId("previous").addEventListener("click", () => listKeys(position.starts.slice(0, -1)));
-byId("next").addEventListener("click", () => listKeys([...position.starts, position.next]));
-byId("keys").addEventListener("click", ({ target }) => {
+byId("previous").addEventListener("click", () => position.starts.length > 1 && listKeys(position.starts.slice(0, -1)));
+byId("next").addEventListener("click", () => position.next && listKeys([...position.starts, position.next]));
+byId("keys").addEventListener("click", async ({ target }) => {
   const key = target.closest("button")?.value;
-  if (key) ask("value", `key=${key}`, keyValue);
+  if (!key) return;
+  position.open = { key };
+  fill("value", note("neutral", "Reading…"));
+  await refreshValue();
+  // In a narrow window the value is below the whole list.
+  byId("value").scrollIntoView({ block: "nearest" });
 });
 
 // ---------------------------------------------------------------------------------------------------- polling
 
-const SECTIONS = { work, alarms, leader, room, requests, members, queues, configs, shards, jobs, leases, events };
+const SECTIONS = { work, problems, leader, room, requests, members, queues, configs, shards, jobs, leases, events };
 const main = document.querySelector("main");
 let shownAt = null;
 let isFetching = false;
@@ -401,6 +424,7 @@ async function poll() {
     if (response.status === 403) return showOld("Open the address that quorate ui has printed at its start.");
     if (!response.ok) throw new Error(`status ${response.status}`);
     show(await response.json());
+    refreshValue();
   } catch (error) {
     console.warn(error);
     showOld("quorate ui does not answer.");

@@ -3,119 +3,187 @@
 //! Ids and fencing tokens are strings, because JavaScript rounds numbers above 2^53. Times are ages in milliseconds, so
 //! the clocks of the members and of the browser do not have to agree.
 
-use super::history::{self, Entry, History};
+use super::history::{self, Entry};
 use super::holdings::{Contender, Leases, Queues, Reading};
-use super::survey::{CHART_SPAN, Contact, MemberState, Survey};
+use super::rates::CHART_SPAN;
+use super::shown::Shown;
 use super::text;
-use super::verdict::{self, Level};
-use crate::holders;
+use crate::checkup::Checkup;
+use crate::checkup::facts::{Facts, MemberFacts};
+use crate::checkup::verdict::{self, Health};
+use crate::failure::Failure;
 use crate::names::Names;
-use crate::replicas;
+use crate::{escape, holders, replicas};
 use quorate::admin::{Role, SessionOwner, Status};
 use quorate::{GroupEvent, LeaderLoss, LeaseId, NodeId};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(super) fn view(
-    survey: &Survey,
-    history: &History,
-    queues: &Reading<Queues>,
-    leases: &Reading<Leases>,
-    [shards, jobs, configs, work]: &[Reading<Value>; 4],
-    now: Instant,
-) -> Value {
-    let (members, leader, roster) = (survey.members(now), survey.leader(), survey.roster.as_ref());
-    let source = survey.source().map(|(_, status)| status);
-    let work_fault = work.last.as_ref().and_then(|(rows, _)| rows["headline"].as_str());
-    let (level, text) = match (verdict::verdict(survey, &members), work_fault) {
-        // A group that does not serve is the cause, and its last reports are outdated.
-        ((Level::Good | Level::Warning, _), Some(fault)) => (Level::Bad, fault.to_owned()),
-        (of_group, _) => of_group,
-    };
-    let alarms = verdict::alarms(&members).into_iter().map(|(alarm, by)| {
-        json!({ "level": verdict::level_of(alarm), "text": alarm.to_string(), "by": text::members(by) })
-    });
-    let strays = survey.stray_endpoints().into_iter();
-    let rates = survey.rates.iter().map(|(at, rate)| json!([ms(now - *at), rate.round()]));
+pub(super) const DENIED: &str = "the page needs a user with the permission `monitor`";
+/// The characters of a finding in the first line. The list below it has the whole text.
+const HEADLINE_CHARS_MAX: usize = 200;
+/// An older verdict is not shown as good. A checkup takes this long only if the group is in
+/// trouble.
+const HEALTHY_FOR: Duration = Duration::from_secs(6);
+/// If the leader has heard a member after this process has found it silent, the member runs.
+const HEARD_WITHIN: Duration = Duration::from_millis(300);
+
+/// How urgent a line is. The page chooses a colour by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Level {
+    Neutral,
+    Good,
+    Warning,
+    Bad,
+}
+
+impl Level {
+    fn of_fault(is_urgent: bool) -> Self {
+        if is_urgent { Self::Bad } else { Self::Warning }
+    }
+}
+
+pub(super) fn view(shown: &Shown, now: Instant) -> Value {
+    let Shown { queues, leases, work, jobs, lists: [shards, configs], .. } = shown;
+    let unknown = Facts::default();
+    let facts = shown.checkup().map_or(&unknown, |checkup| &checkup.facts);
+    let roster = shown.roster.as_ref();
+    let source = shown.source().map(|answer| &answer.status);
+    let names = Names::of(roster.into_iter().chain(facts.statuses()));
+    let (level, text) = headline(shown, now);
+    let rates = shown.rates.points.iter().map(|(at, rate)| json!([ms(now - *at), rate.round()]));
     let no_source = source.is_none().then_some("no member answers");
-    let no_leader = no_source.or(leader.is_none().then_some("only a leader can list them"));
+    let no_leader = no_source.or(facts.leader.is_none().then_some("only a leader can list them"));
     let last_queues = queues.last.as_ref().map(|(queues, _)| queues);
-    let names = survey.names();
-    let group_name = survey.group_name.as_ref().filter(|(group, name)| {
-        !name.is_empty() && roster.is_some_and(|roster| roster.group == *group)
+    let group_name = shown.group_name.as_ref().filter(|name| !name.is_empty());
+    let autopilot = facts.autopilot.as_ref().map(replicas::describe).unwrap_or_default();
+    let room = source.map(|it| match facts.anchor.as_ref().and_then(|it| it.usage.as_ref()) {
+        Some(usage) => json!({ "used": usage.bytes, "quota": usage.bytes_max, "of": null }),
+        None => json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() }),
     });
-    let autopilot = survey.current_autopilot(now).map(replicas::describe).unwrap_or_default();
-    let room =
-        source.map(|it| match survey.current_autopilot(now).and(survey.anchor_usage.as_ref()) {
-            Some(usage) => json!({ "used": usage.bytes, "quota": usage.bytes_max, "of": null }),
-            None => json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() }),
-        });
+    let term = facts.statuses().filter(|it| it.leader.is_some()).map(|it| it.term).max();
     json!({
         "autopilot": list(autopilot.iter().map(|line| json!(text::clauses(line)))),
         "verdict": { "level": level, "text": text },
+        "problems": shown.checkup().map_or(json!([]), |checkup| problems(checkup, &text)),
         "group": roster.map(|roster| format!("{:032x}", roster.group)),
-        "group_name": group_name.map(|(_, name)| text::printable(name.as_bytes())),
-        "has_auth": survey.has_auth,
-        "leader": leader.map(|(id, term)| {
+        "group_name": group_name.map(|name| text::printable(name.as_bytes())),
+        "has_auth": shown.has_auth,
+        "leader": facts.leader.map(|id| {
             json!({ "id": id.to_string(), "name": name(id, &names), "term": term })
         }),
         "revision": source.map(|status| status.revision),
         "room": room,
-        "members": list(members.iter().map(|it| member(it, leader.map(|(id, _)| id), &names))),
-        "strays": list(strays.map(|(address, why)| json!({ "address": address, "why": why }))),
+        "members": members(shown, facts, &names),
         "requests": { "span_ms": ms(CHART_SPAN), "points": list(rates) },
-        "alarms": list(alarms),
         "queues": reading(queues, no_source, now, |it| queue_list(it, roster, &names)),
         "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster, &names)),
-        "work": reading(work, no_leader.and(Some("the work waits for the group")), now, Value::clone),
+        "work": reading(work, None, now, Value::clone),
         "shards": reading(shards, no_leader, now, Value::clone),
         "jobs": reading(jobs, no_leader, now, Value::clone),
         "configs": reading(configs, no_leader, now, Value::clone),
-        "events": list(history.entries(now).map(|(age_ms, entry)| event(age_ms, entry))),
+        "events": events(shown, now),
     })
+}
+
+/// The first line: the verdict of `health`, and its worst finding.
+fn headline(shown: &Shown, now: Instant) -> (Level, String) {
+    let asking = (Level::Neutral, "Asking the members…".to_owned());
+    if let Some(denial) = &shown.denial {
+        let denial = Failure::from(denial.clone());
+        return (Level::Bad, format!("Not allowed: {DENIED}: {denial}."));
+    }
+    let (Checkup { facts, verdict, .. }, began) = match &shown.checked {
+        None => return asking,
+        Some((Err(failure), _)) => return (Level::Bad, format!("Not checked: {failure}.")),
+        Some((Ok(checkup), began)) => (checkup, began),
+    };
+    let Some(first) = verdict.findings.first() else {
+        if now - *began > HEALTHY_FOR {
+            return asking;
+        }
+        let ready = facts.members.iter().filter(|member| member.is_ready()).count();
+        let members = match facts.members.len() {
+            1 => "its only member is ready".to_owned(),
+            all if ready == all => format!("all {all} members are ready"),
+            all => format!("{ready} of {all} members are ready, and the others join or leave"),
+        };
+        return (Level::Good, format!("The group is healthy: {members}."));
+    };
+    let word = if verdict.health == Health::Unavailable { "Unavailable" } else { "Degraded" };
+    let finding = escape::text(&first.text);
+    let end = if finding.chars().count() > HEADLINE_CHARS_MAX { '…' } else { '.' };
+    (Level::of_fault(first.is_urgent), format!("{word}: {finding:.HEADLINE_CHARS_MAX$}{end}"))
+}
+
+/// The lines of `health` that the first line lacks.
+fn problems(Checkup { verdict, .. }: &Checkup, headline: &str) -> Value {
+    let findings = verdict.findings.iter().map(|it| (Level::of_fault(it.is_urgent), &*it.text));
+    let notes = verdict.advice.into_iter().chain(verdict.notes.iter().map(String::as_str));
+    let lines = findings.chain(notes.map(|note| (Level::Neutral, note)));
+    let lines = lines.map(|(level, text)| (level, escape::text(text)));
+    let further = lines.filter(|(_, text)| !headline.contains(text));
+    list(further.map(|(level, text)| json!({ "level": level, "text": text })))
 }
 
 fn name(id: NodeId, names: &Names) -> Option<String> {
     names.get(id).map(|name| text::printable(name.as_bytes()))
 }
 
-fn member(member: &MemberState<'_>, leader: Option<NodeId>, names: &Names) -> Value {
-    let (level, health, why, status) = match &member.contact {
-        Contact::Pending => (Level::Neutral, "asking…", None, None),
-        Contact::Silent { why } => (Level::Bad, "does not answer", Some(why.clone()), None),
-        Contact::OnlyLeader { why } => {
-            (Level::Neutral, "reached only by the group", Some(why.clone()), None)
-        }
-        Contact::Answers(status) => match &status.health {
-            Some(health) if !health.is_ready => {
-                let problems: Vec<_> = health.problems.iter().map(ToString::to_string).collect();
-                let level = if health.is_alive { Level::Warning } else { Level::Bad };
-                (level, "not ready", Some(problems.join("; ")), Some(status))
-            }
-            _ => (Level::Good, "ready", None, Some(status)),
-        },
+/// The list stays when no member answers.
+fn members(shown: &Shown, facts: &Facts, names: &Names) -> Value {
+    let (Some(roster), Some(failure)) = (&shown.roster, &facts.no_answer) else {
+        return list(facts.members.iter().map(|one| member(one, shown, facts.leader, names)));
     };
-    let is_silent = matches!(member.contact, Contact::Silent { .. });
+    let silent = roster.members.iter().map(|(id, address)| MemberFacts {
+        id: *id,
+        address: address.clone(),
+        is_voter: roster.voters.contains(id),
+        status: Err(Failure::silent(failure.code())),
+        listed: None,
+        is_young: false,
+    });
+    list(silent.map(|one| member(&one, shown, None, names)))
+}
+
+fn member(member: &MemberFacts, shown: &Shown, leader: Option<NodeId>, names: &Names) -> Value {
+    let status = member.status.as_ref().ok();
+    let own_health = status.and_then(|status| status.health.as_ref());
+    let is_heard = member.is_heard_within(HEARD_WITHIN);
+    let (level, health, why) = match (&member.status, own_health) {
+        (Err(why), _) if is_heard => (Level::Warning, "reached only by the group", why.to_string()),
+        (Err(why), _) => (Level::Bad, "does not answer", why.to_string()),
+        (_, Some(health)) if !health.is_ready => {
+            let problems = Vec::from_iter(health.problems.iter().map(ToString::to_string));
+            (Level::of_fault(!health.is_alive), "not ready", problems.join("; "))
+        }
+        _ => (Level::Good, "ready", String::new()),
+    };
     let role = match status.and_then(|status| status.role) {
-        _ if leader == Some(member.id) && !is_silent => "leader".to_owned(),
+        _ if leader == Some(member.id) && (status.is_some() || is_heard) => "leader".to_owned(),
         // Another member knows a leader of a later term.
         Some(Role::Leader) => "former leader".to_owned(),
         Some(role) => role.to_string(),
         None => if member.is_voter { "voter" } else { "learner" }.to_owned(),
     };
+    // The leader knows what the log of the member lacks, and the member what it has not applied.
+    let behind = member.listed.as_ref().and_then(|listed| listed.behind);
     json!({
         "id": member.id.to_string(),
         "name": name(member.id, names),
         "address": member.address,
+        "process": shown.processes.get(&member.id).map(|name| text::printable(name.as_bytes())),
         "role": role,
         "level": level,
         "health": health,
         "why": why,
         "version": status.map(|status| &status.version),
         "used": status.map(|status| status.bytes_in_use),
-        "behind": member.behind,
-        "rate": member.rate.map(f64::round),
+        "behind": behind.max(own_health.and_then(|health| health.behind)),
+        "rate": shown.rates.of(member.id).map(f64::round),
     })
 }
 
@@ -190,11 +258,23 @@ fn owner(lease: LeaseId, roster: Option<&Status>) -> Option<SessionOwner> {
     roster?.session_owner(lease)
 }
 
+/// The events of the members and the moves of work, the newest first.
+fn events(shown: &Shown, now: Instant) -> Value {
+    let moves = shown.moves.events.iter().rev().map(|(at, text)| {
+        let by = "seen by this page";
+        json!({ "age_ms": ms(now - *at), "level": Level::Neutral, "text": text, "by": by })
+    });
+    let of_members = shown.history.entries(now).map(|(age_ms, entry)| event(age_ms, entry));
+    let mut all = Vec::from_iter(moves.chain(of_members));
+    all.sort_by_key(|event| event["age_ms"].as_i64());
+    all.into()
+}
+
 fn event(age_ms: i64, entry: &Entry) -> Value {
     let level = match &entry.event {
         GroupEvent::LeaderLost { cause: LeaderLoss::HandedOver, .. } => Level::Neutral,
         GroupEvent::LeaderLost { .. } | GroupEvent::Refounded { .. } => Level::Warning,
-        GroupEvent::AlarmRaised { alarm } => verdict::level_of(*alarm),
+        GroupEvent::AlarmRaised { alarm } => Level::of_fault(verdict::is_urgent(*alarm)),
         GroupEvent::Failed { .. } => Level::Bad,
         GroupEvent::LeaderFound { .. } | GroupEvent::AlarmCleared { .. } => Level::Good,
         _ => Level::Neutral,

@@ -1,4 +1,4 @@
-//! Reads the work, shards, jobs and configurations of a group, and makes their rows for the page.
+//! Reads the shards and configurations of a group, and makes their rows, and those of its work.
 //!
 //! Each read reports its cost, as those of `holdings.rs` do. The times of jobs count from 1970, because schedules follow
 //! the wall clock.
@@ -7,10 +7,11 @@ use super::holdings::{BYTES_PER_COST, Costed, ROWS_MAX};
 use super::text::printable;
 use crate::config::status::KeyStatus;
 use crate::output::millis;
-use crate::work::{TO_GRANT, WorkView};
+use crate::work::{ServiceWork, Standing, WorkFacts, WorkView};
 use crate::{escape, jobs, scan, shards};
 use quorate::recipes::job::JobStatus;
 use quorate::recipes::shards::ShardStatus;
+use quorate::recipes::work_reports::WorkKind;
 use quorate::{Client, ErrorKind, Reason};
 use serde_json::{Value, json};
 
@@ -24,18 +25,14 @@ const SPANS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Work {
     Shards,
-    Jobs,
     Configs,
-    Reports,
 }
 
-/// Reads the first sets of shards, jobs or configurations. That needs a majority.
+/// Reads the first sets of shards or configurations. That needs a majority.
 pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
     let kind = match work {
         Work::Shards => "shards",
-        Work::Jobs => "job",
         Work::Configs => "config",
-        Work::Reports => return read_reports(client).await,
     };
     let mut names = match (scan::recipe_names(client, kind, ROWS_MAX + 1).await, work) {
         // The user may lack the right. A high cost makes reads rare, since each denial is audited.
@@ -57,8 +54,7 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
     for name in names.by_ref().take(ROWS_MAX) {
         let row = match work {
             Work::Shards => client.shard_status(&name).await.map(|it| it.as_ref().map(set_row)),
-            Work::Jobs => client.job_status(&name).await.map(|it| it.as_ref().map(job_row)),
-            Work::Configs | Work::Reports => config_row(client, &name).await,
+            Work::Configs => config_row(client, &name).await,
         };
         let row = match row {
             // One overwritten key must not hide the other names.
@@ -81,44 +77,44 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
     Ok((json!({ "listed": listed, "is_complete": names.len() == 0 }), cost))
 }
 
-/// The rows of `quorate work`, and a headline if some work does not run.
-async fn read_reports(client: &Client) -> Costed<Value> {
-    let view = match WorkView::read(client, None).await {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            let denial = format!("This user may not see whether the work runs: {TO_GRANT}.");
-            return Ok((json!({ "listed": [], "is_complete": true, "denial": denial }), COST_MAX));
-        }
-        view => view?,
-    };
-    let shown = |text: &String| escape::bytes(text.as_bytes());
+/// The rows of `quorate work`. `place` names the processes of a row.
+pub(super) fn work_rows(view: &WorkView, place: impl Fn(&ServiceWork) -> String) -> Value {
+    let shown = |text: &String| escape::text(text);
     let listed = view.all.iter().take(ROWS_MAX).map(|work| {
         json!({
             "name": printable(work.name.as_bytes()),
             "kind": work.kind,
             "state": work.standing.word(),
             "is_fault": work.standing.is_fault(),
-            "process": work.process_text().map(|text| printable(text.as_bytes())),
+            "process": place(work),
             "since_ms": work.since_ms,
             "detail": work.detail.as_ref().map(shown),
         })
     });
-    let mut faulty = view.all.iter().filter(|work| work.standing.is_fault());
-    let headline = faulty.next().map(|first| {
-        let first =
-            format!("\"{}\" is {}", printable(first.name.as_bytes()), first.standing.word());
-        match faulty.count() {
-            0 => format!("Work does not run: {first}."),
-            more => format!("Work does not run: {first}, and {more} more."),
-        }
-    });
-    let rows = json!({
+    json!({
         "listed": listed.collect::<Value>(),
         "is_complete": view.all.len() <= ROWS_MAX,
         "silent_members": view.silent_members.iter().take(ROWS_MAX).map(shown).collect::<Value>(),
-        "headline": headline,
-    });
-    let cost = view.all.iter().map(|work| COST_PER_NAME + work.reports.len() as u64).sum();
-    Ok((rows, cost))
+    })
+}
+
+pub(super) fn job_rows(facts: &WorkFacts, view: &WorkView) -> Value {
+    let row = |(name, job): (&String, &quorate::Result<JobStatus>)| {
+        let mut row = match job {
+            Ok(job) => job_row(job),
+            Err(error) => json!({ "error": printable(error.to_string().as_bytes()) }),
+        };
+        let is_silent = |work: &ServiceWork| {
+            work.standing == Standing::Silent && work.kind == WorkKind::Job && work.name == *name
+        };
+        if row["last"]["outcome"] == "running" && view.all.iter().any(is_silent) {
+            row["last"]["outcome"] = Standing::Silent.word().into();
+        }
+        row["name"] = printable(name.as_bytes()).into();
+        row
+    };
+    let listed: Value = facts.jobs.iter().take(ROWS_MAX).map(row).collect();
+    json!({ "listed": listed, "is_complete": facts.jobs.len() <= ROWS_MAX })
 }
 
 /// Also returns the number of keys that were read.
@@ -149,8 +145,7 @@ fn first_spans<'a>(numbers: impl IntoIterator<Item = &'a u32>) -> String {
     spans.join(", ")
 }
 
-/// Also returns the number of keys that were read.
-fn job_row(job: &JobStatus) -> (Value, usize) {
+fn job_row(job: &JobStatus) -> Value {
     let last = job.runs.first().map(|run| {
         let (outcome, error) = jobs::outcome(run);
         json!({
@@ -164,7 +159,7 @@ fn job_row(job: &JobStatus) -> (Value, usize) {
     let mark = if job.is_suspended { ", suspended" } else { "" };
     let schedule = printable(job.schedule.as_bytes()) + mark;
     let next = job.next.filter(|_| !job.is_suspended).map(jobs::unix_ms);
-    (json!({ "schedule": schedule, "next_ms": next, "last": last }), job.runs.len())
+    json!({ "schedule": schedule, "next_ms": next, "last": last })
 }
 
 /// A value is in the history once a process has accepted it.
@@ -176,6 +171,7 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
     };
     let all = status.as_ref().map(KeyStatus::processes).unwrap_or_default();
     let current = all.iter().filter(|it| it.state == "current").count();
+    let defaults;
     let (revision, value, is_accepted) = match &stored {
         Some(stored) => {
             let is_accepted =
@@ -184,8 +180,8 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
         }
         None if all.is_empty() => return Ok(None),
         None => {
-            let default = status.as_ref().and_then(KeyStatus::default_value);
-            ("default".to_owned(), default.unwrap_or_default().as_bytes(), true)
+            defaults = crate::config::reported_defaults(client, key).await?;
+            ("default".to_owned(), defaults.first().map_or(&[][..], String::as_bytes), true)
         }
     };
     let processes = all.iter().take(ROWS_MAX).map(|it| {
@@ -193,7 +189,7 @@ async fn config_row(client: &Client, key: &str) -> quorate::Result<Option<(Value
             "name": printable(it.process.as_bytes()),
             "revision": it.revision.map(|it| it.to_string()),
             "state": it.state,
-            "detail": it.detail.as_ref().map(|it| escape::bytes(it.as_bytes())),
+            "detail": it.detail.as_ref().map(|it| escape::text(it)),
         })
     });
     let row = json!({

@@ -3,6 +3,7 @@
 //! The work is at fault only if no process can do it, or if the process that has it makes no
 //! progress. A hand-over is no fault, and neither is one broken process beside a sound one.
 
+use crate::escape::argument;
 use crate::jobs::{outcome, unix_ms};
 use crate::output::counted;
 use quorate::recipes::job::{JobStatus, RunOutcome};
@@ -21,6 +22,8 @@ pub(crate) enum Standing {
     Standby,
     /// The process that has the work sends no report.
     NotReporting,
+    /// The process that has the work seems to have ended, and its session has not.
+    Silent,
     Waiting,
     Blocked,
     Failing,
@@ -39,10 +42,14 @@ pub(crate) struct ServiceWork {
     pub(crate) failures: u32,
     pub(crate) detail: Option<String>,
     pub(crate) reports: Vec<WorkReport>,
+    /// Whether the only fault is one interrupted run of a job, whose next slot still starts.
+    is_one_run: bool,
+    /// Those of `reports` whose processes seem to have ended.
+    lost: Vec<WorkReport>,
 }
 
 impl Standing {
-    pub(crate) fn of(report: &WorkReport) -> Self {
+    fn of(report: &WorkReport) -> Self {
         match report.state {
             WorkState::Frozen => Self::Frozen,
             _ if !report.failing_shards.is_empty() => Self::Failing,
@@ -66,6 +73,7 @@ impl Standing {
             Self::Suspended => "suspended",
             Self::Standby => "standby",
             Self::NotReporting => "not reporting",
+            Self::Silent => "silent",
             Self::Waiting => "waiting",
             Self::Blocked => "blocked",
             Self::Failing => "failing",
@@ -76,18 +84,8 @@ impl Standing {
 }
 
 impl ServiceWork {
-    /// `holders` has the leader of an election, or the processes that take part in a set of shards.
-    pub(super) fn judge(
-        name: String,
-        kind: WorkKind,
-        reports: Vec<WorkReport>,
-        mut holders: Vec<String>,
-        job: Option<&JobStatus>,
-    ) -> Self {
-        let run = job.and_then(|job| job.runs.first());
-        let lasting_run = run.filter(|run| run.outcome == RunOutcome::Running);
-        holders.extend(lasting_run.map(|run| run.process.clone()));
-        let mut work = Self {
+    fn new(name: String, kind: WorkKind) -> Self {
+        Self {
             name,
             kind,
             standing: Standing::Standby,
@@ -96,7 +94,66 @@ impl ServiceWork {
             failures: 0,
             detail: None,
             reports: Vec::new(),
+            is_one_run: false,
+            lost: Vec::new(),
+        }
+    }
+
+    /// `None` unless the job is failing. It may be retired, or run outside of an `App`.
+    pub(super) fn of_unreported_job(name: String, job: &JobStatus) -> Option<Self> {
+        let mut work = Self::new(name, WorkKind::Job);
+        work.describe_job(job);
+        let name = argument(&work.name);
+        *work.detail.as_mut()? += &format!(
+            "; no process reports the job: if it is retired, run `quorate jobs {name} --suspend`"
+        );
+        work.standing.is_fault().then_some(work)
+    }
+
+    /// Takes the processes that seem to have ended out of those that do the work. A fault stays.
+    pub(super) fn without(mut self, is_lost: impl Fn(&WorkReport) -> bool) -> Self {
+        self.lost = self.reports.iter().filter(|report| is_lost(report)).cloned().collect();
+        if self.lost.is_empty() || !matches!(self.standing, Standing::Running | Standing::Standby) {
+            return self;
+        }
+        // A process that has started again has the name of its lost predecessor, and new reports.
+        let is_alive = |process: &String| {
+            let mut own = self.reports.iter().filter(|report| report.process == *process);
+            let has_part = |report: &WorkReport| {
+                self.kind == WorkKind::Job || Standing::of(report) == self.standing
+            };
+            own.clone().next().is_none() || own.any(|one| has_part(one) && !is_lost(one))
         };
+        let alive = Vec::from_iter(self.processes.iter().filter(|one| is_alive(one)).cloned());
+        if !alive.is_empty() {
+            return Self { processes: alive, ..self };
+        }
+        let detail = "the process does not answer: the work passes on when its session ends";
+        Self { standing: Standing::Silent, since_ms: None, detail: Some(detail.to_owned()), ..self }
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.standing.is_fault() && !self.is_one_run
+    }
+
+    /// The standing of the process that has made `report`.
+    pub(super) fn standing_of(&self, report: &WorkReport) -> Standing {
+        if self.lost.contains(report) { Standing::Silent } else { Standing::of(report) }
+    }
+
+    /// `holders` has the leader of an election, or the processes that take part in a set of shards.
+    pub(super) fn judge(
+        name: String,
+        kind: WorkKind,
+        mut reports: Vec<WorkReport>,
+        mut holders: Vec<String>,
+        job: Option<&JobStatus>,
+    ) -> Self {
+        reports.sort_by(|one, other| one.process.cmp(&other.process));
+        let run = job.and_then(|job| job.runs.first());
+        let lasting_run = run.filter(|run| run.outcome == RunOutcome::Running);
+        holders.extend(lasting_run.map(|run| run.process.clone()));
+        let mut work = Self::new(name, kind);
         let is_stalled = |report: &WorkReport| {
             let holds_on = matches!(report.state, WorkState::Frozen | WorkState::Overdue);
             let has_failed = kind == WorkKind::Election && report.state == WorkState::Failing;
@@ -159,7 +216,8 @@ impl ServiceWork {
         self.since_ms = last.map(|run| unix_ms(run.started));
         let failed = &ended[..self.failures as usize];
         // A failure has told the application. A run that was dropped has left its slot half done.
-        let is_dropped = failed.iter().any(|run| run.outcome == RunOutcome::Interrupted);
+        let is_dropped = job.is_interrupted();
+        self.is_one_run = self.failures < FAILING_AFTER;
         self.standing = match last.map(|run| &run.outcome) {
             _ if job.is_suspended => Standing::Suspended,
             _ if self.failures >= FAILING_AFTER || is_dropped => Standing::Failing,
@@ -168,15 +226,24 @@ impl ServiceWork {
         };
         let (Some(newest), Some(oldest)) = (failed.first(), failed.last()) else { return };
         let error = outcome(newest).1.unwrap_or("its process has stopped during the run");
-        let advice = if is_dropped { "; `quorate jobs NAME --run-now` runs it again" } else { "" };
-        self.detail = Some(failures_text(self.failures, Some(error)) + advice);
+        let mut detail = failures_text(self.failures, Some(error));
+        if is_dropped {
+            let name = argument(&self.name);
+            detail += &format!("; `quorate jobs {name} --run-now` runs it again");
+        }
+        self.detail = Some(detail);
         if self.standing == Standing::Failing {
             self.since_ms = Some(unix_ms(oldest.started));
         }
     }
 
     pub(crate) fn process_text(&self) -> Option<String> {
-        let named = self.processes.get(..PROCESSES_NAMED).unwrap_or(&self.processes).join(", ");
+        self.process_text_with(String::clone)
+    }
+
+    pub(crate) fn process_text_with(&self, name: impl Fn(&String) -> String) -> Option<String> {
+        let named =
+            Vec::from_iter(self.processes.iter().take(PROCESSES_NAMED).map(name)).join(", ");
         match self.processes.len() {
             0 => None,
             1..=PROCESSES_NAMED => Some(named),
@@ -282,6 +349,20 @@ mod tests {
             "the work of the election \"relay\" is failing in a, b: at least 4 failures in a row, \
              the last: no database"
         );
+    }
+
+    #[test]
+    fn a_process_that_has_ended_does_no_work_and_hides_no_fault() {
+        for (kind, states, word, processes) in [
+            (WorkKind::Election, "running standby", "silent", "a"),
+            (WorkKind::Election, "standby running", "running", "b"),
+            (WorkKind::Election, "failing", "failing", "a"),
+            (WorkKind::Shards, "running running", "running", "b"),
+            (WorkKind::Shards, "running", "silent", "a"),
+        ] {
+            let work = judged(kind, states, "").without(|report| report.process == "a");
+            assert_eq!((work.standing.word(), &*work.processes.join(" ")), (word, processes));
+        }
     }
 
     #[test]

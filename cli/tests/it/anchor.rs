@@ -6,15 +6,15 @@ use rustix::process::Signal;
 use std::process::Command;
 use tempfile::TempDir;
 
-struct Service {
+pub struct Service {
     name: &'static str,
-    store: Postgres,
+    pub store: Postgres,
     folder: TempDir,
     address: String,
 }
 
 impl Service {
-    async fn new() -> Self {
+    pub async fn new() -> Self {
         Self {
             name: "shop",
             store: Postgres::new().await,
@@ -23,7 +23,7 @@ impl Service {
         }
     }
 
-    fn command(&self, words: &str) -> Command {
+    pub fn command(&self, words: &str) -> Command {
         let mut command = quorate(&Vec::from_iter(words.split(' ')));
         command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", self.name);
         command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.folder);
@@ -32,7 +32,7 @@ impl Service {
     }
 
     #[track_caller]
-    fn run(&self, words: &str) -> Ran {
+    pub fn run(&self, words: &str) -> Ran {
         run(&mut self.command(words))
     }
 
@@ -40,14 +40,14 @@ impl Service {
         self.command(&format!("serve --data-dir data --listen {}", self.address))
     }
 
-    fn start(&self) -> Running {
+    pub fn start(&self) -> Running {
         let replica = Running::start(&mut self.serve());
         replica.stderr_line("serves requests");
         replica
     }
 
     /// Starts a further replica, with a folder of its own.
-    fn join(&self) -> Running {
+    pub fn join(&self) -> Running {
         let address = free_address();
         let words = format!("serve --data-dir data-{address} --listen {address}");
         let replica = Running::start(&mut self.command(&words));
@@ -60,7 +60,7 @@ impl Service {
     }
 }
 
-fn stop(replica: Running) {
+pub fn stop(replica: Running) {
     replica.signal(Signal::TERM);
     replica.finish().ok();
 }

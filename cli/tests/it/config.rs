@@ -35,6 +35,7 @@ fn invalid_json_is_refused_with_its_position_and_changes_nothing() {
     let set = |value: &[u8]| run_with_input(&mut group.command(&["config", "set", "k"]), value);
     set(b"{\r\n \"a\": 1,\r\n}").exits(2, "a comma follows the last item at line 3 column 1");
     set(b"hello").exits(2, "because it is not JSON: expected value at line 1 column 1");
+    set(br#"{"a":[{"on":1,"on":2}]}"#).exits(2, "a key is repeated at line 1 column 18");
     set(b"").exits(2, "it is empty");
     set(b"\"gr\xfcn\"").exits(2, "not UTF-8");
     group.run(&["config", "set", "k", "--file", &group.path("none")]).exits(2, "cannot read");
@@ -247,4 +248,20 @@ fn a_refused_value_is_not_undone_over_a_later_write_and_a_member_need_not_follow
     report(member, r#","refused":{"revision":4611686018427387904,"reason":"no"}"#);
     set.finish().exits(13, "another write has replaced it meanwhile");
     assert_eq!(group.run(&["config", "get", "k"]).ok().stdout, "2");
+}
+
+#[test]
+fn health_and_the_page_are_degraded_while_all_processes_refuse_a_value() {
+    let group = Group::start(1);
+    let _services = [follower(&group, "north", 100), follower(&group, "south", 10)];
+    let ui = crate::ui::Ui::start(&group);
+    group.run(&["config", "set", "limit", "50"]).exits(13, "south refuses it");
+    group.run(&["health"]).ok();
+    group.run(&["put", "limit", "500"]).ok();
+    let words = "all processes refuse the stored value of the configuration \"limit\"";
+    wait_for("the refusals", || group.run(&["health"]).stdout.contains(words));
+    assert_eq!(ui.verdict(words)["verdict"]["level"], "warning");
+    group.run(&["config", "set", "limit", "5"]).ok();
+    group.run(&["health"]).ok();
+    ui.verdict("healthy");
 }

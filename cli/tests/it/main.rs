@@ -2,9 +2,11 @@
 #![cfg(target_os = "linux")] // `lock` and `elect` run commands only on Linux
 
 mod advice;
+mod advised;
 mod anchor;
 mod auth;
 mod backup;
+mod bounds;
 mod check;
 mod config;
 mod config_files;
@@ -29,5 +31,6 @@ mod spellings;
 mod terminal;
 mod transfer;
 mod ui;
+mod verdict;
 mod waiting;
 mod work;

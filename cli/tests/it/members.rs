@@ -31,9 +31,10 @@ fn status_and_health_follow_the_loss_of_one_member_and_of_the_majority() {
     assert!(ids.iter().all(|id| row(&status, *id)["answers"] == true), "{status}");
     assert_eq!(status["quorum"], 2);
 
+    // The address of a member that was replaced stays in lists of endpoints.
     let stray = group.free_address();
-    let health = group.run(&["health", "--endpoints", &format!("{first},{stray}")]).exits(7, "");
-    assert!(health.stdout.contains(&format!("{stray} refuses")), "{}", health.stdout);
+    let health = group.run(&["health", "--endpoints", &format!("{first},{stray}")]).ok();
+    assert!(health.stderr.contains(&format!("{stray} refuses")), "{}", health.stderr);
 
     group.kill(2);
     assert_eq!(wait_for_health(&group, 7)["health"], "degraded");

@@ -22,7 +22,7 @@ fn refound_is_refused_with_a_majority_and_keeps_the_data_without_one() {
     group.kill(1);
     group.kill(2);
     status_with(&group, "`quorate refound`");
-    ui.verdict("`quorate refound`");
+    ui.state_with("the advice", |state| crate::ui::says(state, "`quorate refound`"));
     group.run(&["health"]).exits(4, "run `quorate refound`");
     let new = group.run(&["refound", "--json"]).exits(0, "writes can be missing").json();
     assert!(new["old_group"] == before["group"] && new["group"] != before["group"], "{new}");

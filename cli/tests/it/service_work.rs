@@ -19,7 +19,7 @@ pub fn service(group: &Group, name: &str, spawn: impl FnOnce(&App)) -> Runtime {
     service_with(group, name, Duration::from_secs(20), spawn)
 }
 
-fn service_with(group: &Group, name: &str, ttl: Duration, spawn: impl FnOnce(&App)) -> Runtime {
+pub fn service_with(group: &Group, name: &str, ttl: Duration, spawn: impl FnOnce(&App)) -> Runtime {
     let runtime = Builder::new_multi_thread().worker_threads(3).enable_all().build().unwrap();
     let builder = App::from_vars("shop", [("QUORATE_ENDPOINTS", group.addresses().join(","))]);
     let app = runtime.block_on(builder.unwrap().address(name).time_to_live(ttl).start()).unwrap();
@@ -38,7 +38,7 @@ pub async fn relay(is_broken: Arc<AtomicBool>, lead: Arc<Leadership>) -> io::Res
     Ok(())
 }
 
-fn await_health(group: &Group, code: i32, words: &str) {
+pub fn await_health(group: &Group, code: i32, words: &str) {
     wait_for(words, || {
         let health = ask(group, "health");
         health.code == Some(code) && health.stdout.contains(words)
@@ -62,7 +62,7 @@ fn all_tools_name_failing_work_until_it_runs_again() {
     if let Some(mut browser) = Browser::start() {
         let ui = Ui::start(&group);
         browser.open(&ui.url());
-        browser.wait_for_text("#verdict.bad", "Work does not run");
+        browser.wait_for_text("#verdict.bad", "\"relay\" is failing");
         browser.wait_for_text("main > :first-child #work", "connection refused");
     }
 
@@ -108,8 +108,9 @@ fn a_failing_job_is_named_until_it_is_suspended_and_a_denied_check_is_noted() {
     drop(service);
     protect(&group);
     assert!(ask_as(&group, "app", "health").stderr.contains("the work is not checked"));
-    ask_as(&group, "root", "role grant app read prefix quorate/work-report/").ok();
+    ask_as(&group, "root", "role grant app monitor").ok();
     assert_eq!(ask_as(&group, "app", "health").stderr, "");
+    ask_as(&group, "app", "get quorate/config-default/ --prefix").exits(10, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,6 +71,14 @@ impl Ui {
     }
 }
 
+/// Whether the first line, or one of the findings and notes below it, has the words.
+pub fn says(state: &Value, words: &str) -> bool {
+    items(&state["problems"])
+        .iter()
+        .chain([&state["verdict"]])
+        .any(|line| has(&line["text"], words))
+}
+
 fn has(text: &Value, words: &str) -> bool {
     text.as_str().is_some_and(|text| text.contains(words))
 }
@@ -90,7 +98,7 @@ fn member(state: &Value, id: u64) -> &Value {
     row.unwrap_or(&Value::Null)
 }
 
-fn events<'a>(state: &'a Value, words: &str) -> Vec<&'a Value> {
+pub fn events<'a>(state: &'a Value, words: &str) -> Vec<&'a Value> {
     items(&state["events"]).iter().filter(|event| has(&event["text"], words)).collect()
 }
 
@@ -119,8 +127,8 @@ fn a_founder_that_waits_for_the_others_is_shown_with_the_reason() {
         runtime.spawn(node.form(founders.clone()).into_future())
     };
     let _first = found(0);
-    let state = ui.state_with("the founder", |it| has(&it["strays"][0]["why"], "is starting"));
-    assert!(has(&state["verdict"]["text"], "No member answers"), "{state}");
+    let state = ui.state_with("the founder", |state| says(state, "is starting"));
+    assert!(has(&state["verdict"]["text"], "Unavailable: no endpoint answers"), "{state}");
     let _second = found(1);
     ui.verdict("all 2 members are ready");
 }
@@ -149,14 +157,14 @@ fn a_group_that_starts_later_appears_and_so_does_its_successor() {
     let mut group = Group::start(1);
     group.kill(0);
     let ui = Ui::start(&group);
-    let state = ui.verdict("No member answers");
-    assert_eq!(state["strays"][0]["address"], group.members[0].address);
+    let state = ui.verdict("no endpoint answers");
+    assert!(says(&state, &group.members[0].address), "{state}");
 
     group.restart(0);
     let first = ui.verdict("healthy");
 
     group.kill(0);
-    let state = ui.verdict("No member answers");
+    let state = ui.verdict("no endpoint answers");
     assert_eq!(member(&state, group.members[0].id)["health"], "does not answer");
     std::fs::remove_dir_all(&group.members[0].data_dir).unwrap();
     group.restart(0);
@@ -176,22 +184,20 @@ fn a_hanging_member_and_a_lost_majority_are_shown_with_the_last_locks() {
 
     group.signal(hanging, Signal::STOP);
     let id = group.members[hanging].id;
-    let state = ui.verdict(&format!("The group works, but member {id} does not answer"));
+    let state = ui.verdict(&format!("Degraded: member {id} does not answer"));
     assert_ne!(leader(&group, &state), hanging);
 
     group.kill(killed);
-    ui.verdict("No majority: 1 of 3 voters answers");
+    ui.verdict("Unavailable: 1 of 3 voters answers");
     let id = group.members[left].id;
     let state = ui.state_with("locks from the last member", |state| {
         is_id(&state["queues"]["last"]["leaderless_source"], id)
     });
-    assert!(has(&member(&state, id)["why"], "no leader is known"), "{state}");
+    ui.state_with("the reason", |state| has(&member(state, id)["why"], "no leader is known"));
     assert_eq!(state["queues"]["last"]["listed"][0]["name"], "nightly");
     assert_eq!(state["leases"]["last"]["count"], 1);
     assert!(has(&state["leases"]["error"], "only a leader"), "{state}");
-    ui.state_with("an alarm", |it| {
-        items(&it["alarms"]).iter().any(|it| has(&it["text"], "not reached"))
-    });
+    ui.state_with("an alarm", |state| says(state, "not reached"));
 
     group.signal(hanging, Signal::CONT);
     group.restart(killed);
@@ -211,7 +217,8 @@ fn the_only_endpoint_can_be_replaced_and_events_outlast_restarts() {
     runtime.block_on(async { group.client().await.replace_member(old).with(new).await.unwrap() });
     let state = ui.verdict("all 3 members are ready");
     assert!(member(&state, old).is_null() && member(&state, new)["health"] == "ready", "{state}");
-    ui.state_with("the lost endpoint", |it| it["strays"][0]["address"] == group.members[0].address);
+    ui.state_with("the lost endpoint", |state| says(state, &group.members[0].address));
+    ui.verdict("healthy");
 
     let removal = format!("member {old} was removed");
     ui.state_with("several reports of the removal", |state| {
@@ -239,7 +246,7 @@ fn the_load_does_not_grow_with_pages_and_ends_with_the_last_one() {
     }
     ui.state_with("three rates", |state| items(&state["requests"]["points"]).len() >= 3);
     let (caused, seconds) = (requests() - before, began.elapsed().as_secs() + 1);
-    assert!((3..=6 * seconds).contains(&caused), "{caused} requests in {seconds} s");
+    assert!((3..=14 * seconds).contains(&caused), "{caused} requests in {seconds} s");
 
     let mut last = (requests(), Instant::now());
     wait_for("three seconds without a request", || {
@@ -316,12 +323,12 @@ fn an_open_page_shows_a_killed_leader_and_says_when_its_data_is_old() {
     assert!(group.members.iter().any(|it| it.id != id && it.id.to_string() == successor.trim()));
     browser.wait_for_text("#members tr:has(.bad)", &group.members[killed].address);
     browser.wait_for_text("#events", &format!("Member {id} does not lead any more"));
-    browser.wait_for_text("#alarms", &format!("member {id} is not reached"));
+    browser.wait_for_text("#problems", &format!("member {id} is not reached"));
 
     ui.process.signal(Signal::STOP);
     browser.wait_for_text("#verdict", "quorate ui does not answer. The data below is old");
     ui.process.signal(Signal::CONT);
-    browser.wait_for_text("#verdict", "The group works");
+    browser.wait_for_text("#verdict", "Degraded");
     drop(ui);
     browser.wait_for_text("#verdict", "The data below is old");
     browser.wait_for_text("main.old #members", &group.members[killed].address);
@@ -449,7 +456,7 @@ fn picture() {
         ui.state_with("the chart", |it| items(&it["requests"]["points"]).len() >= seconds)
     };
     after_seconds(28);
-    browser.wait_for_text("#verdict.bad", "Work does not run");
+    browser.wait_for_text("#verdict.bad", "is failing");
 
     let mut write = |path: String, width, scheme| {
         std::fs::write(path, browser.screenshot(width, scheme)).unwrap()

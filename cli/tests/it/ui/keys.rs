@@ -41,6 +41,38 @@ fn the_page_lists_keys_in_parts_and_shows_a_value_as_text() {
 }
 
 #[test]
+fn an_open_value_is_current_as_stored_and_on_the_screen_and_paging_keeps_the_focus() {
+    let Some(mut browser) = Browser::start() else { return };
+    let group = Group::start(1);
+    let keys = ["a ", "a  b"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain((0..220).map(|at| format!("b/{at:03}")));
+    let lines = keys.map(|key| format!("{}\n", json!({ "key": key, "value": r"dir\data" })));
+    run_with_input(&mut command(&group, "import"), String::from_iter(lines).as_bytes()).ok();
+    let ui = Ui::start(&group);
+    browser.open(&ui.url());
+    browser.emulate(360, 640, "light");
+    browser.wait_for_text("#verdict", "healthy");
+    browser.click("#browse summary");
+    browser.wait_for_text("#keys tbody tr:nth-child(2)", "a␣␣b");
+    browser.click("#keys button");
+    browser.wait_for_text("#value pre", r"dir\data");
+    browser.wait_for_text("#value strong", "a␣");
+    let is_shown = "document.querySelector('#value pre').getBoundingClientRect().top < innerHeight";
+    wait_for("the value on the screen", || browser.evaluate(is_shown) == true);
+    group.run(&["put", "a ", "changed"]).ok();
+    browser.wait_for_text("#value pre", "changed");
+
+    browser.evaluate("document.getElementById('next').focus()");
+    for (first, focused) in [("b/098", "next"), ("b/198", "previous")] {
+        browser.evaluate("document.activeElement.click()");
+        browser.wait_for_text("#keys tbody tr", first);
+        assert_eq!(browser.evaluate("document.activeElement.id"), focused);
+    }
+}
+
+#[test]
 fn keys_need_the_secret_and_stay_within_the_rights_of_the_user() {
     let group = Group::start_with(1, true, |_| {});
     for key in ["a/1", "a/2", "b", "c"] {

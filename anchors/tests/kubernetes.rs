@@ -210,11 +210,13 @@ async fn prefers_kubeconfig(file: &str) {
     anchor().read(Record).await.unwrap();
     assert_eq!([own.take_requests(), other.take_requests()], [1, 0]);
     let of_tool = || quorate_anchors::open_for_tool("kubernetes:shop/billing", "billing").unwrap();
-    of_tool().read(Record).await.unwrap();
+    let read = of_tool().read(Record).await;
     let requests = [own.take_requests(), other.take_requests()];
     if !cfg!(feature = "kubernetes") {
-        return assert_eq!(requests, [1, 0]);
+        assert!(read.unwrap_err().to_string().contains("set KUBECONFIG to a missing file"));
+        return assert_eq!(requests, [0, 0]);
     }
+    read.unwrap();
     assert_eq!(requests, [0, 1]);
 
     std::fs::write(file, "[").unwrap();

@@ -78,15 +78,12 @@ impl Api {
                 let client = super::kubeconfig::connect_in_pod(&files).await?;
                 Ok(Self::new(Transport::Kubeconfig(client), namespace))
             }
-            // An error would stop a script whose kubeconfig is meant for its own work.
+            // The pod's cluster may have an anchor of the same name, which a tool would change.
             #[cfg(not(feature = "kubernetes"))]
-            true => {
-                tracing::warn!(
-                    "the anchor ignores KUBECONFIG and ~/.kube/config, and uses the pod's own \
-                     cluster: a kubeconfig needs a build with the feature `kubernetes`"
-                );
-                Ok(pod)
-            }
+            true => Err(invalid(
+                "kubectl uses a kubeconfig here, which needs a build with the feature `kubernetes`. \
+                 For the pod's own cluster, set KUBECONFIG to a missing file",
+            )),
         }
     }
 

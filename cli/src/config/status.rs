@@ -3,10 +3,11 @@
 use crate::failure::{Exit, Failure};
 use crate::holders::unescape;
 use crate::output::{Output, Table, or_dash};
-use crate::{replicas, scan};
+use crate::replicas;
+use futures::{StreamExt, TryStreamExt, stream};
 use quorate::admin::Member;
 use quorate::recipes::config::ConfigUse;
-use quorate::{Client, KeyRange, Revision};
+use quorate::{Client, KeyRange, KeyValue, Op, OpResult, Revision};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +15,8 @@ use tokio::time::Instant;
 
 /// How long a replica without a vote has for an answer to the leader.
 const LOST_AFTER: Duration = Duration::from_secs(2);
+const KEYS_PER_READ: usize = 100;
+const READS_AT_ONCE: usize = 16;
 pub(super) const NO_PROCESS: &str = "check the spelling, and that a service runs, \
                           opens it with `App::config`, and may write its report";
 
@@ -32,15 +35,39 @@ impl KeyStatus {
     pub(crate) async fn read(client: &Client, key: &str) -> quorate::Result<Self> {
         let uses = client.config_uses(key).await?;
         let stored = client.range(KeyRange::key(key)).keys_only().await?.entries.pop();
-        let reporting = BTreeSet::from_iter(uses.iter().filter_map(|it| it.member.as_ref()));
-        let members = match reporting.is_empty() {
-            true => MemberAddresses::default(),
-            false => MemberAddresses::read(client).await?,
+        let members = MemberAddresses::read_for(client, uses.iter()).await?;
+        Ok(Self::of(uses, stored.as_ref(), &members))
+    }
+
+    /// All keys with reports. No key gets a request of its own.
+    async fn read_all(client: &Client) -> quorate::Result<Vec<(String, Self)>> {
+        let uses = all_uses(client).await?;
+        let keys = Vec::from_iter(uses.keys());
+        let read = |keys: &[&String]| {
+            let ranges = keys.iter().map(|key| Op::range(KeyRange::key(key)).keys_only());
+            ranges.fold(client.txn(), |txn, range| txn.then(range)).into_future()
         };
+        let reads = stream::iter(Vec::from_iter(keys.chunks(KEYS_PER_READ).map(read)));
+        let outcomes: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
+        let members = MemberAddresses::read_for(client, uses.values().flatten()).await?;
+        let status = |((key, mut uses), result): ((String, Vec<ConfigUse>), &OpResult)| {
+            let stored =
+                if let OpResult::Range(page) = result { page.entries.first() } else { None };
+            uses.sort_by(|one, other| one.process.cmp(&other.process));
+            (key, Self::of(uses, stored, &members))
+        };
+        let results = outcomes.iter().flat_map(|outcome| &outcome.results);
+        Ok(uses.into_iter().zip(results).map(status).collect())
+    }
+
+    fn of(uses: Vec<ConfigUse>, stored: Option<&KeyValue>, members: &MemberAddresses) -> Self {
+        let reporting = BTreeSet::from_iter(uses.iter().filter_map(|it| it.member.as_ref()));
+        let members =
+            if reporting.is_empty() { MemberAddresses::default() } else { members.clone() };
         let silent = members.present.iter().filter(|address| !reporting.contains(address));
         let silent = silent.cloned().collect();
         let revision = stored.map_or(0.into(), |entry| entry.mod_revision);
-        Ok(Self { revision, uses, silent, members })
+        Self { revision, uses, silent, members }
     }
 
     /// Counts a lost replica as present until it has looked lost in all reads for [`LOST_AFTER`].
@@ -92,7 +119,7 @@ impl KeyStatus {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct MemberAddresses {
     present: Vec<String>,
     /// The members that the leader reaches.
@@ -103,7 +130,14 @@ pub(super) struct MemberAddresses {
 }
 
 impl MemberAddresses {
-    async fn read(client: &Client) -> quorate::Result<Self> {
+    /// Empty unless one of `uses` is of a member.
+    async fn read_for(
+        client: &Client,
+        mut uses: impl Iterator<Item = &ConfigUse>,
+    ) -> quorate::Result<Self> {
+        if uses.all(|report| report.member.is_none()) {
+            return Ok(Self::default());
+        }
         // The leader answers this. A follower raises `Alarm::Unreachable` only seconds later.
         let members = client.members().await?;
         // A member with a fixed address returns, so none takes its place.
@@ -152,15 +186,14 @@ pub(super) fn ignored_by(report: &ConfigUse) -> Option<String> {
 }
 
 pub(super) async fn show(client: &Client, key: Option<String>, out: Output) -> Result<(), Failure> {
-    let keys = match key {
-        Some(key) => vec![key],
-        None => scan::recipe_names(client, "config-use", usize::MAX).await?,
+    let statuses = match key {
+        Some(key) => vec![(key.clone(), KeyStatus::read(client, &key).await?)],
+        None => KeyStatus::read_all(client).await?,
     };
     let mut table = Table::new(&["KEY", "PROCESS", "STATE", "USES", "DETAIL"]);
     let mut listed = Vec::new();
     let mut all_agree = true;
-    for key in keys {
-        let status = KeyStatus::read(client, &key).await?;
+    for (key, status) in statuses {
         let processes = status.processes();
         for ProcessRow { process, revision, state, detail } in &processes {
             let uses =

@@ -25,7 +25,8 @@ const FORM: &str = r#"each line has one object like {"key":"a","value":"1"}"#;
 const OF_CONSUL: &str = "this is an export of Consul, whose values are in base64. Convert it with \
     `jq -c '.[] | {key, value_base64: (.value // \"\")}'`";
 const OF_ETCDCTL: &str = "this is the JSON of etcdctl, whose keys and values are in base64. \
-    Convert it with `jq -c '.kvs[] | {key_base64: .key, value_base64: (.value // \"\")}'`";
+    Convert it with `jq -c '.kvs[] | select(.lease | not) | \
+    {key_base64: .key, value_base64: (.value // \"\")}'`";
 /// An input in UTF-16 is decoded as a whole.
 const UTF16_BYTES_MAX: usize = 32 << 20;
 

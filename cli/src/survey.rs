@@ -181,8 +181,8 @@ impl Survey {
         let rows: Vec<_> = newest.members.iter().map(row).collect();
 
         let stray = |(address, answer): &Asked| match answer {
-            _ if rows.iter().any(|row| is_same(&row.address, address)) => None,
             Ok(it) if it.status.group != group => Some(format!("{address} is of another group")),
+            _ if rows.iter().any(|row| is_same(&row.address, address)) => None,
             Ok(it) if rows.iter().any(|row| row.id == it.status.id) => None,
             Ok(it) if is_joining(&it.status) => Some(format!(
                 "{address} is node {}, which is joining, and knows no present member yet",

@@ -345,3 +345,22 @@ tests:
         expr: *firing
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateWritesAreNotSaved", severity="critical", job="shop", group="g"}' }
+
+  - name: remote processes that are all gone page, and too few voters warn only without an anchor
+    interval: 1m
+    input_series:
+      - { series: 'quorate_work_declared{job="remote", kind="job", work="bill"}', values: 1x3 stale }
+      - { series: 'quorate_autopilot_voters_wanted{group="disks"}', values: 3x12 }
+      - { series: 'quorate_voters{group="disks"}', values: 1x12 }
+      - { series: 'quorate_autopilot_voters_wanted{group="pods"}', values: 3x12 }
+      - { series: 'quorate_voters{group="pods"}', values: 1x12 }
+      - { series: 'quorate_anchor_permit_seconds{group="pods"}', values: 30x12 }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 10m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateAllProcessesDown", severity="critical", job="remote"}' }
+          - { value: 1, labels: '{alertname="QuorateTooFewReplicas", severity="warning", group="disks"}' }

@@ -17,6 +17,17 @@ groups:
         annotations:
           summary: No process does the work {{ $labels.work }} ({{ $labels.kind }}). `quorate work` shows why.
 
+      # The processes of this service are remote clients, so QuorateAllMembersDown does not see them.
+      - alert: QuorateAllProcessesDown
+        expr: |
+          count by (cluster, namespace, job) (last_over_time(quorate_work_declared[1d]))
+          unless count by (cluster, namespace, job) (last_over_time(quorate_work_declared[90s]))
+          unless count by (cluster, namespace, job) (last_over_time(quorate_has_leader[1d]))
+        for: 90s
+        labels: { severity: critical }
+        annotations:
+          summary: No process of the service {{ $labels.job }} answers Prometheus, so its work does not run.
+
       - alert: QuorateWorkIsStalled
         expr: max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_stalled[90s])) > 0
         for: 2m
@@ -137,6 +148,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Group {{ $labels.group }} loses its majority with the next voter that fails. Stop no member now.
+
+      - alert: QuorateTooFewReplicas
+        expr: |
+          max by (cluster, namespace, job, group) (
+            quorate_autopilot_voters_wanted > quorate_voters unless quorate_anchor_permit_seconds > 0
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Group {{ $labels.group }} has fewer voters than it wants, and no anchor. Start another replica.
 
       # A replica that has become a client keeps the series of its former member, so groups of replicas are left out.
       - alert: QuorateMemberNotReady

@@ -158,6 +158,12 @@ impl Verdict {
                 Err(failure) => self.find(false, format!("member {id} does not answer: {failure}")),
             }
         }
+        // Replicas that have left in order are in no row. With an anchor, fewer voters are enough.
+        if let Some(plan) = &facts.autopilot
+            && plan.summary.contains("start another replica")
+        {
+            self.find(false, plan.summary.clone());
+        }
         let is_nearly_full = alarms.contains_key(&Alarm::AnchorNearlyFull);
         for (alarm, ids) in alarms {
             self.find(is_urgent(alarm), format!("alarm of {}: {alarm}", text::members(ids)));
@@ -237,7 +243,9 @@ fn refusal(key: &str, uses: &[ConfigUse]) -> Option<Finding> {
             "{blocked} of {all} processes do no work, because they refuse the configuration {key:?}"
         ),
     };
-    let text = format!("{fault}: see `quorate config status`");
+    let reason = uses.iter().find_map(|report| report.refused.as_ref());
+    let reason = reason.map(|refusal| format!(": {}", refusal.reason)).unwrap_or_default();
+    let text = format!("{fault}{reason}; see `quorate config status`");
     Some(Finding { is_urgent: blocked == all, text })
 }
 
@@ -331,6 +339,18 @@ pub(crate) mod tests {
         check(&replicas("VlL"), Health::Healthy, "");
         assert!(replicas("VlL").has_lost("2") && replicas("V").has_lost("2"));
         assert!(!replicas("VlL").has_lost("3") && !group("V").has_lost("2"));
+    }
+
+    #[test]
+    fn too_few_replicas_are_a_fault_unless_an_anchor_makes_up_for_them() {
+        for (end, health) in [
+            (": start another replica", Health::Degraded),
+            (", which is enough with an anchor", Health::Healthy),
+        ] {
+            let mut facts = replicas("V");
+            facts.autopilot.as_mut().unwrap().summary = format!("1 of 3 wanted voters work{end}");
+            check(&facts, health, "");
+        }
     }
 
     #[test]

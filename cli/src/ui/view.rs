@@ -109,7 +109,9 @@ fn headline(shown: &Shown, now: Instant) -> (Level, String) {
         let members = match facts.members.len() {
             1 => "its only member is ready".to_owned(),
             all if ready == all => format!("all {all} members are ready"),
-            all => format!("{ready} of {all} members are ready, and the others join or leave"),
+            all => format!(
+                "{ready} of {all} members are ready, and the others join, leave or are replaced"
+            ),
         };
         return (Level::Good, format!("The group is healthy: {members}."));
     };

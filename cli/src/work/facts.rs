@@ -10,14 +10,16 @@ use quorate::{
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 const READS_AT_ONCE: usize = 16;
 const RANGES_PER_READ: usize = 100;
 
 type WorkId = (String, WorkKind);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct WorkFacts {
+    pub(super) read_at: SystemTime,
     pub(crate) reports: Vec<WorkReport>,
     /// The error is that of an overwritten key.
     pub(crate) jobs: BTreeMap<String, Result<JobStatus>>,
@@ -36,7 +38,7 @@ impl WorkFacts {
         let leases = running.filter_map(|report| report.lease).chain(of_runs).collect();
         let (holders, unrenewed) =
             tokio::join!(read_holders(client, &reports), unrenewed(client, leases));
-        Ok(Self { reports, jobs, holders: holders?, unrenewed })
+        Ok(Self { read_at: client.system_time(), reports, jobs, holders: holders?, unrenewed })
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) use view::WorkView;
 use crate::checkup::facts::Facts;
 use crate::checkup::{Checkup, Scope};
 use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, is_denial};
 use crate::jobs::unix_ms;
 use crate::output::{Output, Table, or_dash, rounded};
 use quorate::Client;
@@ -37,14 +37,21 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         Failure::new(Exit::Unavailable, cause)
             .hint("work waits for the group: see `quorate health`")
     });
-    read??;
+    read?.map_err(|error| match is_denial(&error) {
+        true => Failure::new(Exit::Denied, "this user may not read the reports on work")
+            .hint("root can run `quorate role grant ROLE monitor`"),
+        false => Failure::from(error),
+    })?;
+    for stray in facts.strays.iter().filter(|stray| stray.is_of_other_group) {
+        out.note(format!("warning: the endpoint {}", stray.text));
+    }
     let view = verdict.work;
     if view.all.is_empty() {
         let text = match &args.name {
             Some(name) => format!("no process reports work with the name {name:?}"),
             None => "no process reports work".to_owned(),
         };
-        let hint = "only an `App` does: for other processes, see \
+        let hint = "only a running `App` does: for other processes, see \
                     `quorate elections`, `jobs` and `shards`";
         return Err(Failure::new(Exit::NotFound, text).hint(hint));
     }

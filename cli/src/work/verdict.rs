@@ -8,9 +8,12 @@ use crate::jobs::{outcome, unix_ms};
 use crate::output::counted;
 use quorate::recipes::job::{JobStatus, RunOutcome};
 use quorate::recipes::work_reports::{FAILING_AFTER, WorkKind, WorkReport, WorkState};
+use std::time::{Duration, SystemTime};
 
 /// How many processes a row names.
 const PROCESSES_NAMED: usize = 3;
+/// A restart of the only process of a service takes less.
+const UNSTARTED_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
@@ -99,10 +102,22 @@ impl ServiceWork {
         }
     }
 
-    /// `None` unless the job is failing. It may be retired, or run outside of an `App`.
-    pub(super) fn of_unreported_job(name: String, job: &JobStatus) -> Option<Self> {
+    /// `None` unless the job is failing or overdue. It may run outside of an `App`.
+    pub(super) fn of_unreported_job(
+        name: String,
+        job: &JobStatus,
+        now: SystemTime,
+    ) -> Option<Self> {
         let mut work = Self::new(name, WorkKind::Job);
         work.describe_job(job);
+        let late = job.next.and_then(|next| now.duration_since(next).ok()).unwrap_or_default();
+        if late > UNSTARTED_MAX && job.lease.is_none() && !job.is_suspended {
+            work.standing = Standing::Overdue;
+            work.is_one_run = false;
+            work.processes.clear();
+            work.since_ms = job.next.map(unix_ms);
+            work.detail = Some("its slots do not start".to_owned());
+        }
         let name = argument(&work.name);
         *work.detail.as_mut()? += &format!(
             "; no process reports the job: if it is retired, run `quorate jobs {name} --suspend`"

@@ -23,6 +23,8 @@ impl WorkView {
     pub(crate) fn of(work: &WorkFacts, group: &Facts) -> Self {
         let reporting = BTreeSet::from_iter(work.reports.iter().flat_map(|one| &one.member));
         let members = group.members.iter().map(|member| &member.address);
+        // A solo member has no address.
+        let members = members.filter(|address| !address.is_empty());
         let silent =
             members.filter(|address| !reporting.is_empty() && !reporting.contains(address));
         let is_lost = |report: &WorkReport| {
@@ -33,9 +35,11 @@ impl WorkView {
         for report in &work.reports {
             by_work.entry((report.name.clone(), report.kind)).or_default().push(report.clone());
         }
-        // A run can take the only process with it, and that leaves no report.
-        for name in work.jobs.keys() {
-            by_work.entry((name.clone(), WorkKind::Job)).or_default();
+        // If all processes have ended, only the records of jobs show that. Beside processes that
+        // run, a job without a report is retired, like that of a deleted tenant.
+        if work.reports.is_empty() {
+            by_work
+                .extend(work.jobs.keys().map(|name| ((name.clone(), WorkKind::Job), Vec::new())));
         }
         let mut all = Vec::new();
         for (id, reports) in by_work {
@@ -45,7 +49,9 @@ impl WorkView {
             let job = work.jobs.get(&name).and_then(|job| job.as_ref().ok());
             let job = job.filter(|_| kind == WorkKind::Job);
             if reports.is_empty() {
-                all.extend(job.and_then(|job| ServiceWork::of_unreported_job(name, job)));
+                all.extend(
+                    job.and_then(|job| ServiceWork::of_unreported_job(name, job, work.read_at)),
+                );
             } else {
                 all.push(ServiceWork::judge(name, kind, reports, holders, job).without(is_lost));
             }

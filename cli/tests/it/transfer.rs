@@ -151,7 +151,7 @@ fn an_export_of_another_store_is_refused_with_the_way_to_convert_it() {
         "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"MQ==\"\n\t}\n]\n";
     import(&group, consul).exits(2, "'.[] | {key, value_base64");
     let etcd = r#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}],"count":1}"#;
-    import(&group, etcd).exits(2, "'.kvs[] | {key_base64");
+    import(&group, etcd).exits(2, "select(.lease | not) | {key_base64");
     import(&group, line("a", r#"{"key":1,"flags":2,"header":3}"#)).ok();
 }
 

@@ -1,8 +1,8 @@
 //! `health`, `status`, `work` and the page show one verdict. `tests/alerts/run` adds Prometheus.
 
 use crate::anchor::Service;
-use crate::auth::ask;
-use crate::kit::{Group, wait_for};
+use crate::auth::{ask, command};
+use crate::kit::{Group, Running, wait_for};
 use crate::service_work::{await_health, relay, service, service_with};
 use crate::ui::{Ui, events};
 use quorate::{App, Op};
@@ -96,15 +96,45 @@ fn the_work_of_a_process_is_not_running_once_its_member_or_its_renewals_are_miss
 }
 
 #[test]
-fn an_interrupted_run_counts_without_any_process_until_the_job_is_suspended() {
+fn without_any_process_an_interrupted_or_overdue_job_counts_until_it_is_suspended() {
     let group = Group::start(1);
-    let run = r#"{"slot_ms":0,"attempt":1,"process":"north","started_ms":0}"#;
-    ask(&group, r#"put quorate/job/bill/state {"schedule":{"every_ms":60000},"done_ms":0}"#).ok();
+    let done_at = |done_ms: u64| {
+        let state = json!({ "schedule": { "every_ms": 60_000 }, "done_ms": done_ms });
+        ask(&group, &format!("put quorate/job/bill/state {state}")).ok();
+    };
+    done_at(10_000_000_000_000);
     ask(&group, "health").ok();
+    let run = r#"{"slot_ms":0,"attempt":1,"process":"north","started_ms":0}"#;
     ask(&group, &format!("put quorate/job/bill/run/0 {run}")).ok();
+    await_health(&group, 7, "\"bill\" is failing");
+    done_at(0);
+    await_health(&group, 7, "\"bill\" is overdue");
+
+    // Beside a process that runs, the job is retired.
+    let other = report("relay", "election", "running", None);
+    group.run(&["put", "quorate/work-report/relay/1", &other, "--ttl=1h"]).ok();
+    ask(&group, "health").ok();
+    ask(&group, "delete quorate/work-report/relay/1").ok();
     await_health(&group, 7, "`quorate jobs bill --suspend`");
     ask(&group, "jobs bill --suspend").ok();
     ask(&group, "health").ok();
+}
+
+#[test]
+fn replicas_without_an_anchor_are_degraded_after_one_has_left_in_order() {
+    let group = Group::start(0);
+    let addresses = [(); 3].map(|()| group.free_address());
+    let peers = addresses.join(",");
+    let serve = |address: &String| {
+        let line = format!("serve --peers {peers} --expect 3 --group-name shop --listen {address}");
+        let mut serve = command(&group, &format!("{line} --data-dir @{address}"));
+        Running::start(serve.env_remove("QUORATE_ENDPOINTS"))
+    };
+    let [_first, _second, third] = addresses.each_ref().map(serve);
+    let health = || ask(&group, &format!("health --endpoints {peers}"));
+    wait_for("good health", || health().code == Some(0));
+    crate::anchor::stop(third);
+    wait_for("the missing voter", || health().stdout.contains("start another replica"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,10 +155,12 @@ async fn a_thousand_elections_jobs_and_settings_need_few_requests() {
     for puts in puts.chunks(100) {
         _ = puts.iter().cloned().fold(client.txn(), |txn, put| txn.then(put)).await.unwrap();
     }
-    let before = client.status().await.unwrap().requests;
-    ask(&group, "health").ok();
-    let requests = client.status().await.unwrap().requests - before;
-    assert!(requests <= 30, "{requests} requests");
+    for line in ["health", "jobs", "config status"] {
+        let before = client.status().await.unwrap().requests;
+        ask(&group, line).ok();
+        let requests = client.status().await.unwrap().requests - before;
+        assert!(requests <= 30, "{line}: {requests} requests");
+    }
 
     let last = report("tenant-999", "election", "failing", None);
     client.put("quorate/work-report/tenant-999/election", last).lease(lease).await.unwrap();

@@ -26,7 +26,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs, 
 use std::process;
 use std::time::Duration;
 use tokio::net::TcpSocket;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a start waits for a port that is in use.
+const PORT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// How many connections the kernel queues before they are accepted. The clients of a failed member arrive all at once,
 /// and each one that does not fit waits a second for its next attempt. Linux lowers this to `net.core.somaxconn`.
@@ -223,7 +226,16 @@ pub(super) fn bind<'a>(
         };
         let resolved = resolve(address).await.map_err(|error| bad(&error))?;
         check_resolved(address, &resolved, security)?;
-        let (port, failure) = open_all(resolved).map_err(|error| bad(&error))?;
+        let until = Instant::now() + PORT_PATIENCE;
+        let (port, failure) = loop {
+            match open_all(resolved.clone()) {
+                // A node that was just dropped closes its port only when its task is next polled.
+                Err(error)
+                    if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {}
+                opened => break opened.map_err(|error| bad(&error))?,
+            }
+            sleep(PORT_PATIENCE / 100).await;
+        };
         if failure.is_some_and(|failure| failure.kind() == io::ErrorKind::AddrInUse) {
             tracing::warn!("another process listens on one of the addresses of {address}");
         }

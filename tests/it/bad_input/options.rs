@@ -85,8 +85,13 @@ async fn a_port_in_use_is_refused_and_the_folder_stays_usable() {
     assert!(matches!(error.reason(), Reason::BadAddress { .. }));
 
     // The refused start has released the folder, and the port can be bound once it is free.
-    drop(taken);
-    let node = builder(folder.path()).listen(&address).solo().await.unwrap();
+    // A start waits a moment for that, as after the drop of a node.
+    let free = async {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        drop(taken);
+    };
+    let (node, ()) = tokio::join!(builder(folder.path()).listen(&address).solo(), free);
+    let node = node.unwrap();
     assert_eq!(node.local_address().unwrap().to_string(), address);
     kept.check(&node.client()).await;
 

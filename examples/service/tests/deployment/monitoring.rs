@@ -180,11 +180,15 @@ async fn prometheus_shows_a_killed_leader_and_its_successor() {
     prometheus.shows(&is_missed, &[successor]).await;
 
     // Checked last, because `quorate_alarms` exists only from the first alarm on.
-    // This service has neither jobs nor shards. `make replicas ONLY=alerts` tries their rules.
-    let is_used = |series: &String| !series.contains("_job_") && !series.contains("_shards_");
-    for series in series_of_rules().into_iter().filter(is_used) {
-        let is_exported =
-            async || prometheus.query(&series).await?.pop_first().ok_or(String::new());
+    // This service has no jobs, shards or queues. `make replicas ONLY=alerts` tries the first two.
+    let all_series = series_of_rules();
+    let is_used = |series: &&String| {
+        // A rule also reads the quantiles that another exporter gives in place of buckets.
+        let is_summary = all_series.contains(&format!("{series}_bucket"));
+        !is_summary && ["_job_", "_shards_", "_queue_"].iter().all(|part| !series.contains(part))
+    };
+    for series in all_series.iter().filter(is_used) {
+        let is_exported = async || prometheus.query(series).await?.pop_first().ok_or(String::new());
         eventually(&format!("{series} is exported"), is_exported).await;
     }
 }

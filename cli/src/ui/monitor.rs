@@ -238,19 +238,20 @@ async fn check_repeatedly(
     out: Output,
 ) -> Infallible {
     let asker = Asker::new(ANSWER_TIMEOUT.min(connection.timeout()));
+    let mut serves = false;
     loop {
+        // After an outage or a sleep, the anchor may name a group at other addresses.
+        if !serves && let Ok(found) = locate(&connection.unlocated(), Need::AnyMember, out).await {
+            *connection = found;
+        }
         let began = Instant::now();
         let checkup = Checkup::take(connection, &asker, known, Scope::All).await;
-        let mut serves = false;
+        serves = false;
         if let Ok(Checkup { survey: Ok(survey), verdict, .. }) = &checkup {
             *known = survey.rows.iter().map(|row| row.address.clone()).collect();
             serves = verdict.health != Health::Unavailable;
         }
         _ = checkups.send((checkup, began)).await;
         sleep_until(began + ROUND).await;
-        // The anchor may name a new group by now, in which no former address has a member.
-        if !serves && let Ok(found) = locate(&connection.unlocated(), Need::AnyMember, out).await {
-            *connection = found;
-        }
     }
 }

@@ -173,7 +173,11 @@ async fn a_replica_that_was_replaced_is_no_fault_and_the_page_waits_for_a_first_
     service.run("anchor end-wait").ok();
     let ui = Ui::of(&mut service.command("ui --listen 127.0.0.1:0"));
     ui.verdict("Unavailable");
+    // The monitor falls asleep, and must not wake up with what it knew.
+    tokio::time::sleep(Duration::from_secs(7)).await;
     let _kept = [service.start(), service.join()];
+    let woken = ui.state_with("a verdict", |state| state["verdict"]["level"] != "neutral");
+    assert!(!woken["group"].is_null(), "{woken}");
     let third = service.join();
     ui.verdict("all 3 members are ready");
     wait_for("three voters", || service.run("status").stdout.contains("3 of 3 voters"));

@@ -347,9 +347,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover puts maps fleet overload shards test-groups
+## Repeat measurements of the manual: takeover floors puts maps fleet overload shards test-groups
 measure:
-	$(call parts,takeover puts maps fleet overload shards test-groups)
+	$(call parts,takeover floors puts maps fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -366,6 +366,9 @@ $(NETWORK) --ttl 5 --rounds $(ROUNDS) c-return c-panic
 $(RELEASE)/quorate-bench compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 endef
 
+# Each feature beside the raw requests that it needs. Two rows time the command line.
+measure.floors.build = $(BENCH_BUILD) --bin quorate
+measure.floors.run = $(RELEASE)/quorate-bench floors $(OPTIONS)
 # Pages, mirrors and typed changes of large maps.
 measure.maps.build = $(BENCH_BUILD)
 measure.maps.run = $(RELEASE)/quorate-bench maps $(OPTIONS)

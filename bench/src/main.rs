@@ -18,6 +18,7 @@ mod compare;
 mod cpu_limit;
 mod etcd;
 mod fleet;
+mod floors;
 mod group;
 mod job;
 mod limit;
@@ -82,6 +83,8 @@ enum Command {
     Puts(puts::Options),
     /// Measure pages, mirrors and typed changes of maps of several sizes.
     Maps(maps::Options),
+    /// Time each feature beside the raw requests that it needs, and print the worst ratio first.
+    Floors(floors::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
     Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
@@ -112,6 +115,9 @@ enum Command {
     /// A replica, which `locks` and `puts` start.
     #[command(hide = true)]
     LocksReplica,
+    /// A member or a remote client, which `floors` starts.
+    #[command(hide = true)]
+    FloorsProcess,
     /// The new clients, which `overload` starts.
     #[command(hide = true)]
     Arrivals { count: u32, addresses: Vec<String> },
@@ -180,6 +186,8 @@ fn main() -> ExitCode {
         Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
         Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
         Command::Maps(options) => run(Builder::new_multi_thread(), maps::maps(options)),
+        Command::Floors(options) => in_runtime(floors::floors(options)),
+        Command::FloorsProcess => run(Builder::new_multi_thread(), floors::process::serve()),
         Command::LocksReplica => run(Builder::new_multi_thread(), locks::replica()),
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),

@@ -233,7 +233,8 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
     let first = match args.count {
         true => first.count_only().await?,
         false => {
-            first.limit(args.limit.unwrap_or(FIRST_ENTRIES).min(ENTRIES_AT_ONCE as u32)).await?
+            let limit = args.limit.unwrap_or(FIRST_ENTRIES).min(ENTRIES_AT_ONCE as u32);
+            first.limit(limit).with_count().await?
         }
     };
     let (revision, count) = (args.revision.unwrap_or(first.revision), first.count);

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use std::fmt;
 
 /// The sender of a request, as the first member has verified it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Caller {
     /// A member, or a client in a member's process. It may do everything.
     Member,
@@ -37,7 +37,7 @@ pub(crate) enum Caller {
 
 /// How a user was recognized. The number is the revision of the policy that set the user's password, or that last took
 /// a name from the user. A later change of that kind ends the login, and no other change does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Proof {
     /// By the password, or by a token that was given for it.
     Password(u64),

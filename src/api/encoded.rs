@@ -60,7 +60,7 @@ pub(crate) struct EncodedProposal {
 }
 
 /// How a leader with an anchor treats a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct WriteFlags {
     /// Whether the answer does not wait for the anchor.
     pub(crate) is_unsaved: bool,

@@ -101,6 +101,7 @@ impl AppBuilder {
             time_to_live: Duration::from_secs(5),
             stop_within: None,
             gives_up_when_frozen: false,
+            is_solo: false,
             entry: START,
         };
         Self {
@@ -127,6 +128,7 @@ impl AppBuilder {
     pub(super) fn settled(mut self, entry: EntryPoint) -> Self {
         let Self { options, settings, .. } = &mut self;
         settings.entry = entry;
+        settings.is_solo = options.solo;
         settings.time_to_live = options.time_to_live.unwrap_or(settings.time_to_live);
         settings.stop_within = options.stop_within.or(settings.stop_within);
         self

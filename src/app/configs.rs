@@ -47,9 +47,9 @@ impl App {
 
     /// Completes when work may start with the open configurations.
     pub(super) fn configs_allow_work(&self) -> BoxFuture<'static, ()> {
-        let mut changes = self.0.configs.table.subscribe();
+        let mut gate = self.0.configs.gate.subscribe();
         Box::pin(async move {
-            _ = changes.wait_for(|now| now.unconfirmed.is_empty() && now.blocking.is_empty()).await;
+            _ = gate.wait_for(|gate| !gate.is_unconfirmed && gate.blocking.is_none()).await;
         })
     }
 
@@ -61,27 +61,25 @@ impl App {
     /// Waits after a failure of work. The work may have failed because it refuses a value, so a
     /// correction of any value ends the wait.
     pub(super) fn pause_of_work(&self, pause: Duration) -> impl Future<Output = ()> + Send + use<> {
-        let mut changes = self.0.configs.table.subscribe();
-        let before = changes.borrow().corrections;
-        async move { _ = timeout(pause, changes.wait_for(|table| table.corrections != before)).await }
+        let mut corrections = self.0.configs.corrections.subscribe();
+        async move { _ = timeout(pause, corrections.changed()).await }
     }
 
     /// Waits until the group has confirmed the configurations. Fails if one blocks the work.
     pub(super) async fn check_configs(&self) -> Result<(), String> {
-        let mut changes = self.0.configs.table.subscribe();
-        let known = changes.wait_for(|now| now.unconfirmed.is_empty() || !now.blocking.is_empty());
-        let Ok(table) = known.await else { return Ok(()) };
-        table.blocking.values().next().cloned().map_or(Ok(()), Err)
+        let mut gate = self.0.configs.gate.subscribe();
+        let known = gate.wait_for(|gate| !gate.is_unconfirmed || gate.blocking.is_some());
+        known.await.ok().and_then(|gate| gate.blocking.clone()).map_or(Ok(()), Err)
     }
 
     /// Completes when the service stops, or a configuration blocks the work.
     pub(super) fn work_stopping(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut changes = self.0.configs.table.subscribe();
+        let mut is_blocked = self.0.configs.is_blocked.subscribe();
         let stopping = self.stopping();
         async move {
             select_biased! {
                 () = stopping.fuse() => {}
-                () = changes.wait_for(|table| !table.blocking.is_empty()).map(drop) => {}
+                () = is_blocked.wait_for(|is_blocked| *is_blocked).map(drop) => {}
             }
         }
     }

@@ -60,6 +60,7 @@ pub(super) struct AppSettings {
     /// `None` unless the program or the operator has chosen it.
     pub(super) stop_within: Option<Duration>,
     pub(super) gives_up_when_frozen: bool,
+    pub(super) is_solo: bool,
     pub(super) entry: EntryPoint,
 }
 

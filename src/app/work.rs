@@ -351,7 +351,11 @@ impl Supervisor {
 
     async fn own(self, session: Session, count: u32, work: BoxedWork<Shard>) -> Result<()> {
         let shards = session.shards(&*self.name, count).metrics_label(&self.name);
-        let shards = shards.stop_within(self.app.0.settings.stop_within()).restart_failed();
+        let mut shards = shards.stop_within(self.app.0.settings.stop_within()).restart_failed();
+        if self.app.0.settings.is_solo {
+            // No other process is about to start, for which the first plan would have to wait.
+            shards = shards.settle_after(Duration::ZERO);
+        }
         let known = self.app.known_shards(&self.name);
         known.count.get_or_init(|| count);
         let _logger = session.client().spawn(log_moves(self.name.to_string(), Arc::clone(&known)));

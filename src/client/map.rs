@@ -15,8 +15,7 @@ pub use range::{MapPage, MapRange};
 
 use super::answers::with_total_wait;
 use super::value::{Codec, Overwrite, wrong_type};
-use super::{Client, Commit};
-use crate::backoff::Backoff;
+use super::{Client, Commit, KeyTurn};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result};
 use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use futures::TryFutureExt;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::marker::PhantomData;
+use std::slice::from_ref;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -345,7 +345,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// it tries again with the new value, until the timeout of the client. Returns the value that was written.
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
-    /// so it must not have side effects.
+    /// so it must not have side effects. The callers of one key in one process take turns, in the
+    /// order of their calls.
     ///
     /// The write changes only what `edit` has changed. The key keeps its expiry, and the stored
     /// JSON keeps the fields that `T` does not know, and those that it reads with a loss.
@@ -411,8 +412,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         self.client.sender().await_first_group(None).await?;
         let (began, all) = (Instant::now(), self.client.sender().timeout());
         let of_all = |error| with_total_wait(error, all);
-        let mut backoff = Backoff::contention();
+        let mut turn = KeyTurn::of_key(&self.client, &key);
         loop {
+            turn.take().await?;
             let left = || all.saturating_sub(began.elapsed());
             let found = self.client.get(&key).timeout(left()).await.map_err(of_all)?;
             let old = found.as_ref().map(|kv| self.codec.decode(&key, &kv.value)).transpose()?;
@@ -422,27 +424,30 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
             }
             let put =
                 new.as_ref().map(|new| self.put_over(&key, found.as_ref(), new)).transpose()?;
-            let written = match put {
-                Some(put) => put.timeout(left()).await.map_err(of_all)?,
-                // This also deletes an absent key. That may be absent through a delete that the
-                // anchor lacks, and only the answer to a write waits for that save.
-                None => {
-                    let seen = found.map_or(0.into(), |kv| kv.mod_revision);
-                    let delete =
-                        self.client.txn().when(Compare::mod_revision(&key[..]).equals(seen));
-                    let delete = delete.then(Op::delete(&key[..])).timeout(left());
-                    let outcome = delete.await.map_err(of_all)?;
-                    outcome.succeeded.then_some(outcome.revision)
-                }
+            let seen = found.map_or(0.into(), |kv| kv.mod_revision);
+            let is_unchanged = Compare::mod_revision(&key[..]).equals(seen);
+            let write = async {
+                let Some(put) = put else {
+                    // This also deletes an absent key. That may be absent through a delete that the
+                    // anchor lacks, and only the answer to a write waits for that save.
+                    let delete = self.client.txn().when(is_unchanged.clone());
+                    let outcome = delete.then(Op::delete(&key[..])).timeout(left()).await?;
+                    return Ok(outcome.succeeded.then_some(outcome.revision));
+                };
+                put.timeout(left()).await
             };
+            let written =
+                turn.during_write(from_ref(&is_unchanged), write).await.map_err(of_all)?;
             if let Some(revision) = written {
                 return Ok((new, revision));
             }
-            let pause = backoff.next();
+            let pause = turn.note_loss();
             if left() <= pause {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
-            self.client.sender().sleep(pause).await;
+            if !pause.is_zero() {
+                self.client.sleep(pause).await;
+            }
         }
     }
 

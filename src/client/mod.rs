@@ -50,6 +50,7 @@ pub(crate) mod fake;
 pub(crate) mod fixtures;
 pub(crate) mod group_events;
 mod lease;
+mod local_callers;
 mod map;
 mod members;
 mod metric_text;
@@ -79,6 +80,7 @@ pub use commit::Commit;
 pub use lease::{
     LeaseGrant, LeaseGranted, LeaseKeepAlive, LeaseList, LeaseRevoke, LeaseTimeToLive,
 };
+pub(crate) use local_callers::KeyTurn;
 pub use map::{Map, MapEntry, MapPage, MapRange};
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};

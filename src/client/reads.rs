@@ -80,7 +80,13 @@ impl Client {
     /// ```
     pub fn range(&self, range: impl Into<KeyRange>) -> RangeRead<'_> {
         let op = RangeOp::new(range.into());
-        RangeRead { client: self, op, fresh: Freshness::default(), timeout: None }
+        RangeRead {
+            client: self,
+            op,
+            counts_rest: false,
+            fresh: Freshness::default(),
+            timeout: None,
+        }
     }
 
     /// Asks the member that this client uses for its status.
@@ -180,6 +186,7 @@ impl Get<'_> {
 pub struct RangeRead<'a> {
     client: &'a Client,
     op: RangeOp,
+    counts_rest: bool,
     fresh: Freshness,
     timeout: Option<Duration>,
 }
@@ -194,6 +201,10 @@ impl RangeRead<'_> {
     }
 
     /// Returns at most `entries` entries. Zero means no limit.
+    ///
+    /// A read in the order of keys ends with its page, however large the range is. Its
+    /// [`count`](Page::count) is then the number of its entries, unless you ask
+    /// [`with_count`](Self::with_count).
     pub fn limit(mut self, entries: u32) -> Self {
         self.op.limit = entries;
         self
@@ -211,9 +222,9 @@ impl RangeRead<'_> {
         self
     }
 
-    /// Lets the member stop at the end of the page. The count is then 0.
-    pub(super) fn without_count(mut self) -> Self {
-        self.op.shows = Shows::Entries;
+    /// Also counts the keys beyond the [limit](Self::limit). The member then scans the whole range.
+    pub fn with_count(mut self) -> Self {
+        self.counts_rest = true;
         self
     }
 
@@ -309,7 +320,21 @@ impl RangeRead<'_> {
         Pages::new(self.client.sender().clone(), self.op, self.fresh, self.timeout)
     }
 
-    async fn send(self) -> Result<Page> {
+    async fn send(mut self) -> Result<Page> {
+        let RangeOp { limit, sort, shows, .. } = self.op;
+        let ends_early =
+            limit > 0 && sort == SortBy::Key && shows == Shows::Both && !self.counts_rest;
+        if ends_early {
+            self.op.shows = Shows::Entries;
+        }
+        let mut page = self.read_page().await?;
+        if ends_early {
+            page.count = page.entries.len() as u64;
+        }
+        Ok(page)
+    }
+
+    async fn read_page(&self) -> Result<Page> {
         let sender = self.client.sender();
         let mut begun_anew = 0;
         loop {

@@ -125,6 +125,7 @@ pub(crate) struct SharedWrites {
     /// and the others the second.
     batchers: Option<[Batcher<RequestSender>; 2]>,
     leases: SharedLeases,
+    local_states: super::local_callers::LocalStates,
 }
 
 impl SharedWrites {
@@ -241,6 +242,14 @@ impl RequestSender {
 
     pub(super) fn caller(&self) -> Option<Caller> {
         self.0.caller
+    }
+
+    pub(super) fn local_states(&self) -> &super::local_callers::LocalStates {
+        &self.0.writes.local_states
+    }
+
+    pub(super) fn request_rules(&self) -> super::local_callers::RequestRules {
+        (self.0.caller, self.0.flags, self.0.timeout)
     }
 
     pub(super) fn shared_leases(&self) -> &SharedLeases {

@@ -10,9 +10,13 @@
 //!   └─────┴── after a conflict, or if R was compacted: pause, and begin again with an empty buffer
 //! ```
 //!
+//! Calls of one process that read and write the same key take turns (`local_callers`). A call knows
+//! its key only after the first run. If others come first then, it runs again in its turn.
+//!
 //! Invariants
 //! - The closure sees the state of one revision, with its own writes on top.
-//! - The closure runs again only if the group has answered that the commit has changed nothing.
+//! - The closure runs again only if no commit was sent, or the group has answered that it has
+//!   changed nothing.
 //! - After a failed read nothing is committed, even if the closure has ignored the error.
 
 mod read_set;
@@ -24,13 +28,13 @@ use super::pages::Pages;
 use super::recipe_keys::deleted_parts;
 use super::sender::{Freshness, RequestSender};
 use super::writes::ttl::{check_time, with_leases};
-use super::{Client, Commit};
+use super::{Client, Commit, KeyTurn};
 use crate::api;
 use crate::backoff::Backoff;
 use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result};
 use crate::types::{
     Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp, Revision,
-    TxnOp, limits,
+    Shows, TxnOp, limits,
 };
 use bytes::Bytes;
 use read_set::{ReadSet, Seen};
@@ -71,10 +75,14 @@ impl Client {
     /// - All reads see one revision, and the closure's own writes. That revision includes every write that was
     ///   acknowledged before the call.
     /// - The writes are applied together, at most once, and only if every key and range that the closure has read is still
-    ///   as it was. A key that has entered or left a range is a change too. So transactions are strictly serializable.
+    ///   as it was. A key that has entered or left a range is a change too, unless the closure has
+    ///   only counted the range and the count is the same. So transactions are strictly
+    ///   serializable.
     /// - After such a change, or after a compaction of its revision, a new clone of the closure runs, until the timeout of
     ///   the client. So the closure must have no effects other than through its [`Transaction`]. It can borrow, also inside
     ///   `tokio::spawn`, but not mutably: return what it has found out.
+    /// - Calls of one process that read and write the same key take turns, in the order in which
+    ///   their first runs end. A call that has to wait for its turn runs its closure again.
     /// - A closure that only reads writes nothing to the log, and has no limit on its reads unless it
     ///   [requires](Transaction::require) a condition.
     ///
@@ -89,7 +97,7 @@ impl Client {
     /// | puts a key, or deletes a key or range | | 1 |
     /// | puts a key into a range that it has deleted | | at most 2 |
     ///
-    /// Each key of a range counts twice towards [`READ_KEYS_MAX`](limits::READ_KEYS_MAX).
+    /// Each key of a range counts up to twice towards [`READ_KEYS_MAX`](limits::READ_KEYS_MAX).
     ///
     /// # Errors
     ///
@@ -117,24 +125,30 @@ impl Client {
             let (sender, mut backoff) = (self.sender(), Backoff::contention());
             sender.await_first_group(None).await?;
             let deadline = Instant::now() + sender.timeout();
+            let mut turn = KeyTurn::new(self);
             let mut runs = 0;
             let mut longest = Duration::ZERO;
             loop {
+                turn.take().await?;
                 runs += 1;
                 let (began, mut tx) = (Instant::now(), Transaction::new(self.clone(), deadline));
                 let result = work.clone()(&mut tx).await.map_err(Error::of_work);
-                let cause = match tx.finish(result).await? {
+                let (cause, pause) = match tx.finish(result, &mut turn).await? {
                     Attempt::Committed(value, revision) => return Ok((value, revision)),
-                    Attempt::Repeat(cause) => cause,
+                    Attempt::Queued => (CONFLICT, Duration::ZERO),
+                    Attempt::Repeat(cause) if turn.has_key() => (cause, turn.note_loss()),
+                    // No line limits the number of these calls that race.
+                    Attempt::Repeat(cause) => (cause, turn.note_loss().max(backoff.next())),
                 };
                 longest = longest.max(began.elapsed());
                 // If the deadline passed during the next commit, its outcome would be unknown. So a run begins only if it
                 // has as much time as the last one took.
-                let pause = backoff.next();
                 if Instant::now() + pause + began.elapsed() >= deadline {
                     return Err(gave_up(sender.timeout(), runs, longest, cause));
                 }
-                sender.sleep(pause).await;
+                if !pause.is_zero() {
+                    sender.sleep(pause).await;
+                }
             }
         })
     }
@@ -145,6 +159,8 @@ enum Attempt<T> {
     Committed(T, Revision),
     /// Nothing was written, for the given cause, and another run may succeed.
     Repeat(&'static str),
+    /// Nothing was sent, because other calls of this process come first.
+    Queued,
 }
 
 const CONFLICT: &str =
@@ -251,7 +267,7 @@ impl Transaction {
         self.read_range(range.into(), Seen::Entries).await
     }
 
-    /// Counts the keys of a range. It reads the keys without their values, and a new value of a key is no conflict.
+    /// Counts the keys of a range. A new value of a key is no conflict.
     ///
     /// # Errors
     ///
@@ -261,7 +277,15 @@ impl Transaction {
     ///
     /// Dropping the future has no effect.
     pub async fn count(&mut self, range: impl Into<KeyRange>) -> Result<u64> {
-        Ok(self.read_range(range.into(), Seen::Keys).await?.len() as u64)
+        let range = range.into();
+        if self.writes.touches(&range) {
+            // The result depends on which of the written keys exist.
+            return Ok(self.read_range(range, Seen::Keys).await?.len() as u64);
+        }
+        let read = self.read_count(range.clone()).await;
+        let count = self.note(read)?;
+        self.reads.add_range(&range, Seen::Count, count);
+        Ok(count)
     }
 
     /// Writes a key at the commit, and detaches it from its lease. The last put or delete of a key counts.
@@ -364,6 +388,17 @@ impl Transaction {
         Ok(found)
     }
 
+    async fn read_count(&mut self, range: KeyRange) -> Result<u64> {
+        let count = RangeOp { at: self.revision, shows: Shows::Count, ..RangeOp::new(range) };
+        let count = TxnOp::single(OpKind::Range(count));
+        let outcome = self.sender().query(count, self.freshness(), self.time_left()?).await?;
+        let (revision, OpResult::Range(page)) = single_result(outcome)? else {
+            return Err(malformed("outcome of a count"));
+        };
+        self.revision.get_or_insert(revision);
+        Ok(page.count)
+    }
+
     async fn read_range(&mut self, range: KeyRange, seen: Seen) -> Result<Vec<KeyValue>> {
         let keys_only = seen == Seen::Keys;
         let op = RangeOp { at: self.revision, keys_only, ..RangeOp::new(range.clone()) };
@@ -375,7 +410,7 @@ impl Transaction {
         };
         let (stored, revision) = self.note(read)?;
         self.revision.get_or_insert(revision);
-        self.reads.add_range(&range, seen, &stored);
+        self.reads.add_range(&range, seen, stored.len() as u64);
         Ok(self.writes.apply_to(&range, stored))
     }
 
@@ -409,14 +444,19 @@ impl Transaction {
     }
 
     /// Commits, unless the closure or one of its reads has failed.
-    async fn finish<T>(mut self, result: Result<T>) -> Result<Attempt<T>> {
+    async fn finish<T>(mut self, result: Result<T>, turn: &mut KeyTurn<'_>) -> Result<Attempt<T>> {
         let is_compacted = |error: &Error| error.kind() == ErrorKind::Compacted;
         let value = match (self.failure.take(), result) {
             (Some(error), _) if is_compacted(&error) => return Ok(Attempt::Repeat(COMPACTION)),
             (_, Err(error)) | (Some(error), _) => return Err(error),
             (None, Ok(value)) => value,
         };
-        match self.commit().await {
+        if let Some(key) = self.reads.contended_key(&self.writes, turn.has_lost())
+            && !turn.try_take(key).await
+        {
+            return Ok(Attempt::Queued);
+        }
+        match self.commit(turn).await {
             Ok(Some(revision)) => Ok(Attempt::Committed(value, revision)),
             Ok(None) => Ok(Attempt::Repeat(CONFLICT)),
             Err(error) if is_compacted(&error) && !error.may_have_applied() => {
@@ -427,7 +467,7 @@ impl Transaction {
     }
 
     /// Returns the revision of the commit, or `None` after a conflict.
-    async fn commit(&self) -> Result<Option<Revision>> {
+    async fn commit(&self, turn: &mut KeyTurn<'_>) -> Result<Option<Revision>> {
         if self.writes.len() == 0 && self.conditions.is_empty() {
             // The reads are those of one revision, which was the newest at some moment of the call.
             return Ok(Some(self.revision.unwrap_or(0.into())));
@@ -447,10 +487,13 @@ impl Transaction {
             let txn = TxnOp { when: when.clone(), then, otherwise: Vec::new() };
             self.sender().txn(txn, Freshness::default(), left)
         };
-        let outcome = match &self.writes.times()[..] {
-            [] => send(&[], self.time_left()?).await?,
-            times => Box::pin(with_leases(&self.client, times, self.time_left()?, send)).await?,
+        let write = async {
+            match &self.writes.times()[..] {
+                [] => send(&[], self.time_left()?).await,
+                times => Box::pin(with_leases(&self.client, times, self.time_left()?, send)).await,
+            }
         };
+        let outcome = turn.during_write(&when, Box::pin(write)).await?;
         if outcome.succeeded {
             return Ok(Some(outcome.revision));
         }

@@ -27,21 +27,19 @@
 //! Each party has a key below `quorate/barrier/<name>/party/`. The key `released` has the create revision of the newest
 //! party that may go on. It only rises while a party waits, so a party cannot miss its release.
 
-use super::range_copy::{RangeCopy, from_json};
-use super::retry::until_answered;
 use super::session_key::SessionKey;
+use super::shared_queue::{Admits, LocalWaiter, QueueCopy, ReleaseMark, SharedQueue, Wake};
 use super::sized_queue::SizedQueue;
 use crate::client::Session;
-use crate::erased::sort_by_key;
 use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, recipe_prefix};
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A point at which a number of parties wait for each other. Made by [`Session::barrier`]. The [module](self) has a program.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     parties: SizedQueue,
-    keys: KeyRange,
+    prefix: String,
     released: String,
 }
 
@@ -57,7 +55,7 @@ impl Session {
             size: parties,
             words,
         };
-        Barrier { parties, released: format!("{all}released"), keys: KeyRange::prefix(all) }
+        Barrier { parties, released: format!("{all}released"), prefix: all }
     }
 }
 
@@ -92,11 +90,17 @@ impl Barrier {
     }
 
     async fn arrive(&self, name: String, may_wait: bool) -> Result<bool> {
-        let own = self.parties.join(name.into()).await?;
-        let is_released = self.until_released(&own, may_wait).await?;
+        let (own, _) = self.parties.join(name.into(), 0).await?;
+        let queue = self.waiter().queue();
+        let is_released = match may_wait {
+            true => queue.until_admitted(&own).await.map(|()| true)?,
+            false => self.pass_or_withdraw(&own, &queue).await?,
+        };
         // The last party deletes `released`. Errors do not matter here: the client deletes the party's key in the
         // background, and a `released` that stays is below the revisions of all later parties.
-        if !is_released || own.release().await.is_ok() {
+        let has_left = !is_released || own.release().await.is_ok();
+        // A party cannot be the last one while others of this process still have the queue.
+        if Arc::into_inner(queue).is_some() && has_left {
             let is_unused = Compare::absent(KeyRange::prefix(&self.parties.prefix));
             let client = self.parties.session.client().for_sessions();
             let txn = client.txn().when(is_unused);
@@ -105,52 +109,45 @@ impl Barrier {
         Ok(is_released)
     }
 
-    /// Deletes the party's key, unless `released` has changed since `copy`. Writes `released` again,
-    /// so that a release fails if it has counted this party.
-    async fn withdraw(&self, own: &SessionKey, copy: &RangeCopy, released: u64) -> Result<bool> {
+    fn waiter(&self) -> LocalWaiter {
+        let admits = Admits::Parties {
+            count: self.parties.size,
+            prefix: self.parties.prefix_of_size().into(),
+            released: self.released.clone().into(),
+        };
+        LocalWaiter::new(self.parties.session.client(), &self.prefix, admits)
+    }
+
+    /// Returns whether the party was released.
+    async fn pass_or_withdraw(&self, own: &SessionKey, queue: &SharedQueue) -> Result<bool> {
+        let mut outdated = None;
+        loop {
+            let decide = |copy: &QueueCopy| {
+                let is_decided = !copy.is_release_due() && outdated != Some(copy.revision);
+                match copy.has_admitted(own) {
+                    true => Some((Ok(None), copy.revision)),
+                    false => is_decided.then(|| (copy.release_mark(), copy.revision)),
+                }
+            };
+            let (mark, revision) = queue.until(own, Wake::ForAnyChange, decide).await?;
+            let Some(mark) = mark? else { return Ok(true) };
+            if self.withdraw(own, &mark).await? {
+                return Ok(false);
+            }
+            outdated = Some(revision);
+        }
+    }
+
+    /// Deletes the party's key, unless `released` has changed since `mark`. Writes `released`
+    /// again, so that a release fails if it has counted this party.
+    async fn withdraw(&self, own: &SessionKey, mark: &ReleaseMark) -> Result<bool> {
         let client = self.parties.session.client().for_sessions();
-        let txn = client.txn().when(own.held()).when(copy.unchanged(&self.released));
-        let txn =
-            txn.then(Op::delete(own.key())).then(Op::put(&self.released, released.to_string()));
+        let txn = client.txn().when(own.held()).when(mark.is_unchanged());
+        let txn = txn.then(Op::delete(own.key())).then(Op::put(&mark.key, mark.up_to.to_string()));
         let is_withdrawn = txn.await?.succeeded;
         if is_withdrawn {
             own.set_removed();
         }
         Ok(is_withdrawn)
-    }
-
-    async fn until_released(&self, own: &SessionKey, may_wait: bool) -> Result<bool> {
-        let SizedQueue { session, prefix, size, .. } = &self.parties;
-        let mut copy = RangeCopy::read(session, self.keys.clone()).await?;
-        loop {
-            copy.require(own)?;
-            let released: u64 = copy.get(&self.released).map_or(Ok(0), from_json)?;
-            if own.created().get() <= released {
-                return Ok(true);
-            }
-            let mut waiting: Vec<_> =
-                copy.below(prefix).filter(|kv| kv.create_revision.get() > released).collect();
-            sort_by_key(&mut waiting, |kv| kv.create_revision);
-            let mut names = BTreeSet::new();
-            waiting.retain(|kv| names.insert(kv.value.clone()));
-            let Some(last) = waiting.get(*size as usize - 1).map(|kv| kv.create_revision) else {
-                if may_wait {
-                    copy.changed().await?;
-                } else if self.withdraw(own, &copy, released).await? {
-                    return Ok(false);
-                } else {
-                    copy = RangeCopy::read(session, self.keys.clone()).await?;
-                }
-                continue;
-            };
-            // Each waiter tries this write, because any other waiter may have died.
-            let client = session.client().for_sessions();
-            let release = || {
-                let txn = client.txn().when(own.held()).when(copy.unchanged(&self.released));
-                txn.then(Op::put(&self.released, last.to_string())).into_future()
-            };
-            _ = until_answered(session, release).await?;
-            copy = RangeCopy::read(session, self.keys.clone()).await?;
-        }
     }
 }

@@ -46,12 +46,11 @@ use super::retry::{report_retry, until_answered};
 use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::{Compare, FencingToken, KeyRange, Op, OpResult, limits, recipe_prefix};
 use delivery::{Delivery, StoredTask};
 use futures::{FutureExt, select_biased};
 use keys::QueueKeys;
-use search::{Found, Idle, TaskSearch, Undecodable};
+use search::{CHOICE_MAX, Found, Idle, TaskSearch, Undecodable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
@@ -59,8 +58,6 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A worker that has lost races for the oldest task chooses at random among up to this many tasks.
-const CHOICE_MAX: u32 = 256;
 /// Each search reads the keys of the tasks that the worker cannot decode. So an idle worker pauses
 /// between two searches: a millisecond for each of these tasks, and at most this time.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -170,9 +167,8 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
                 Ok(task) => return Ok(task),
                 Err(idle) => idle,
             };
-            let passed_over = self.undecodable.lock().ignore_poison().len() as u64;
-            if passed_over > 0 {
-                let pause = Duration::from_millis(passed_over).min(SEARCH_PAUSE_MAX);
+            if idle.passed_over > 0 {
+                let pause = Duration::from_millis(idle.passed_over).min(SEARCH_PAUSE_MAX);
                 session.run(session.client().sleep(pause)).await?;
             }
             self.until_changed(session, idle).await?;
@@ -195,16 +191,17 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
 
     async fn take_free(&self, session: &Session) -> Result<Result<QueueTask<T>, Idle>> {
         self.check_worker(session)?;
-        let mut search = TaskSearch {
-            client: session.client(),
-            keys: &self.keys,
-            undecodable: &self.undecodable,
+        let search = TaskSearch {
+            client: session.client().clone(),
+            keys: self.keys.clone(),
+            undecodable: Arc::clone(&self.undecodable),
             decode: |entry| from_json::<T>(entry).map(drop),
-            choice: 1,
         };
+        let mut choice = 1;
         loop {
-            let (entry, state) = match until_answered(session, || search.run()).await? {
-                Found::Task(entry, state) => (entry, state),
+            let found = until_answered(session, || search.join_round(choice)).await?;
+            let (entry, state, _offer) = match found {
+                Found::Task(entry, state, offer) => (entry, state, offer),
                 Found::Nothing(idle) => return Ok(Err(idle)),
             };
             let (keys, deliveries_max) = (self.keys.clone(), self.deliveries_max);
@@ -218,7 +215,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
                 let delivery = state.deliveries + 1;
                 return Ok(Ok(QueueTask { claim, id: state.id, delivery, value }));
             }
-            search.choice = (search.choice * 4).min(CHOICE_MAX);
+            choice = (choice * 8).min(CHOICE_MAX);
         }
     }
 

@@ -9,7 +9,7 @@ use super::range_watch::{RangeUpdate, RangeWatch};
 use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::client::{Codec, Session};
-use crate::error::{Reason, Result};
+use crate::error::Result;
 use crate::types::{Compare, Event, KeyRange, KeyValue};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -64,11 +64,6 @@ impl RangeCopy {
     /// The condition that `key` is still as in this copy.
     pub(super) fn unchanged(&self, key: &str) -> Compare {
         Compare::mod_revision(key).equals(self.get(key).map_or(0, |kv| kv.mod_revision.get()))
-    }
-
-    /// Fails with `SessionLost` unless the copy has `own`, under the lease of its session.
-    pub(super) fn require(&self, own: &SessionKey) -> Result<()> {
-        if is_stored(own, &self.entries) { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
 }
 

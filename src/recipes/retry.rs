@@ -7,16 +7,24 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 /// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
 pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     session: &Session,
+    call: impl FnMut() -> F,
+) -> Result<T> {
+    session.run(repeat_until_answered(session.client(), call)).await?
+}
+
+/// Like [`until_answered`], for work that belongs to no single session.
+pub(super) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
+    client: &Client,
     mut call: impl FnMut() -> F,
 ) -> Result<T> {
     let mut pauses = Backoff::outage();
     loop {
         // Each enclosing future would hold copies of an unboxed request, which overflows the stack of a debug build.
-        match session.run(Box::pin(call())).await? {
+        match Box::pin(call()).await {
             // A compaction can remove the revision of a read between two of its pages.
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
-                report_retry(session.client(), &error);
-                session.run(session.client().sleep(pauses.next())).await?
+                report_retry(client, &error);
+                client.sleep(pauses.next()).await;
             }
             answer => return answer,
         }

@@ -30,15 +30,15 @@
 
 use super::guard::guard_methods;
 use super::process_name::process_name;
-use super::range_copy::RangeCopy;
 use super::retry::until_answered;
 use super::session_key::SessionKey;
+use super::shared_queue::{Admits, LocalWaiter, READER};
 use crate::client::Session;
 use crate::error::{Reason, Result};
-use crate::types::{Compare, FencingToken, KeyRange, KeyValue, recipe_prefix};
+use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};
 use bytes::Bytes;
 
-const READ: &[u8] = b"read ";
+const READ: &[u8] = READER;
 const WRITE: &[u8] = b"write ";
 
 /// A lock for one writer or many readers. Made by [`Session::rw_lock`]. The [module](self) has a program.
@@ -108,8 +108,8 @@ impl RwLock {
     /// As for `read`.
     pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
         self.session.wait_for_deletions(&self.prefix).await?;
-        let (key, queue) = self.join(READ).await?;
-        match self.admits(READ, &key, &queue)? {
+        let (key, is_alone) = self.join(READ).await?;
+        match is_alone || self.waiter().is_admitted(&key).await? {
             true => Ok(Some(ReadGuard { key: key.watched()? })),
             false => key.release().await.map(|()| None),
         }
@@ -133,27 +133,21 @@ impl RwLock {
     }
 
     async fn wait(&self, mode: &[u8]) -> Result<SessionKey> {
-        let (key, mut queue) = self.join(mode).await?;
-        while !self.admits(mode, &key, &queue)? {
-            queue.changed().await?;
+        let (key, is_alone) = self.join(mode).await?;
+        if !is_alone {
+            self.waiter().until_admitted(&key).await?;
         }
         key.watched()
     }
 
-    async fn join(&self, mode: &[u8]) -> Result<(SessionKey, RangeCopy)> {
-        let created =
-            SessionKey::create(&self.session, (&self.prefix, value(mode)), &[], Vec::new());
-        let key = created.await?.ok_or(Reason::SessionLost)?;
-        Ok((key, RangeCopy::read(&self.session, KeyRange::prefix(&self.prefix)).await?))
+    /// Also tells whether the new entry is the only one.
+    async fn join(&self, mode: &[u8]) -> Result<(SessionKey, bool)> {
+        let created = SessionKey::enqueue(&self.session, (&self.prefix, value(mode)), &[], 1);
+        Ok(created.await?.ok_or(Reason::SessionLost)?)
     }
 
-    /// A stale copy is safe: an older entry can only leave, or turn from a writer into a reader.
-    fn admits(&self, mode: &[u8], key: &SessionKey, queue: &RangeCopy) -> Result<bool> {
-        queue.require(key)?;
-        let blocks = |kv: &KeyValue| {
-            kv.create_revision < key.created() && !(mode == READ && kv.value.starts_with(READ))
-        };
-        Ok(!queue.below(&self.prefix).any(blocks))
+    fn waiter(&self) -> LocalWaiter {
+        LocalWaiter::new(self.session.client(), &self.prefix, Admits::ReadersOrWriter)
     }
 }
 

@@ -29,13 +29,13 @@
 
 use super::guard::guard_methods;
 use super::process_name::process_name;
-use super::range_copy::RangeCopy;
 use super::session_key::SessionKey;
+use super::shared_queue::{Admits, LocalWaiter};
 use super::sized_queue::SizedQueue;
 use crate::client::Session;
 use crate::error::Result;
 use crate::fault::{Bug, bug};
-use crate::types::{Compare, KeyRange, recipe_prefix};
+use crate::types::{Compare, recipe_prefix};
 
 /// A limited number of permits under one name. Made by [`Session::semaphore`]. The [module](self) has a program.
 #[derive(Clone, Debug)]
@@ -72,9 +72,9 @@ impl Semaphore {
     ///
     /// Dropping the future withdraws the request, and gives up its place in the queue.
     pub async fn acquire(&self) -> Result<Permit> {
-        let (key, mut queue) = self.join().await?;
-        while !self.admits(&key, &queue)? {
-            queue.changed().await?;
+        let (key, has_room) = self.queue.join(process_name(), self.permits()).await?;
+        if !has_room {
+            self.waiter().until_admitted(&key).await?;
         }
         Ok(Permit { key: key.watched()? })
     }
@@ -91,27 +91,23 @@ impl Semaphore {
     /// Dropping the future withdraws the request.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
         self.queue.session.wait_for_deletions(&self.queue.prefix).await?;
-        let (key, queue) = self.join().await?;
-        match self.admits(&key, &queue)? {
+        let (key, has_room) = self.queue.join(process_name(), self.permits()).await?;
+        match has_room || self.waiter().is_admitted(&key).await? {
             true => Ok(Some(Permit { key: key.watched()? })),
             false => key.release().await.map(|()| None),
         }
     }
 
-    async fn join(&self) -> Result<(SessionKey, RangeCopy)> {
-        let key = self.queue.join(process_name()).await?;
-        Ok((key, RangeCopy::read(&self.queue.session, KeyRange::prefix(&self.queue.prefix)).await?))
+    fn waiter(&self) -> LocalWaiter {
+        let admits = Admits::Oldest(self.permits());
+        LocalWaiter::new(self.queue.session.client(), &self.queue.prefix, admits)
     }
 
-    /// A stale copy is safe here: it can list older entries that are gone, but cannot miss one.
-    fn admits(&self, key: &SessionKey, queue: &RangeCopy) -> Result<bool> {
-        queue.require(key)?;
-        let mut permits = self.queue.size as usize;
+    fn permits(&self) -> u32 {
         if bug(Bug::OnePermitTooMany) {
-            permits += 1;
+            return self.queue.size + 1;
         }
-        let older = queue.below(&self.queue.prefix).filter(|kv| kv.create_revision < key.created());
-        Ok(older.take(permits).count() < permits)
+        self.queue.size
     }
 }
 

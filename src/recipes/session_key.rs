@@ -13,7 +13,7 @@ use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::recipes::retry::report_retry;
 use crate::types::OpKind;
-use crate::types::{Compare, FencingToken, KeyValue, Op, OpResult, Revision, TxnOutcome};
+use crate::types::{Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, TxnOutcome};
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};
@@ -22,6 +22,10 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// The transaction that inserts an entry also reads the queue, up to this many entries. Every
+/// member does that read on the thread that applies the log, so the read has to be short.
+const READ_ON_INSERT_MAX: u32 = 32;
 
 /// The type is not `Clone`, because its destructor deletes the key.
 #[derive(Debug)]
@@ -93,6 +97,22 @@ impl SessionKey {
         also.push(key.put(value));
         _ = key.insert(conditions, also).await?;
         Ok(key.created.is_some().then_some(key))
+    }
+
+    /// Like [`create`](Self::create), for an entry of the queue below `prefix`. Also tells whether
+    /// the transaction has found at most `room` entries there, with the new one.
+    pub(super) async fn enqueue(
+        session: &Session,
+        (prefix, value): (&str, Bytes),
+        conditions: &[Compare],
+        room: u32,
+    ) -> Result<Option<(Self, bool)>> {
+        let mut key = Self::new(session, prefix);
+        let read = (room > 0).then(|| first_entries(prefix, room));
+        let then = [key.put(value)].into_iter().chain(read).collect();
+        let outcome = key.insert(conditions, then).await?;
+        let has_room = matches!(outcome.results.get(1), Some(OpResult::Range(all)) if !all.more);
+        Ok(key.created.is_some().then_some((key, has_room)))
     }
 
     /// The operation that writes the key.
@@ -328,6 +348,12 @@ impl Drop for SessionKey {
     fn drop(&mut self) {
         self.remove_later();
     }
+}
+
+/// Reads up to `wanted` keys of the queue below `prefix`, in a transaction that inserts an entry.
+pub(super) fn first_entries(prefix: &str, wanted: u32) -> Op {
+    let limit = wanted.min(READ_ON_INSERT_MAX);
+    Op::range(KeyRange::prefix(prefix)).limit(limit).keys_only().without_count()
 }
 
 /// Returns the error that says why `session` is lost. [`Session::run`] fails at once with that error on a lost session.

@@ -21,21 +21,26 @@ pub(super) struct SizedQueue {
 }
 
 impl SizedQueue {
+    pub(super) fn prefix_of_size(&self) -> String {
+        format!("{}{}/", self.prefix, self.size)
+    }
+
     /// Creates an entry at the end of the queue. Fails with `BadOption` if the queue has entries of another size.
-    pub(super) async fn join(&self, value: bytes::Bytes) -> Result<SessionKey> {
+    /// Also tells whether the queue was seen with at most `room` entries.
+    pub(super) async fn join(&self, value: bytes::Bytes, room: u32) -> Result<(SessionKey, bool)> {
         let Self { session, prefix, size, words: (recipe, unit) } = self;
         if *size == 0 {
             return Err(bad_option(format!("{recipe} cannot have 0 {unit}: give it at least 1")));
         }
-        let own = format!("{prefix}{size}/");
+        let own = self.prefix_of_size();
         // The character `0` follows the slash, so it ends the range of a prefix that ends in a slash.
         let end = |prefix: &str| format!("{}0", prefix.trim_end_matches('/'));
         let others: [KeyRange; 2] = [(prefix..&own).into(), (end(&own)..end(prefix)).into()];
         let agrees = others.clone().map(Compare::absent);
         loop {
-            let created = SessionKey::create(session, (&own, value.clone()), &agrees, Vec::new());
-            if let Some(key) = created.await? {
-                return Ok(key);
+            let created = SessionKey::enqueue(session, (&own, value.clone()), &agrees, room);
+            if let Some(joined) = created.await? {
+                return Ok(joined);
             }
             for range in &others {
                 let read = || session.client().range(range.clone()).limit(1).into_future();

@@ -16,6 +16,8 @@
 //! - when its predecessor is deleted, a contender reads the queue again before it counts as the head. Its own key may
 //!   have expired while it waited, or the predecessor may have left while older entries are still in the queue.
 //!
+//! Many waiters for one lock in one process share a copy of the queue instead (`shared_queue`).
+//!
 //! An entry can have a *note*: a second key with the same last part and lease, below a separate prefix. One transaction
 //! writes both keys, and the contender deletes both. Elections keep priorities in notes.
 //!
@@ -23,7 +25,8 @@
 //! deletes the key or revokes the lease.
 
 use super::retry::until_answered;
-use super::session_key::{SessionKey, existing};
+use super::session_key::{SessionKey, existing, first_entries};
+use super::shared_queue::{Admits, LocalWaiter};
 use crate::client::Session;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
@@ -33,10 +36,9 @@ use crate::types::{
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// The transaction that inserts an entry also reads the queue, up to this many entries, to find the predecessor. Every
-/// member does that read on the thread that applies the log, so the read has to be short. If the queue is longer, a
-/// separate read finds the predecessor.
-const READ_ON_INSERT_MAX: u32 = 32;
+/// From this many waiters of one lock on, a process keeps a copy of the queue for them. Each read
+/// of a predecessor scans the whole queue, whereas a copy costs an event for each change.
+const COPY_FROM_WAITERS: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct WaitQueue {
@@ -93,31 +95,49 @@ impl WaitQueue {
         note: Option<Bytes>,
     ) -> Result<(SessionKey, Vec<KeyValue>)> {
         let mut entry = SessionKey::new(session, &self.prefix);
-        let first_entries =
-            Op::range(self.keys()).limit(READ_ON_INSERT_MAX).keys_only().without_count();
-        let mut then = vec![entry.put(value), first_entries];
+        let mut then = vec![entry.put(value), first_entries(&self.prefix, u32::MAX)];
         if let Some((prefix, note)) = self.notes.as_ref().zip(note) {
             let key = Bytes::from([prefix.as_bytes(), &entry.key()[self.prefix.len()..]].concat());
             then.push(entry.put_note(key, note));
         }
         let outcome = entry.insert(&[], then).await?;
         let mut notes = NoteRead { range: self.notes(), found: Vec::new() };
-        let mut predecessor = match outcome.results.get(1) {
+        // `None` if the queue is too long for that read.
+        let predecessor = match outcome.results.get(1) {
             Some(OpResult::Range(all)) if !all.more => {
                 let others = all.entries.iter().filter(|kv| kv.key != entry.key());
                 let last = others.max_by_key(|kv| kv.create_revision);
-                last.map(|kv| (kv.key.clone(), outcome.revision))
+                Some(last.map(|kv| (kv.key.clone(), outcome.revision)))
             }
-            _ => self.predecessor(&entry, &mut notes).await?,
+            _ => None,
         };
-        while let Some((key, revision)) = predecessor {
-            wait_until_deleted(session, &key, revision).await?;
-            if bug(Bug::LockWithoutRecheck) {
-                break;
-            }
-            predecessor = self.predecessor(&entry, &mut notes).await?;
+        if predecessor != Some(None) {
+            Box::pin(self.wait_behind(&entry, predecessor.flatten(), &mut notes)).await?;
         }
         Ok((entry.watched()?, notes.found))
+    }
+
+    /// Waits until `entry` is at the head. `known` is its predecessor, if that has been read.
+    async fn wait_behind(
+        &self,
+        entry: &SessionKey,
+        mut known: Option<(Bytes, Revision)>,
+        notes: &mut NoteRead,
+    ) -> Result<()> {
+        let waiter = LocalWaiter::new(entry.session().client(), &self.prefix, Admits::Oldest(1));
+        loop {
+            if self.notes.is_none() && waiter.count() >= COPY_FROM_WAITERS {
+                return waiter.until_admitted(entry).await;
+            }
+            if known.is_none() {
+                known = self.predecessor(entry, notes).await?;
+            }
+            let Some((key, revision)) = known.take() else { return Ok(()) };
+            wait_until_deleted(entry.session(), &key, revision).await?;
+            if bug(Bug::LockWithoutRecheck) {
+                return Ok(());
+            }
+        }
     }
 
     /// Whether the queue has an entry with one of these keys. Retries for as long as the session of `own` is alive.

@@ -28,13 +28,16 @@
 
 use super::bad_option;
 use super::guard::guard_methods;
+use super::offers::{Offer, Offers};
 use super::process_name::process_name;
 use super::range_copy::{RangeCopy, number_after};
+use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::backoff::Backoff;
-use crate::client::Session;
+use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};
+use futures::FutureExt;
 use std::collections::BTreeSet;
 
 /// A number that no other live session has. Made by [`Session::worker_id`]. Dropping it releases the number.
@@ -59,12 +62,17 @@ impl Session {
     /// If the future is dropped and has taken a number, the client releases the number in the background.
     pub async fn worker_id(&self, name: impl AsRef<str>, limit: u32) -> Result<WorkerId> {
         let prefix = recipe_prefix("worker-id", name.as_ref());
+        let mut pauses = Backoff::contention();
         loop {
             if let Some(id) = WorkerId::try_take(self, &prefix, limit).await? {
                 return Ok(id);
             }
             let mut copy = RangeCopy::read(self, KeyRange::prefix(&prefix)).await?;
-            while lowest_free(&copy, &prefix, limit).is_none() {
+            if has_free(&copy, &prefix, limit) {
+                // Another caller of this process is about to take it.
+                self.client().sleep(pauses.next()).await;
+            }
+            while !has_free(&copy, &prefix, limit) {
                 copy.changed().await?;
             }
         }
@@ -90,10 +98,28 @@ impl Session {
     }
 }
 
-fn lowest_free(copy: &RangeCopy, prefix: &str, limit: u32) -> Option<u32> {
+fn has_free(copy: &RangeCopy, prefix: &str, limit: u32) -> bool {
     let taken: BTreeSet<u32> =
         copy.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
-    (0..limit).find(|it| !taken.contains(it))
+    taken.range(..limit).count() < limit as usize
+}
+
+/// Offers each caller the lowest number that is still free, if that is below the caller's limit.
+async fn offer_numbers(
+    client: Client,
+    prefix: String,
+    limits: Vec<u32>,
+) -> Result<Vec<Option<(u32, Offer)>>> {
+    let offers = client.local_state::<Offers>(&prefix);
+    let mut taken = offers.open();
+    let (holders, _) = client.range(KeyRange::prefix(&prefix)).keys_only().read_all().await?;
+    taken.extend(holders.iter().filter_map(|kv| number_after::<u64>(&prefix, &kv.key)));
+    let mut free = (0..u32::MAX).filter(|number| !taken.contains(&(*number).into())).peekable();
+    let offer = |limit| {
+        let number = free.next_if(|number| *number < limit)?;
+        Some((number, offers.make(number.into())))
+    };
+    Ok(limits.into_iter().map(offer).collect())
 }
 
 impl WorkerId {
@@ -103,10 +129,16 @@ impl WorkerId {
                 "no worker id is below the limit 0: give at least 1".to_owned(),
             ));
         }
-        let mut pauses = Backoff::outage();
+        let ask = || {
+            let (client, own_prefix) = (session.client().clone(), prefix.to_owned());
+            let offer = |limits| offer_numbers(client, own_prefix, limits).boxed();
+            session.client().in_round(prefix, limit, offer)
+        };
+        let mut pauses = Backoff::contention();
         loop {
-            let copy = RangeCopy::read(session, KeyRange::prefix(prefix)).await?;
-            let Some(number) = lowest_free(&copy, prefix, limit) else { return Ok(None) };
+            let Some((number, _offer)) = until_answered(session, ask).await? else {
+                return Ok(None);
+            };
             let own = format!("{prefix}{number}/");
             let is_free = [Compare::absent(KeyRange::prefix(&own))];
             match SessionKey::create(session, (&own, process_name()), &is_free, Vec::new()).await? {

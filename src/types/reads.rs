@@ -69,7 +69,7 @@ pub enum SortBy {
 /// # let client = node.client();
 /// client.put("jobs/1", "").await?;
 /// client.put("jobs/2", "").await?;
-/// let page = client.range("jobs/".."jobs0").limit(1).await?;
+/// let page = client.range("jobs/".."jobs0").limit(1).with_count().await?;
 /// assert_eq!((page.entries.len(), page.more, page.count), (1, true, 2));
 /// # Ok(()) }
 /// ```
@@ -89,8 +89,9 @@ pub struct Page {
     /// serde leaves this field out, so that a page that version 0.1.0 has stored can be read.
     #[serde(skip)]
     pub is_cut_off: bool,
-    /// The number of keys in the range. The limit and the revision filters do not change it. It is 0
-    /// after [`Op::without_count`](super::Op::without_count).
+    /// The number of keys in the range, whatever the revision filters. After
+    /// [`RangeRead::limit`](crate::client::RangeRead::limit) it can be only the number of entries,
+    /// and after [`Op::without_count`](super::Op::without_count) it is 0.
     pub count: u64,
     /// The revision of the group at the time of the read. To get all later changes, watch from the next revision. If
     /// the read asked for a past revision `r`, watch from `r.next()` instead.

@@ -23,6 +23,7 @@ mod jobs;
 mod kit;
 mod late_settings;
 mod leases;
+mod local_callers;
 mod locked_work;
 mod log;
 mod maps;

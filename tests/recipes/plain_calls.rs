@@ -20,7 +20,7 @@ async fn a_range_has_all_its_entries_although_they_exceed_one_answer() {
             (all(), ["000", "099"], 100, false),
             (all().descending(), ["099", "000"], 100, false),
             (all().sort(SortBy::CreateRevision), ["099", "000"], 100, false),
-            (all().limit(90), ["000", "089"], 90, true),
+            (all().limit(90).with_count(), ["000", "089"], 90, true),
             (all().limit(100), ["000", "099"], 100, false),
             (all().sort(SortBy::ModRevision).descending().limit(60), ["000", "059"], 60, true),
         ] {
@@ -29,6 +29,8 @@ async fn a_range_has_all_its_entries_although_they_exceed_one_answer() {
             assert_eq!(found, ends);
             assert_eq!((page.entries.len(), page.more, page.count), (count, more, 100));
         }
+        let uncounted = all().limit(90).await?;
+        assert_eq!((uncounted.entries.len(), uncounted.more, uncounted.count), (90, true, 90));
         assert_eq!(client.range(KeyRange::prefix("routes/")).await?.entries.len(), 101);
         Ok(())
     };

@@ -487,3 +487,18 @@ async fn ten_thousand_shards_settle_on_a_hundred_processes() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_solo_service_plans_its_shards_without_waiting_for_other_processes() {
+    let app = quorate::testing::app().await.unwrap();
+    let (begun, mut shards) = tokio::sync::mpsc::unbounded_channel();
+    app.spawn_shards("tenants", 16, begun, async |begun, shard| {
+        begun.send(shard.index())?;
+        shard.stop_requested().await;
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
+    });
+    // Other services wait three seconds for the first plan.
+    let first = tokio::time::timeout(Duration::from_millis(2900), shards.recv()).await;
+    assert!(first.unwrap().is_some());
+    app.shutdown().await.unwrap();
+}

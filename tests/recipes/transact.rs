@@ -79,8 +79,8 @@ async fn check_conflicts_of_range(client: &Client, keys: usize) {
         (vec![delete(&first)], 2, 2),
         (vec![delete(&last)], 2, 2),
         (vec![Op::delete(seats())], 2, 2),
-        (vec![delete(&first), put("seats/new")], 2, 2),
-        (vec![delete(&last), put(&last)], 2, 2),
+        (vec![delete(&first), put("seats/new")], 2, 1),
+        (vec![delete(&last), put(&last)], 2, 1),
         (vec![put("seats/new"), delete("seats/new")], 1, 1),
         (vec![put("seats"), put("seats0")], 1, 1),
     ] {

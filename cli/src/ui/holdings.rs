@@ -143,7 +143,7 @@ async fn read_kind(client: &Client, kind: &'static str, queues: &mut Queues) -> 
     let read = |range| client.range(range).consistency(Consistency::Serializable).timeout(TIMEOUT);
     let (mut listed, mut cost, mut is_complete) = (Vec::new(), 0, false);
     for number in 0..PAGES_MAX {
-        let page = read(KeyRange::from(&start..&end)).limit(PAGE_KEYS_MAX).await?;
+        let page = read(KeyRange::from(&start..&end)).limit(PAGE_KEYS_MAX).with_count().await?;
         cost += cost_of(&page);
         if number == 0 {
             queues.contenders += page.count;

@@ -141,7 +141,7 @@ impl<'a, T> MapRange<'a, T> {
         if keys.is_empty() {
             return Ok(None);
         }
-        let mut read = self.map.client.range(keys).without_count();
+        let mut read = self.map.client.range(keys);
         if self.is_descending {
             read = read.descending();
         }

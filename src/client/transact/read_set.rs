@@ -9,8 +9,9 @@
 //! A key that passes (1) has existed since R without a change, so the present keys are a subset of those that were read.
 //! With (2) the two sets are equal. A key that was deleted and created again fails (1). A key that was
 //! created and deleted again leaves the range as it was read, and is no conflict. If the closure has only counted the
-//! range, (1) compares create revisions, and so allows updates.
+//! range, (2) is enough. If that count included its own writes, (1) compares create revisions.
 
+use super::write_set::WriteSet;
 use crate::fault::{Bug, bug};
 use crate::types::{Compare, KeyRange, KeyValue, Op, Revision};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 /// What the closure has learned about a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Seen {
+    Count,
     Keys,
     Entries,
 }
@@ -42,20 +44,34 @@ impl ReadSet {
         self.keys.insert(key, found.map_or(Revision::from(0), |kv| kv.mod_revision));
     }
 
-    /// Records a range with all entries that the group has in it.
-    pub(super) fn add_range(&mut self, range: &KeyRange, seen: Seen, stored: &[KeyValue]) {
-        let read = ReadRange { range: range.clone(), seen, count: stored.len() as u64 };
+    /// Records a range with the number of keys that the group has in it.
+    pub(super) fn add_range(&mut self, range: &KeyRange, seen: Seen, count: u64) {
+        let read = ReadRange { range: range.clone(), seen, count };
         let read = self.ranges.entry((range.start.clone(), range.end.clone())).or_insert(read);
         read.seen = read.seen.max(seen);
+    }
+
+    /// The first key that the closure has both read and written, or the start of such a range. Two
+    /// calls with the same one conflict. A write into a range that was only counted may be an
+    /// update, which is no conflict. So such a range counts only if the call `has_lost` a race.
+    pub(super) fn contended_key(&self, writes: &WriteSet, has_lost: bool) -> Option<&Bytes> {
+        let is_contended = |read: &&ReadRange| {
+            (read.seen == Seen::Entries || has_lost) && writes.touches(&read.range)
+        };
+        let range = || Some(&self.ranges.values().find(is_contended)?.range.start);
+        self.keys.keys().find(|key| writes.put_of(key).is_some()).or_else(range)
     }
 
     /// The comparisons that hold if all reads, which were made at `revision`, would still return
     /// the same. The caller has to check that they fit into a transaction.
     pub(super) fn comparisons(&self, revision: Revision) -> Vec<Compare> {
         let keys = self.keys.iter().map(|(key, read)| Compare::mod_revision(key).equals(*read));
-        let nothing_newer = self.ranges.values().map(|read| match read.seen {
-            Seen::Keys => Compare::create_revision(read.range.clone()).below(revision.next()),
-            Seen::Entries => Compare::mod_revision(read.range.clone()).below(revision.next()),
+        let nothing_newer = self.ranges.values().filter_map(|read| match read.seen {
+            Seen::Count if read.count > 0 => None,
+            Seen::Count | Seen::Keys => {
+                Some(Compare::create_revision(read.range.clone()).below(revision.next()))
+            }
+            Seen::Entries => Some(Compare::mod_revision(read.range.clone()).below(revision.next())),
         });
         let mut all: Vec<_> = keys.chain(nothing_newer).collect();
         if bug(Bug::RangeMissesDeletes) {

@@ -92,6 +92,11 @@ impl WriteSet {
         later.map(|(_, write)| write).take_while(|write| range.contains(write.range.start()))
     }
 
+    /// Whether a write concerns a key of `range`.
+    pub(super) fn touches(&self, range: &KeyRange) -> bool {
+        self.covering(range.start()).is_some() || self.starting_in(range).next().is_some()
+    }
+
     /// The state in which the writes leave a key. `None` if they do not touch it.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<KeyValue>> {
         self.covering(key).map(BufferedWrite::entry)

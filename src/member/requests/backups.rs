@@ -7,9 +7,13 @@ use crate::member::backup::running_member::Piece;
 use crate::raft::run_blocking;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The maximum size of a backup chunk. A chunk is larger only if a single row of the state exceeds this size.
 const CHUNK_BYTES: usize = 512 << 10;
+/// A longer pause after a chunk could make its request time out.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Gateway {
     /// Returns the chunk of a backup that begins at `offset`, or the summary after the last chunk. Offset 0 begins a
@@ -34,12 +38,13 @@ impl Gateway {
                 backups.take(transfer, offset)?
             };
             let (context, read) = (Arc::clone(&self.context), Arc::clone(&reading));
+            let began = Instant::now();
             match run_blocking(move || context.read_backup(&read, CHUNK_BYTES)).await?? {
                 Piece::Chunk(chunk) => {
                     backups.keep(transfer, offset + chunk.len() as u64, reading)?;
-                    // Apply the rate limit of snapshots, so that the backup leaves disk and network
-                    // time for the group's writes.
-                    self.context.rate_limiter.after(chunk.len()).await;
+                    // The pause leaves disk and processor time for the group's writes. It follows
+                    // the time of the read, so a slow or busy member gets a longer one.
+                    sleep((began.elapsed() / 2).min(PAUSE_MAX)).await;
                     Ok(Response::BackupChunk(chunk))
                 }
                 Piece::End(info) => Ok(Response::BackupEnd(info.into())),

@@ -4,9 +4,9 @@ use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
 use crate::backoff::Backoff;
-use crate::client::Overwrite;
+use crate::client::{KeyTurn, Overwrite};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::types::{KeyValue, Revision};
+use crate::types::{Compare, KeyValue, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -415,9 +415,11 @@ impl<T: Serialize> Config<T> {
     pub async fn update(&self, mut edit: impl FnMut(&mut T)) -> Result<T> {
         let client = self.local.client.with_reserve();
         let key = &self.rules.key;
-        let mut pauses = Backoff::contention();
+        client.sender().await_first_group(None).await?;
+        let mut turn = KeyTurn::of_key(&client, key.as_bytes());
         let mut first_conflict = None;
         loop {
+            turn.take().await?;
             let old = client.get(key).await?;
             let before = match &old {
                 Some(old) => old.value.clone(),
@@ -427,20 +429,24 @@ impl<T: Serialize> Config<T> {
             edit(&mut value);
             let (stored, _) = self.rules.to_stored_over(&value, &before, Overwrite::Changes)?;
             if stored == before {
+                drop(turn);
                 // The caller may rely on a value that the anchor has yet to get.
                 self.is_saved(revision_of(old.as_ref())).await?;
                 return Ok(value);
             }
             let decoded = self.rules.decode_good(&stored)?;
-            let write = client.update_if(key, revision_of(old.as_ref()), stored.clone());
-            if let Some(written) = write.await? {
+            let seen = revision_of(old.as_ref());
+            let write = client.update_if(key, seen, stored.clone()).into_future();
+            let is_unchanged = [Compare::mod_revision(key).equals(seen)];
+            if let Some(written) = turn.during_write(&is_unchanged, write).await? {
+                drop(turn);
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| value);
             }
             let waited = first_conflict.get_or_insert_with(Instant::now).elapsed();
             if waited > client.sender().timeout() {
                 return Err(Reason::DeadlinePassed { waited }.into());
             }
-            client.sleep(pauses.next()).await;
+            client.sleep(turn.note_loss()).await;
         }
     }
 

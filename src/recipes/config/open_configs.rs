@@ -208,8 +208,6 @@ pub(crate) struct ConfigTable {
     pub(crate) unreported: BTreeSet<String>,
     /// These were opened without the group, which has not answered since.
     provisional: BTreeSet<String>,
-    /// How often a good value has replaced a refused one.
-    pub(crate) corrections: u64,
     /// The revision for which each kind of warning or record was last made.
     noted: BTreeMap<String, VecMap<&'static str, Revision>>,
 }
@@ -273,9 +271,21 @@ impl ConfigTable {
     }
 }
 
+/// What the table means for the start of work.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct WorkGate {
+    pub(crate) blocking: Option<String>,
+    pub(crate) is_unconfirmed: bool,
+}
+
+/// Work waits for the summaries beside the table. Each change of the table would wake all work.
 #[derive(Default)]
 pub(crate) struct OpenConfigs {
     pub(crate) table: watch::Sender<ConfigTable>,
+    pub(crate) gate: watch::Sender<WorkGate>,
+    pub(crate) is_blocked: watch::Sender<bool>,
+    /// Notified when a good value has replaced a refused one.
+    pub(crate) corrections: watch::Sender<()>,
     /// Whether the process has passed a readiness probe.
     pub(crate) was_ready: AtomicBool,
     /// When a group has first served the process.
@@ -287,6 +297,16 @@ impl OpenConfigs {
     pub(crate) fn is_starting(&self) -> bool {
         let has_started = self.first_served.get().is_some_and(|at| at.elapsed() > START_TIME);
         !has_started && !self.was_ready.load(Ordering::Relaxed)
+    }
+
+    /// Call this under the lock of `table`, so that the summaries change in the same order.
+    fn note_change(&self, table: &mut ConfigTable, key: &str) {
+        table.note_change(key);
+        let blocking = table.blocking.values().next().cloned();
+        let is_blocked = blocking.is_some();
+        let gate = WorkGate { blocking, is_unconfirmed: !table.unconfirmed.is_empty() };
+        self.gate.send_if_modified(|old| std::mem::replace(old, gate) != *old);
+        self.is_blocked.send_if_modified(|old| std::mem::replace(old, is_blocked) != is_blocked);
     }
 
     /// Whether another configuration has waited for the group in vain, and still does.
@@ -332,7 +352,7 @@ impl ConfigRow {
             table.last_id += 1;
             id = table.last_id;
             table.values.entry(key.to_owned()).or_default().insert(id, value);
-            table.note_change(key);
+            configs.note_change(table, key);
         });
         let key = key.to_owned();
         Self { configs, allows_fallback, derived: None, is_of_start, is_for_work, key, id }
@@ -364,7 +384,7 @@ impl ConfigRow {
             if value.stays_open() { None } else { value.task.take() }
         });
         if is_corrected {
-            self.configs.table.send_modify(|table| table.corrections += 1);
+            self.configs.corrections.send_replace(());
         }
     }
 
@@ -471,7 +491,7 @@ impl ConfigRow {
         let mut result = None;
         self.configs.table.send_modify(|table| {
             result = table.values.get_mut(&self.key).map(edit);
-            table.note_change(&self.key);
+            self.configs.note_change(table, &self.key);
         });
         drop(result);
     }

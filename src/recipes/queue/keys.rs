@@ -42,7 +42,8 @@ impl QueueKeys {
     }
 
     pub(super) fn id(&self, folder: &str, kv: &KeyValue) -> Option<u64> {
-        number_after(&format!("{}{folder}/", self.prefix), &kv.key)
+        let rest = kv.key.strip_prefix(self.prefix.as_bytes())?.strip_prefix(folder.as_bytes())?;
+        number_after("/", rest)
     }
 
     pub(super) fn retry(&self, TaskState { id, due_ms, deliveries, drops }: TaskState) -> String {

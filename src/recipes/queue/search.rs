@@ -1,57 +1,167 @@
-//! Finds a task that is due, that no worker has claimed, and that this worker can decode.
+//! Finds tasks that are due, that no worker has claimed, and that the workers can decode.
 //!
-//! The cost does not grow with the number of tasks behind that one, or of those that are paused.
+//! The workers of one process share a search, which gives each of them another task. Its cost does
+//! not grow with the number of tasks behind these, or of those that are paused.
 
 use super::delivery::PAUSE_MAX;
 use super::keys::{QueueKeys, TaskState};
 use crate::backoff::random;
 use crate::client::{Client, first_after};
+use crate::erased::join_all;
 use crate::error::{Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::recipes::job::to_millis;
-use crate::types::{KeyRange, KeyValue, Op, OpResult, Page, Revision};
+use crate::recipes::offers::{Offer, Offers};
+use crate::types::{Consistency, KeyRange, KeyValue, Op, OpResult, Page, Revision};
 use bytes::Bytes;
+use futures::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// One read lists at most this many tasks.
-const PAGE_MAX: u32 = 4096;
+const PAGE_MAX: usize = 4096;
+/// After races that it has lost to other processes, a search chooses at random among up to this
+/// many further tasks.
+pub(super) const CHOICE_MAX: usize = 256;
+/// So many tasks of the largest size fit into one answer.
+const TASKS_PER_READ: usize = 8;
+/// An idle worker searches again after this time if another one was offered a task. That worker may
+/// be dropped before its claim, which no watch would show.
+const OFFER_CHECK: Duration = Duration::from_millis(100);
+
+/// A search with several workers begins where the tasks have begun up to this long ago. It then
+/// need not pass over the tasks that were done in the last seconds, which the member still stores.
+const HEAD_KEPT: Duration = Duration::from_millis(50);
+/// The searches keep a wider choice for this long after a lost race.
+const CHOICE_KEPT: Duration = Duration::from_millis(250);
 
 /// The tasks that a worker cannot decode, each with the revision of its last write.
 pub(super) type Undecodable = Mutex<BTreeMap<Bytes, Revision>>;
 
-pub(super) struct TaskSearch<'a> {
-    pub(super) client: &'a Client,
-    pub(super) keys: &'a QueueKeys,
-    pub(super) undecodable: &'a Undecodable,
+#[derive(Clone)]
+pub(super) struct TaskSearch {
+    pub(super) client: Client,
+    pub(super) keys: QueueKeys,
+    pub(super) undecodable: Arc<Undecodable>,
     pub(super) decode: fn(&KeyValue) -> Result<()>,
-    /// The worker chooses at random among this many of the oldest tasks.
-    pub(super) choice: u32,
 }
 
 pub(super) enum Found {
-    Task(KeyValue, TaskState),
+    Task(KeyValue, TaskState, Offer),
     Nothing(Idle),
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Idle {
     /// No task was free at this revision.
     pub(super) revision: Revision,
-    /// The time until the next pause ends.
+    /// The time until a task may be free without a change of the queue.
     pub(super) next_due: Option<Duration>,
+    /// The tasks that the worker cannot decode.
+    pub(super) passed_over: u64,
 }
 
-impl TaskSearch<'_> {
-    pub(super) async fn run(&self) -> Result<Found> {
-        let Self { client, keys, .. } = *self;
+/// What the searches of a busy queue have learned, each with the time at which it expires.
+#[derive(Default)]
+struct SearchHints {
+    /// The key of the oldest task. An older one can appear, as through `retry_dead`.
+    head: Option<(Bytes, Instant)>,
+    choice: Option<(usize, Instant)>,
+}
+
+fn unexpired<T: Clone>(hint: Option<&(T, Instant)>) -> Option<T> {
+    hint.filter(|(_, until)| Instant::now() < *until).map(|(value, _)| value.clone())
+}
+
+/// The progress of one search.
+struct Selection {
+    revision: Revision,
+    /// The ids of the tasks that are claimed or offered.
+    taken: BTreeSet<u64>,
+    wanted: usize,
+    /// The search chooses at random among this many of the oldest tasks.
+    among: usize,
+    tasks: Vec<(KeyValue, TaskState)>,
+}
+
+impl Selection {
+    fn missing(&self) -> usize {
+        self.wanted - self.tasks.len()
+    }
+
+    /// Removes as many tasks from `free` as are missing.
+    fn choose(&self, free: &mut Vec<(Bytes, TaskState)>) -> Vec<(Bytes, TaskState)> {
+        let among = free.len().min(self.among);
+        let count = among.min(self.missing());
+        if count < among {
+            (0..count).for_each(|at| free.swap(at, at + random() as usize % (among - at)));
+        }
+        free.drain(..count).collect()
+    }
+}
+
+impl TaskSearch {
+    /// The search looks at `choice` times as many tasks as it needs.
+    pub(super) async fn join_round(&self, choice: usize) -> Result<Found> {
+        // Workers of different types can decode different tasks.
+        let round = format!("{}{:p}", self.keys.prefix, self.decode);
+        let search = self.clone();
+        let run = |choices: Vec<usize>| async move { search.run(&choices).await }.boxed();
+        self.client.in_round(&round, choice, run).await
+    }
+
+    /// Has a result for each of `choices`.
+    async fn run(&self, choices: &[usize]) -> Result<Vec<Found>> {
+        let shared_hints = self.client.local_state::<Mutex<SearchHints>>(&self.keys.prefix);
+        let hints = || shared_hints.lock().ignore_poison();
+        let (wanted, asked) = (choices.len(), choices.iter().copied().max().unwrap_or(1));
+        let choice = unexpired(hints().choice.as_ref()).unwrap_or(1).max(asked);
+        if asked > 1 {
+            hints().choice = Some((choice, Instant::now() + CHOICE_KEPT));
+        }
+        let is_complete = |found: &[Found]| matches!(found.last(), Some(Found::Task(..)));
+        let known_head = unexpired(hints().head.as_ref());
+        // A single worker gets the tasks in their exact order.
+        if wanted > 1 && known_head.is_some() {
+            let (found, _) = self.search(wanted, choice, known_head).await?;
+            // Only a search from the start can tell that no further task is free.
+            if is_complete(&found) {
+                return Ok(found);
+            }
+        }
+        let (found, head) = self.search(wanted, choice, None).await?;
+        hints().head = match is_complete(&found) {
+            true => head.map(|key| (key, Instant::now() + HEAD_KEPT)),
+            false => None,
+        };
+        Ok(found)
+    }
+
+    /// Leaves out the new tasks before `start`. Also returns the key of the first one that it
+    /// lists.
+    async fn search(
+        &self,
+        wanted: usize,
+        choice: usize,
+        start: Option<Bytes>,
+    ) -> Result<(Vec<Found>, Option<Bytes>)> {
+        let Self { client, keys, .. } = self;
+        let offers = client.local_state::<Offers>(&keys.prefix);
+        let offered = offers.open();
+        let among = (wanted * choice).min(wanted + CHOICE_MAX);
+        // The tasks that are being worked on come first.
+        let limit = (among + wanted + offered.len() + 16).min(PAGE_MAX) as u32;
         let now = to_millis(client.system_time());
         let not_due = keys.of("retry", now + 1);
         // Only a clock that was far ahead makes a pause end so late. Such a task is due now.
         let too_late = keys.of("retry", now + 2 * PAUSE_MAX.as_millis() as u64);
         let due = KeyRange::from(&keys.of("retry", 0)..&not_due);
         let overdue = KeyRange::from(&too_late..&keys.of("retry", u64::MAX));
-        let mut ranges = [keys.all("task"), due, overdue];
+        let mut new = keys.all("task");
+        new.start = start.unwrap_or(new.start);
+        let mut ranges = [new.clone(), due, overdue];
         // Neither new tasks nor those that keep failing may starve the others.
         if random().is_multiple_of(2) {
             ranges.reverse();
@@ -60,7 +170,7 @@ impl TaskSearch<'_> {
         let mut read = client.txn().then(Op::range(keys.all("claim")).keys_only());
         read = read.then(first_keys((not_due..too_late).into(), 1));
         for range in &ranges {
-            read = read.then(first_keys(range.clone(), self.first_limit()));
+            read = read.then(first_keys(range.clone(), limit));
         }
         let read = read.await?;
         let mut results = read.results.into_iter();
@@ -68,53 +178,82 @@ impl TaskSearch<'_> {
             Some(OpResult::Range(page)) => Ok(page),
             _ => Err(Reason::Malformed { what: "result of a range".to_owned() }),
         };
-        let claims = next_page()?.entries;
-        let claimed = BTreeSet::from_iter(claims.iter().filter_map(|kv| keys.id("claim", kv)));
+        let revision = read.revision;
+        let claims = match next_page()? {
+            page if !page.more => page.entries,
+            _ => client.range(keys.all("claim")).keys_only().at(revision).await?.entries,
+        };
+        let mut taken = BTreeSet::from_iter(claims.iter().filter_map(|kv| keys.id("claim", kv)));
+        let has_open_offers = !offered.is_subset(&taken);
+        taken.extend(offered);
         let next_paused = next_page()?.entries.first().and_then(|kv| keys.state(kv));
+        let mut selection = Selection { revision, taken, wanted, among, tasks: Vec::new() };
+        let mut head = None;
         for range in ranges {
-            let first = next_page()?;
-            if let Some(found) = self.free_in(range, first, &claimed, read.revision).await? {
-                return Ok(found);
+            let page = next_page()?;
+            if range == new {
+                head = page.entries.first().map(|task| Bytes::copy_from_slice(&task.key));
             }
+            self.select_from(range, page, &mut selection).await?;
         }
-        let next_due =
+        let pause_end =
             next_paused.map(|task| Duration::from_millis(task.due_ms.saturating_sub(now)));
-        Ok(Found::Nothing(Idle { revision: read.revision, next_due }))
+        let offer_check = (has_open_offers || !selection.tasks.is_empty()).then_some(OFFER_CHECK);
+        let next_due = pause_end.into_iter().chain(offer_check).min();
+        let passed_over = self.undecodable.lock().ignore_poison().len() as u64;
+        let idle = Idle { revision, next_due, passed_over };
+        let offer = |(task, state): (_, TaskState)| Found::Task(task, state, offers.make(state.id));
+        let mut found = Vec::from_iter(selection.tasks.into_iter().map(offer));
+        found.resize_with(wanted, || Found::Nothing(idle));
+        Ok((found, head))
     }
 
-    fn first_limit(&self) -> u32 {
-        self.choice + 16
-    }
-
-    /// `page` has the first keys of `range` at `revision`.
-    async fn free_in(
+    /// `page` has the first keys of `range` at the revision of the search.
+    async fn select_from(
         &self,
         mut range: KeyRange,
         mut page: Page,
-        claimed: &BTreeSet<u64>,
-        revision: Revision,
-    ) -> Result<Option<Found>> {
-        let mut limit = self.first_limit();
-        loop {
+        selection: &mut Selection,
+    ) -> Result<()> {
+        let mut free = Vec::new();
+        while selection.missing() > 0 {
             let next = page.entries.last().filter(|_| page.more).map(|last| first_after(&last.key));
             let end = next.clone().or_else(|| range.end.clone());
             let listed = KeyRange { start: range.start.clone(), end };
-            let mut free = self.without_undecodable(&page.entries, &listed);
-            free.retain(|(_, state)| !claimed.contains(&state.id));
-            while !free.is_empty() {
-                let among = free.len().min(self.choice as usize);
-                let (key, state) = free.remove(random() as usize % among);
-                if let Some(task) = self.client.get(key).at(revision).await?
-                    && self.can_decode(&task)
-                {
-                    return Ok(Some(Found::Task(task, state)));
+            let decodable = self.without_undecodable(&page.entries, &listed).into_iter();
+            free.extend(decodable.filter(|(_, state)| !selection.taken.contains(&state.id)));
+            let enough = if next.is_some() { selection.among } else { 1 };
+            while free.len() >= enough && selection.missing() > 0 {
+                let chosen = selection.choose(&mut free);
+                let reads =
+                    chosen.chunks(TASKS_PER_READ).map(|some| self.read(some, selection.revision));
+                for tasks in join_all(reads).await {
+                    selection.tasks.extend(tasks?);
                 }
             }
-            let Some(next) = next else { return Ok(None) };
+            let Some(next) = next.filter(|_| selection.missing() > 0) else { break };
             range.start = next;
-            limit = (limit * 4).min(PAGE_MAX);
-            page = self.client.range(range.clone()).keys_only().limit(limit).at(revision).await?;
+            let limit = (page.entries.len() * 4).min(PAGE_MAX) as u32;
+            let read = self.client.range(range.clone()).keys_only().limit(limit);
+            page = read.at(selection.revision).consistency(Consistency::Serializable).await?;
         }
+        Ok(())
+    }
+
+    /// Reads the values of the tasks, and leaves out those that do not decode. The client has seen
+    /// `revision`, so any member can answer.
+    async fn read(
+        &self,
+        tasks: &[(Bytes, TaskState)],
+        revision: Revision,
+    ) -> Result<Vec<(KeyValue, TaskState)>> {
+        let read = self.client.txn().consistency(Consistency::Serializable);
+        let read = tasks.iter().fold(read, |read, (key, _)| read.then(Op::get(key).at(revision)));
+        let decodable = |(result, (_, state)): (OpResult, &(Bytes, TaskState))| match result {
+            OpResult::Get(Some(task)) if self.can_decode(&task) => Some((task, *state)),
+            _ => None,
+        };
+        Ok(read.await?.results.into_iter().zip(tasks).filter_map(decodable).collect())
     }
 
     /// `entries` has all keys of `listed`. Forgets the undecodable ones that are gone or changed.

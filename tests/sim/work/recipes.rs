@@ -17,6 +17,9 @@ enum Part {
     RwLockOrWorkerId,
     NumbersAndPushes,
     Tasks,
+    Lock,
+    /// Several callers of one of the other parts, which share their requests.
+    Crowd,
 }
 
 /// Starts a task for each part. A remote process has no `client`, and connects to `addresses`.
@@ -33,7 +36,7 @@ pub fn use_recipes(mut worker: Worker, mut client: Option<Client>, addresses: Ve
             client = builder.connect().await.ok();
         };
         use Part::*;
-        for part in [Shards, Job, Semaphore, RwLockOrWorkerId, NumbersAndPushes, Tasks] {
+        for part in [Shards, Job, Semaphore, RwLockOrWorkerId, NumbersAndPushes, Tasks, Crowd] {
             tokio::spawn(worker.fork(part).repeat(part, client.clone()));
         }
     });
@@ -67,17 +70,7 @@ impl Worker {
             let longest = *self.dice.pick(&[50, 1000]);
             let patience =
                 if is_dropped { self.millis(1, longest) } else { Duration::from_secs(3600) };
-            let step = async {
-                match part {
-                    Part::Shards => self.own_shards(session).await,
-                    Part::Job => self.run_job(session).await,
-                    Part::Semaphore => self.hold_permit(session).await,
-                    Part::RwLockOrWorkerId => self.hold_lock_or_worker_id(session).await,
-                    Part::NumbersAndPushes => self.count_and_push(&client).await,
-                    Part::Tasks => self.do_task(session).await,
-                }
-            };
-            let result = timeout(patience, step).await;
+            let result = timeout(patience, self.step(part, session)).await;
             self.book.say(|| format!("{}: {result:?}", self.name));
             if let Ok(Err(error)) = result
                 && matches!(
@@ -88,6 +81,35 @@ impl Worker {
                 self.book.violation(format!("recipes: {} has failed: {error}", self.name));
             }
         }
+    }
+
+    async fn step(&mut self, part: Part, session: &Session) -> Result<()> {
+        match part {
+            Part::Shards => self.own_shards(session).await,
+            Part::Job => self.run_job(session).await,
+            Part::Semaphore => self.hold_permit(session).await,
+            Part::RwLockOrWorkerId => self.hold_lock_or_worker_id(session).await,
+            Part::NumbersAndPushes => self.count_and_push(session.client()).await,
+            Part::Tasks => self.do_task(session).await,
+            Part::Lock => {
+                let (lock, time) = (session.lock("x").await?, self.millis(1, 30));
+                lock.run(self.hold(("lock", 0), alone(lock.token()), sleep(time))).await?;
+                lock.release().await
+            }
+            Part::Crowd => Box::pin(self.call_in_crowd(session)).await,
+        }
+    }
+
+    async fn call_in_crowd(&mut self, session: &Session) -> Result<()> {
+        use Part::*;
+        let part = *self.dice.pick(&[Lock, Semaphore, RwLockOrWorkerId, NumbersAndPushes, Tasks]);
+        // The waiters for a lock share a copy of its queue only from eight on.
+        let count = if matches!(part, Lock) { 10 } else { 3 };
+        let callers = (0..count).map(|_| (self.fork(part), self.millis(1, 2000)));
+        let calls = callers.map(async |(mut caller, patience)| {
+            timeout(patience, caller.step(part, session)).await.unwrap_or(Ok(()))
+        });
+        futures::future::join_all(calls).await.into_iter().collect()
     }
 
     /// Acts as a holder until `end` completes or this future is dropped. It never checks the session itself.

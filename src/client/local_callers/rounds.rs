@@ -1,0 +1,89 @@
+//! Serves all callers that arrive during one request with the next one.
+
+use super::line::Line;
+use crate::client::Client;
+use crate::client::answers::malformed;
+use crate::error::Result;
+use crate::poison::IgnorePoison;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, WeakShared};
+use std::sync::Mutex;
+
+struct KeyRounds<Q, A> {
+    line: Line,
+    next: Mutex<Option<NextRound<Q, A>>>,
+}
+
+/// The calls that wait for the round in flight.
+struct NextRound<Q, A> {
+    calls: Vec<(Q, oneshot::Sender<Result<A>>)>,
+    /// The callers own this future, and any of them can poll it.
+    run: WeakShared<BoxFuture<'static, ()>>,
+}
+
+impl<Q, A> Default for KeyRounds<Q, A> {
+    fn default() -> Self {
+        Self { line: Line::default(), next: Mutex::default() }
+    }
+}
+
+impl Client {
+    /// Adds `question` to the next round of `key`, and returns its answer. The `serve` of the
+    /// round's first caller answers all questions, in their order. It begins after all their calls
+    /// have begun, so its requests are linearizable for each caller.
+    ///
+    /// # Cancel safety
+    ///
+    /// A round that has begun goes on as long as any of its callers waits.
+    pub(crate) async fn in_round<Q: Send + 'static, A: Send + 'static>(
+        &self,
+        key: &str,
+        question: Q,
+        serve: impl FnOnce(Vec<Q>) -> BoxFuture<'static, Result<Vec<A>>> + Send + 'static,
+    ) -> Result<A> {
+        let rounds = self.local_state::<KeyRounds<Q, A>>(key);
+        let (reply, answer) = oneshot::channel();
+        let run = {
+            let mut next = rounds.next.lock().ignore_poison();
+            match next.as_mut().and_then(|next| Some((next.run.upgrade()?, &mut next.calls))) {
+                Some((run, calls)) => {
+                    calls.push((question, reply));
+                    run
+                }
+                None => {
+                    let (rounds, sender) = (rounds.clone(), self.sender().clone());
+                    let run = async move {
+                        let _turn = rounds.line.enter(&sender, false).await;
+                        rounds.serve_next(serve).await;
+                    };
+                    let run = run.boxed().shared();
+                    let calls = vec![(question, reply)];
+                    *next = run.downgrade().map(|run| NextRound { calls, run });
+                    run
+                }
+            }
+        };
+        run.await;
+        answer.await.unwrap_or_else(|_| Err(malformed("number of answers")))
+    }
+}
+
+impl<Q, A> KeyRounds<Q, A> {
+    async fn serve_next(&self, serve: impl FnOnce(Vec<Q>) -> BoxFuture<'static, Result<Vec<A>>>) {
+        let next = self.next.lock().ignore_poison().take();
+        let calls = next.into_iter().flat_map(|next| next.calls);
+        let (questions, replies): (Vec<_>, Vec<_>) =
+            calls.filter(|(_, reply)| !reply.is_canceled()).unzip();
+        // A reply fails only if its caller has gone.
+        match serve(questions).await {
+            Ok(answers) => {
+                replies
+                    .into_iter()
+                    .zip(answers)
+                    .for_each(|(reply, answer)| _ = reply.send(Ok(answer)));
+            }
+            Err(error) => replies.into_iter().for_each(|reply| _ = reply.send(Err(error.clone()))),
+        }
+    }
+}

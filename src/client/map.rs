@@ -346,7 +346,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
     /// so it must not have side effects. The callers of one key in one process take turns, in the
-    /// order of their calls.
+    /// order of their calls. A call that is no longer polled loses its turn after 50 ms.
     ///
     /// The write changes only what `edit` has changed. The key keeps its expiry, and the stored
     /// JSON keeps the fields that `T` does not know, and those that it reads with a loss.
@@ -416,7 +416,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         loop {
             turn.take().await?;
             let left = || all.saturating_sub(began.elapsed());
-            let found = self.client.get(&key).timeout(left()).await.map_err(of_all)?;
+            let read = self.client.get(&key).timeout(left()).into_future();
+            let found = turn.during(read).await.map_err(of_all)?;
             let old = found.as_ref().map(|kv| self.codec.decode(&key, &kv.value)).transpose()?;
             let new = edit(old)?;
             if left().is_zero() {
@@ -445,9 +446,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
             if left() <= pause {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
-            if !pause.is_zero() {
-                self.client.sleep(pause).await;
-            }
+            turn.pause(pause).await;
         }
     }
 

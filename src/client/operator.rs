@@ -149,7 +149,8 @@ impl Client {
     /// regardless of this client's namespace. The backup is the same as that of `Node::backup`.
     ///
     /// This works without a quorum. Make a linearizable read first if the backup has to contain every write that was
-    /// acknowledged until now. The member's option `snapshot_rate` limits the speed of the transfer. The writer is
+    /// acknowledged until now. The member pauses after each piece for half the time of its read,
+    /// and keeps to its option `snapshot_rate` if that is set. The writer is
     /// flushed at the end, but not synced.
     ///
     /// # Errors

@@ -25,12 +25,14 @@
 mod batches;
 mod builders;
 mod first_group;
+mod local_states;
 mod queries;
 mod registration;
 mod shared_leases;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
+pub(super) use local_states::{LocalStates, RequestRules};
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
@@ -125,7 +127,7 @@ pub(crate) struct SharedWrites {
     /// and the others the second.
     batchers: Option<[Batcher<RequestSender>; 2]>,
     leases: SharedLeases,
-    local_states: super::local_callers::LocalStates,
+    local_states: LocalStates,
 }
 
 impl SharedWrites {
@@ -244,11 +246,11 @@ impl RequestSender {
         self.0.caller
     }
 
-    pub(super) fn local_states(&self) -> &super::local_callers::LocalStates {
+    pub(super) fn local_states(&self) -> &LocalStates {
         &self.0.writes.local_states
     }
 
-    pub(super) fn request_rules(&self) -> super::local_callers::RequestRules {
+    pub(super) fn request_rules(&self) -> RequestRules {
         (self.0.caller, self.0.flags, self.0.timeout)
     }
 

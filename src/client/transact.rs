@@ -82,7 +82,8 @@ impl Client {
     ///   the client. So the closure must have no effects other than through its [`Transaction`]. It can borrow, also inside
     ///   `tokio::spawn`, but not mutably: return what it has found out.
     /// - Calls of one process that read and write the same key take turns, in the order in which
-    ///   their first runs end. A call that has to wait for its turn runs its closure again.
+    ///   their first runs end. A call that has to wait for its turn runs its closure again. A run
+    ///   that takes a quarter of the timeout, or is no longer polled, loses its turn.
     /// - A closure that only reads writes nothing to the log, and has no limit on its reads unless it
     ///   [requires](Transaction::require) a condition.
     ///
@@ -132,7 +133,8 @@ impl Client {
                 turn.take().await?;
                 runs += 1;
                 let (began, mut tx) = (Instant::now(), Transaction::new(self.clone(), deadline));
-                let result = work.clone()(&mut tx).await.map_err(Error::of_work);
+                let run = Box::pin(work.clone()(&mut tx));
+                let result = turn.during(run).await.map_err(Error::of_work);
                 let (cause, pause) = match tx.finish(result, &mut turn).await? {
                     Attempt::Committed(value, revision) => return Ok((value, revision)),
                     Attempt::Queued => (CONFLICT, Duration::ZERO),
@@ -146,9 +148,7 @@ impl Client {
                 if Instant::now() + pause + began.elapsed() >= deadline {
                     return Err(gave_up(sender.timeout(), runs, longest, cause));
                 }
-                if !pause.is_zero() {
-                    sender.sleep(pause).await;
-                }
+                turn.pause(pause).await;
             }
         })
     }

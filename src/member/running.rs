@@ -101,6 +101,8 @@ pub(crate) struct MemberParts {
     pub(crate) retention: Retention,
     /// The maximum bytes per second for sending snapshots.
     pub(crate) snapshot_rate: NonZeroU64,
+    /// Whether the operator has chosen that rate, which then limits the backups of clients too.
+    pub(crate) limits_backups: bool,
     pub(crate) log: LogStore,
     pub(crate) state: Arc<State>,
     pub(crate) bootstrap: BootstrapState,
@@ -137,6 +139,7 @@ impl RaftMember {
             let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } =
                 parts;
             let MemberParts { log, state, bootstrap, security, level, exits, .. } = parts;
+            let limits_backups = parts.limits_backups;
             let MemberParts {
                 traffic,
                 slow_request,
@@ -237,6 +240,7 @@ impl RaftMember {
                 long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
                 refusals: refusals.clone(),
                 rate_limiter,
+                limits_backups,
                 space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
                 comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
                 client_backups: ClientBackups::default(),

@@ -90,8 +90,12 @@ impl Barrier {
     }
 
     async fn arrive(&self, name: String, may_wait: bool) -> Result<bool> {
+        // A party that this process has just dropped must not count.
+        self.parties.session.wait_for_deletions(&self.parties.prefix).await?;
         let (own, _) = self.parties.join(name.into(), 0).await?;
-        let queue = self.waiter().queue();
+        // Later parties find the queue only while a waiter exists.
+        let waiter = self.waiter();
+        let queue = waiter.queue();
         let is_released = match may_wait {
             true => queue.until_admitted(&own).await.map(|()| true)?,
             false => self.pass_or_withdraw(&own, &queue).await?,

@@ -486,3 +486,17 @@ fn backups_work_on_any_executor() {
         builder(&other).solo().await.unwrap().shutdown().await.unwrap();
     });
 }
+
+#[tokio::test]
+async fn a_snapshot_rate_that_was_set_limits_the_backup_of_a_client() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = builder(folder.path()).snapshot_rate(1 << 20).solo().await.unwrap();
+    for key in 0..8 {
+        node.client().put(key.to_string(), vec![7; 1 << 18]).await.unwrap();
+    }
+    let began = tokio::time::Instant::now();
+    let info = node.client().backup(tokio::io::sink()).await.unwrap();
+    // The limiter has been idle, so it lets the first piece pass at once.
+    assert!(info.bytes > 2 << 20 && began.elapsed() >= Duration::from_secs(1));
+    node.shutdown().await.unwrap();
+}

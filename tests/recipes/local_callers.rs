@@ -3,7 +3,7 @@
 use crate::anchor::serve;
 use crate::kit::*;
 use futures::future::{join_all, try_join_all};
-use futures::{FutureExt, poll};
+use futures::{FutureExt, StreamExt, poll, stream};
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
 use quorate::{Client, ErrorKind, KeyRange, Reason};
 use std::cell::{Cell, RefCell};
@@ -83,11 +83,59 @@ async fn calls_that_are_no_longer_polled_delay_an_update_only_once() {
         for count in 1..=5 {
             assert_eq!(update().await.unwrap(), Some(count));
         }
-        assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
         try_join_all(stalled).await.unwrap();
         assert_eq!(counts.get("k").await.unwrap(), Some(35));
     };
     with_clients(1).await.on(1, update_beside).await;
+}
+
+#[tokio::test]
+async fn the_consumer_of_buffered_updates_can_update_the_same_key() {
+    let consume = async |client: Client| {
+        let (counts, began) = (client.map::<u32>("counts/"), Instant::now());
+        let update = || counts.update("k", |old| Some(raised(old))).into_future();
+        let mut updates = stream::iter(0..40).map(|_| update()).buffered(16);
+        while let Some(updated) = updates.next().await {
+            updated.unwrap();
+            update().await.unwrap();
+        }
+        assert!(began.elapsed() < 5 * SECOND, "{:?}", began.elapsed());
+        assert_eq!(counts.get("k").await.unwrap(), Some(80));
+    };
+    with_clients(1).await.on(1, consume).await;
+}
+
+#[tokio::test]
+async fn a_slow_closure_keeps_its_turn() {
+    let crowd = async |client: Client| {
+        let (counts, runs) = (client.map::<u32>("counts/"), Cell::new(0));
+        let slow = |_| {
+            let raise = client.transact(async |tx| {
+                runs.set(runs.get() + 1);
+                let old = counts.get_in(tx, "k").await?;
+                sleep(SECOND + MOMENT).await;
+                counts.put_in(tx, "k", &raised(old))
+            });
+            raise.into_future()
+        };
+        try_join_all((0..6).map(slow)).await.unwrap();
+        assert_eq!(runs.get(), 11);
+    };
+    with_clients(1).await.on(1, crowd).await;
+}
+
+#[tokio::test]
+async fn a_party_that_was_just_dropped_does_not_count_for_the_next_one() {
+    let group = with_clients(1).await;
+    let barrier = session(&group, 1, LONG_TTL).await.barrier("step", 2);
+    let try_alone = async |_| {
+        for _ in 0..10 {
+            assert!(timeout(MOMENT, barrier.wait("first")).await.is_err());
+            assert!(!barrier.try_wait("second").await.unwrap());
+        }
+    };
+    group.on(1, try_alone).await;
 }
 
 #[tokio::test]

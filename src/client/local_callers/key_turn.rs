@@ -111,7 +111,7 @@ impl<'a> KeyTurn<'a> {
         }
         let key = self.key.insert(self.client.find_state(key, None));
         let Some(turn) = key.line.try_enter() else {
-            return key.line.has_stalled(self.client.sender());
+            return key.line.has_stalled();
         };
         self.begin(turn).await;
         true
@@ -140,13 +140,25 @@ impl<'a> KeyTurn<'a> {
     }
 
     async fn begin(&mut self, turn: Turn) {
-        let (sender, now) = (self.client.sender(), Instant::now());
-        let gap = self.change_pace(|pace| pace.next_gap(now)).unwrap_or_default();
-        if !gap.is_zero() {
-            sender.sleep(gap.min(self.deadline.saturating_duration_since(now) / 8)).await;
-        }
         self.turn = Some(turn);
         self.began = Instant::now();
+        let gap = self.change_pace(|pace| pace.next_gap(self.began)).unwrap_or_default();
+        self.pause(gap.min(self.deadline.saturating_duration_since(self.began) / 8)).await;
+        self.began = Instant::now();
+    }
+
+    /// Awaits `work` of an attempt. Any other wait lets the line stall.
+    pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+        let (Some(key), Some(_)) = (&self.key, &self.turn) else { return work.await };
+        let sender = self.client.sender();
+        // The callers behind a call that hangs keep most of their time for their own attempts.
+        key.line.alive_during(sender, self.began + sender.timeout() / 4, work).await
+    }
+
+    pub(crate) async fn pause(&self, time: Duration) {
+        if !time.is_zero() {
+            self.during(self.client.sleep(time)).await;
+        }
     }
 
     /// Awaits `write`, whose conditions are `when`. With an anchor its answer comes only after the
@@ -161,9 +173,14 @@ impl<'a> KeyTurn<'a> {
         if let (Some(key), Some(_)) = (&self.key, &self.turn) {
             let client = self.client;
             let decided = key.line.until_awaited().then(|()| until_false(client, when).boxed());
-            select_biased! {
-                answer = write => return answer,
-                () = decided.fuse() => {}
+            let answered = self.during(async {
+                select_biased! {
+                    answer = write => Some(answer),
+                    () = decided.fuse() => None,
+                }
+            });
+            if let Some(answer) = answered.await {
+                return answer;
             }
             self.end();
         }

@@ -9,6 +9,11 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, WeakShared};
 use std::sync::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The next round waits at most this long, because that time adds to the timeout of its callers.
+const ROUND_MAX: Duration = Duration::from_secs(1);
 
 struct KeyRounds<Q, A> {
     line: Line,
@@ -54,8 +59,10 @@ impl Client {
                 None => {
                     let (rounds, sender) = (rounds.clone(), self.sender().clone());
                     let run = async move {
-                        let _turn = rounds.line.enter(&sender, false).await;
-                        rounds.serve_next(serve).await;
+                        let turn = rounds.line.enter(&sender, false).await;
+                        let alive_for = if turn.is_some() { ROUND_MAX } else { Duration::ZERO };
+                        let (until, work) = (Instant::now() + alive_for, rounds.serve_next(serve));
+                        rounds.line.alive_during(&sender, until, work).await;
                     };
                     let run = run.boxed().shared();
                     let calls = vec![(question, reply)];

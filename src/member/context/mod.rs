@@ -35,6 +35,8 @@ pub(crate) struct MemberContext {
     pub(crate) refusals: Refusals,
     /// Limits the rate at which snapshots are sent to all other members together.
     pub(crate) rate_limiter: RateLimiter,
+    /// Whether that limit also covers the backups of clients.
+    pub(crate) limits_backups: bool,
     pub(crate) space: Arc<Space>,
     pub(crate) comparison: Arc<Comparison>,
     pub(crate) client_backups: ClientBackups,

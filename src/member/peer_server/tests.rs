@@ -58,6 +58,7 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         history: History::All,
         retention,
         snapshot_rate,
+        limits_backups: false,
         client_slots: crate::wire::ClientSlots::new(0),
         log,
         state,

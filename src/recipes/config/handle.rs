@@ -420,7 +420,7 @@ impl<T: Serialize> Config<T> {
         let mut first_conflict = None;
         loop {
             turn.take().await?;
-            let old = client.get(key).await?;
+            let old = turn.during(client.get(key).into_future()).await?;
             let before = match &old {
                 Some(old) => old.value.clone(),
                 None => self.rules.encode(&self.default)?,
@@ -446,7 +446,8 @@ impl<T: Serialize> Config<T> {
             if waited > client.sender().timeout() {
                 return Err(Reason::DeadlinePassed { waited }.into());
             }
-            client.sleep(turn.note_loss()).await;
+            let pause = turn.note_loss();
+            turn.pause(pause).await;
         }
     }
 

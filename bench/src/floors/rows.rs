@@ -101,7 +101,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("backup/time", [Scan::BackupOfClient, Scan::BackupOfNode], 20_000, 3.0),
     Row::new("backup/puts", [Trial::PutsDuringBackup, Trial::PutsWithoutBackup], 20_000, 2.0),
     Row::service("solo-shards", [Start::Shards, Start::Elections], 2.0).at(&[Place::Embedded]),
-    Row::service("settings", [Start::SettingsBesideElections, Start::Settings], 1.5),
+    Row::service("settings", [Start::SettingsBesideElections; 2], 1.5),
     Row::service("command/jobs", [Start::JobsCommand; 2], 1.5).at(&[Place::Remote]),
     Row::service("command/config-status", [Start::ConfigStatusCommand; 2], 1.5)
         .at(&[Place::Remote]),

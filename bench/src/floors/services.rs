@@ -70,13 +70,13 @@ pub(super) async fn run(host: &Host, start: Start, work: &Work) -> Result<Timing
             _settings = open_settings(&app, work).await?;
             until_reported(&app, "quorate/config-use/", work).await?;
         }
-        Start::Shards | Start::Elections | Start::Settings => {}
+        Start::Shards | Start::Elections => {}
     }
     let began = Instant::now();
     match start {
         Start::Shards => own_shards(&app, work).await?,
         Start::Elections => lead(&app, work).await?,
-        Start::Settings | Start::SettingsBesideElections => {
+        Start::SettingsBesideElections => {
             _settings = open_settings(&app, work).await?;
         }
         Start::JobsCommand => host.run_command(&["jobs"]).await?,

@@ -69,7 +69,6 @@ pub(crate) enum Scan {
 pub(crate) enum Start {
     Shards,
     Elections,
-    Settings,
     SettingsBesideElections,
     JobsCommand,
     ConfigStatusCommand,

@@ -31,9 +31,6 @@ const TASKS_PER_READ: usize = 8;
 /// be dropped before its claim, which no watch would show.
 const OFFER_CHECK: Duration = Duration::from_millis(100);
 
-/// A search with several workers begins where the tasks have begun up to this long ago. It then
-/// need not pass over the tasks that were done in the last seconds, which the member still stores.
-const HEAD_KEPT: Duration = Duration::from_millis(50);
 /// The searches keep a wider choice for this long after a lost race.
 const CHOICE_KEPT: Duration = Duration::from_millis(250);
 
@@ -63,16 +60,21 @@ pub(super) struct Idle {
     pub(super) passed_over: u64,
 }
 
-/// What the searches of a busy queue have learned, each with the time at which it expires.
+/// The choice after the last lost race of this process, and the time of that loss.
 #[derive(Default)]
-struct SearchHints {
-    /// The key of the oldest task. An older one can appear, as through `retry_dead`.
-    head: Option<(Bytes, Instant)>,
-    choice: Option<(usize, Instant)>,
-}
+struct LastLoss(Mutex<Option<(usize, Instant)>>);
 
-fn unexpired<T: Clone>(hint: Option<&(T, Instant)>) -> Option<T> {
-    hint.filter(|(_, until)| Instant::now() < *until).map(|(value, _)| value.clone())
+impl LastLoss {
+    /// Without this, each round that has no loser would race for the oldest tasks again.
+    fn widen(&self, asked: usize) -> usize {
+        let mut last = self.0.lock().ignore_poison();
+        let recent = last.filter(|(_, lost)| lost.elapsed() < CHOICE_KEPT);
+        let choice = recent.map_or(asked, |(earlier, _)| earlier.max(asked));
+        if asked > 1 {
+            *last = Some((choice, Instant::now()));
+        }
+        choice
+    }
 }
 
 /// The progress of one search.
@@ -114,42 +116,12 @@ impl TaskSearch {
 
     /// Has a result for each of `choices`.
     async fn run(&self, choices: &[usize]) -> Result<Vec<Found>> {
-        let shared_hints = self.client.local_state::<Mutex<SearchHints>>(&self.keys.prefix);
-        let hints = || shared_hints.lock().ignore_poison();
-        let (wanted, asked) = (choices.len(), choices.iter().copied().max().unwrap_or(1));
-        let choice = unexpired(hints().choice.as_ref()).unwrap_or(1).max(asked);
-        if asked > 1 {
-            hints().choice = Some((choice, Instant::now() + CHOICE_KEPT));
-        }
-        let is_complete = |found: &[Found]| matches!(found.last(), Some(Found::Task(..)));
-        let known_head = unexpired(hints().head.as_ref());
-        // A single worker gets the tasks in their exact order.
-        if wanted > 1 && known_head.is_some() {
-            let (found, _) = self.search(wanted, choice, known_head).await?;
-            // Only a search from the start can tell that no further task is free.
-            if is_complete(&found) {
-                return Ok(found);
-            }
-        }
-        let (found, head) = self.search(wanted, choice, None).await?;
-        hints().head = match is_complete(&found) {
-            true => head.map(|key| (key, Instant::now() + HEAD_KEPT)),
-            false => None,
-        };
-        Ok(found)
-    }
-
-    /// Leaves out the new tasks before `start`. Also returns the key of the first one that it
-    /// lists.
-    async fn search(
-        &self,
-        wanted: usize,
-        choice: usize,
-        start: Option<Bytes>,
-    ) -> Result<(Vec<Found>, Option<Bytes>)> {
         let Self { client, keys, .. } = self;
         let offers = client.local_state::<Offers>(&keys.prefix);
         let offered = offers.open();
+        let wanted = choices.len();
+        let asked = choices.iter().copied().max().unwrap_or(1);
+        let choice = client.local_state::<LastLoss>(&keys.prefix).widen(asked);
         let among = (wanted * choice).min(wanted + CHOICE_MAX);
         // The tasks that are being worked on come first.
         let limit = (among + wanted + offered.len() + 16).min(PAGE_MAX) as u32;
@@ -159,9 +131,7 @@ impl TaskSearch {
         let too_late = keys.of("retry", now + 2 * PAUSE_MAX.as_millis() as u64);
         let due = KeyRange::from(&keys.of("retry", 0)..&not_due);
         let overdue = KeyRange::from(&too_late..&keys.of("retry", u64::MAX));
-        let mut new = keys.all("task");
-        new.start = start.unwrap_or(new.start);
-        let mut ranges = [new.clone(), due, overdue];
+        let mut ranges = [keys.all("task"), due, overdue];
         // Neither new tasks nor those that keep failing may starve the others.
         if random().is_multiple_of(2) {
             ranges.reverse();
@@ -188,13 +158,8 @@ impl TaskSearch {
         taken.extend(offered);
         let next_paused = next_page()?.entries.first().and_then(|kv| keys.state(kv));
         let mut selection = Selection { revision, taken, wanted, among, tasks: Vec::new() };
-        let mut head = None;
         for range in ranges {
-            let page = next_page()?;
-            if range == new {
-                head = page.entries.first().map(|task| Bytes::copy_from_slice(&task.key));
-            }
-            self.select_from(range, page, &mut selection).await?;
+            self.select_from(range, next_page()?, &mut selection).await?;
         }
         let pause_end =
             next_paused.map(|task| Duration::from_millis(task.due_ms.saturating_sub(now)));
@@ -205,7 +170,7 @@ impl TaskSearch {
         let offer = |(task, state): (_, TaskState)| Found::Task(task, state, offers.make(state.id));
         let mut found = Vec::from_iter(selection.tasks.into_iter().map(offer));
         found.resize_with(wanted, || Found::Nothing(idle));
-        Ok((found, head))
+        Ok(found)
     }
 
     /// `page` has the first keys of `range` at the revision of the search.

@@ -47,11 +47,21 @@ async fn a_lock_key_is_reused_after_a_confirmed_release_but_not_after_a_drop() {
 /// A release wakes only the next contender.
 #[tokio::test(start_paused = true)]
 async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
+    check_hand_overs(7, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_contenders_of_one_client_get_the_lock_in_order_without_reading_the_queue_again() {
+    // The last waiters are too few for a copy of the queue, but they have joined it already.
+    check_hand_overs(20, 0).await;
+}
+
+async fn check_hand_overs(contenders: usize, reads_of_each: usize) {
     let (fake, client) = group_with_client();
     let first = open(&client).await.lock("l").await.unwrap();
     let (sender, mut held) = mpsc::unbounded_channel();
     let mut tasks = JoinSet::new();
-    for index in 0..20 {
+    for index in 0..contenders {
         let (session, sender) = (open(&client).await, sender.clone());
         tasks.spawn(async move {
             let lock = session.lock("l").await.unwrap();
@@ -61,7 +71,7 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
         fake.settle().await;
     }
     let mut lock = first;
-    for index in 0..20 {
+    for index in 0..contenders {
         assert!(held.try_recv().is_err(), "one at a time");
         let (token, queries) = (lock.token(), fake.count(Kind::Query));
         lock.release().await.unwrap();
@@ -69,11 +79,11 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
         let (holder, guard) = held.try_recv().unwrap();
         assert_eq!(holder, index);
         assert!(guard.token() > token);
-        assert_eq!(fake.count(Kind::Query), queries + 1, "only the next one looked");
+        assert_eq!(fake.count(Kind::Query), queries + reads_of_each, "only the next one looked");
         // The woken contender reads the queue from any member. That read must carry a minimum revision, so that the
         // member answers only after it has applied the release.
         let least = fake.world().revision_min.map(Revision::get);
-        assert!(least > Some(guard.token().get()), "{least:?}");
+        assert!(reads_of_each == 0 || least > Some(guard.token().get()), "{least:?}");
         lock = guard;
     }
 }

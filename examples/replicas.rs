@@ -101,7 +101,7 @@ fn orchestrate() -> Result {
     }
     let (mut leader, mut token) = service.next_leader(0)?;
     for _ in 0..3 {
-        println!("\n{leader} is killed, and its folder is deleted. A new replica starts.");
+        println!("\n{leader} is killed, and its directory is deleted. A new replica starts.");
         let killed = Instant::now();
         service.kill(&leader)?;
         service.start()?;

@@ -46,7 +46,7 @@ pub(crate) struct Inspect {
 pub(crate) struct Restore {
     /// The backup; - is the standard input
     file: PathBuf,
-    /// The new data folder
+    /// The new data directory
     #[arg(required_unless_present = "into_anchor")]
     #[arg(conflicts_with_all = ["into_anchor", "force", "take_over", "keep_in", "secret_is_lost"])]
     dir: Option<PathBuf>,
@@ -67,12 +67,12 @@ pub(crate) struct Restore {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The data folder of a member that is left. The member has to be stopped
+    /// The data directory of a member that is left. The member has to be stopped
     data_dir: PathBuf,
-    /// The folder of that member's log, if it has one of its own
+    /// The directory of that member's log, if it has one of its own
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
-    /// The new data folder
+    /// The new data directory
     #[arg(long, value_name = "NEW_DIR")]
     into: PathBuf,
     /// Keep the state in this file too, to restore it on the other founders
@@ -253,7 +253,7 @@ pub(crate) async fn restore(
         "Stop the old group, if it still runs.".to_owned(),
         format!(
             "Fixed members: restore the same file on the other founders{flag}. All show the same \
-             new state hash. Start them on the new folders, here {new}, with `form`."
+             new state hash. Start them on the new directories, here {new}, with `form`."
         ),
         step_for_replicas(dir),
     ];
@@ -270,8 +270,8 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     // The operator deletes the old folders later, and would delete a new one inside them too.
     if is_within(into, data_dir) || log_dir.as_ref().is_some_and(|old| is_within(into, old)) {
         return Err(Failure::usage(
-            "--into is within a folder of the old member: name a new one beside it, and keep the \
-             old one until the new group works",
+            "--into is within a directory of the old member: name a new one beside it, and keep \
+             the old one until the new group works",
         ));
     }
     if let Some(file) = backup {
@@ -303,7 +303,8 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
              revision, unless it was cut off as the leader. This one has {revision}."
         ),
     ];
-    let start = format!("Start the service on {new}, with an empty log folder if it uses one, and");
+    let start =
+        format!("Start the service on {new}, with an empty log directory if it uses one, and");
     match &args.backup {
         Some(file) => {
             steps.push(format!(
@@ -317,8 +318,8 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
         None => {
             steps.push(format!("{start} `form` with only its own address."));
             steps.push(
-                "Start the other members with empty folders and `join`, and run `quorate promote` \
-                 for each."
+                "Start the other members with empty directories and `join`, and run `quorate \
+                 promote` for each."
                     .to_owned(),
             );
         }
@@ -334,7 +335,7 @@ async fn restore_into(file: &Path, folder: &Path, without_auth: bool) -> Result<
         true => Backup::restore_without_auth(file, folder).await,
         false => Backup::restore(file, folder).await,
     };
-    restored.map_err(hint_if_open("name a new folder"))
+    restored.map_err(hint_if_open("name a new directory"))
 }
 
 /// Adds `hint` to the error for a folder that a running member uses.
@@ -354,8 +355,8 @@ fn is_within(path: &Path, folder: &Path) -> bool {
 
 fn step_for_replicas(folder: &Path) -> String {
     format!(
-        "Replicas instead: start one on {}, and the others with empty folders. With an anchor, \
-         no folder is needed: run `quorate restore FILE --into-anchor`.",
+        "Replicas instead: start one on {}, and the others with empty directories. With an anchor, \
+         no directory is needed: run `quorate restore FILE --into-anchor`.",
         folder.display()
     )
 }

@@ -29,7 +29,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Measure the syncs of the disk that has this folder
+    /// Measure the syncs of the disk that has this directory
     #[arg(long)]
     dir: Option<PathBuf>,
     /// The heartbeat of the group
@@ -217,7 +217,9 @@ async fn check_disk(dir: &Path, duration: Duration) -> Result<Finding, Failure> 
     // The file has no name, so nothing is left of it even if this process is killed.
     let file = tempfile::tempfile_in(dir).map_err(|error| {
         let (dir, cause) = (dir.display(), error.kind());
-        Failure::usage(format!("cannot write into {dir}: {cause}; --dir needs a writable folder"))
+        Failure::usage(format!(
+            "cannot write into {dir}: {cause}; --dir needs a writable directory"
+        ))
     })?;
     let times = measure(duration, async || {
         let file = file.try_clone()?;
@@ -246,8 +248,10 @@ fn flaw_of_file_system(dir: &Path) -> Option<(Verdict, String)> {
     const REMOTE: [u32; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400]; // NFS, CIFS, SMB2, CephFS
     let kind = rustix::fs::statfs(dir).ok()?.f_type as u32;
     let text = match kind {
-        _ if IN_MEMORY.contains(&kind) => "the folder is in memory, and is lost with the power",
-        _ if REMOTE.contains(&kind) => "the folder is on a network file system: use a local disk",
+        _ if IN_MEMORY.contains(&kind) => "the directory is in memory, and is lost with the power",
+        _ if REMOTE.contains(&kind) => {
+            "the directory is on a network file system: use a local disk"
+        }
         _ => return None,
     };
     Some((Verdict::Bad, text.to_owned()))

@@ -51,7 +51,7 @@ pub(crate) async fn run(
     let failure = |exit, text: String| Failure::new(exit, text).hint(&advice);
     let input = file_with(value).map_err(|error| {
         let text = format!("cannot write the value into a temporary file: {error}");
-        failure(Exit::Failed, text).hint("TMPDIR chooses the folder of that file")
+        failure(Exit::Failed, text).hint("TMPDIR chooses the directory of that file")
     })?;
     let mut child = command.stdin(input).spawn().map_err(|error| {
         let exit = if error.kind() == ErrorKind::NotFound {

@@ -117,7 +117,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
 fn not_copied(error: io::Error) -> Failure {
     Failure::from(error)
         .context("cannot copy the input into a temporary file")
-        .hint("TMPDIR chooses its folder")
+        .hint("TMPDIR chooses its directory")
 }
 
 /// Returns the number of keys. An input without an end fails at its first bad line.

@@ -168,9 +168,9 @@ enum Command {
     Backup(backup::Save),
     /// Verify a backup, and show what it contains
     Inspect(backup::Inspect),
-    /// Make the data folder of a founder of a new group from a backup, or replace an anchor's data
+    /// Make a founder's data directory from a backup, or replace an anchor's data
     Restore(backup::Restore),
-    /// Make a new group from the folder of a stopped member, after a majority is lost for good
+    /// Make a new group from the directory of a stopped member, after a majority is lost for good
     Recover(backup::Recover),
     /// Found a group of replicas again, after a majority is lost for good; can lose the latest writes
     Refound(replicas::Refound),

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The next step for replicas that report a lost majority. Replicas with an anchor never do.
-pub(crate) const MAJORITY_LOST: &str = "start the voters with their folders. If they are lost for \
-    good, run `quorate refound`, which can lose the latest writes";
+pub(crate) const MAJORITY_LOST: &str = "start the voters with their directories. If they are lost \
+    for good, run `quorate refound`, which can lose the latest writes";
 const RISKS: &str = "warning: the new group has only the writes that the remaining replicas have \
     received, so acknowledged writes can be missing. If the other voters still run behind a network \
     fault, both groups can grant the same lock";

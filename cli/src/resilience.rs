@@ -19,9 +19,9 @@ pub(crate) const WITHOUT_MAJORITY: &str = "start the stopped members. Replicas w
     stopped\" in docs/troubleshooting.md";
 /// The same for a group whose members have said that they have no anchor.
 pub(crate) const WITHOUT_ANCHOR: &str = "start the stopped members. If a majority is lost for \
-    good, see `quorate recover --help`, or `quorate restore --help` if no data folder is left. For a \
+    good, see `quorate recover --help`, or `quorate restore --help` if no data directory is left. For a \
     group of replicas, see `quorate refound --help`";
-const HOW_TO_JOIN: &str = "start a new member with an empty folder and `join`";
+const HOW_TO_JOIN: &str = "start a new member with an empty directory and `join`";
 const REPLICAS_MANAGE: &str = "The leader of a group of replicas chooses the voters by itself, and \
     can undo this change: `quorate status` shows what it waits for";
 
@@ -35,7 +35,7 @@ pub(crate) fn how_to_join(members: &[Member]) -> &'static str {
     match members.iter().any(|it| it.address.is_empty()) {
         true => {
             "the only member has no address: start it again with `listen`, and then start a new \
-             member with an empty folder and `join`"
+             member with an empty directory and `join`"
         }
         false => HOW_TO_JOIN,
     }

@@ -428,7 +428,7 @@ impl fmt::Display for AnchorError {
         match self {
             Self::Away(text) | Self::Refused(text) => f.write_str(text),
             Self::DamagedBackup => f.write_str(
-                "the anchor's backup is damaged: start a replica that still has its folder, or \
+                "the anchor's backup is damaged: start a replica that still has its directory, or \
                  restore a file with `quorate restore FILE --into-anchor`, or give up all data with \
                  `quorate anchor accept-loss`",
             ),

@@ -90,7 +90,7 @@ fn check_join(join: &Join) -> Result<(), Reason> {
         return bad("the address of a member, or the name of its group, is too long");
     }
     if join.incarnation == 0 {
-        return bad("the request to join has no incarnation of the data folder");
+        return bad("the request to join has no incarnation of the data directory");
     }
     address::check_reachable(&address::parse_one(&join.address)?)
 }

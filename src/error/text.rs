@@ -103,20 +103,20 @@ impl fmt::Display for Reason {
             Self::DeadlinePassed { waited } => write!(f, "no answer within {:?}", rounded(*waited)),
             Self::ConnectionLost => f.write_str("the connection broke before the answer came"),
             Self::GroupMismatch => {
-                f.write_str("the peer, or the data folder, belongs to another group")
+                f.write_str("the peer, or the data directory, belongs to another group")
             }
             Self::NodeMismatch { actual, expected } => {
-                write!(f, "the peer, or the data folder, is node {actual}, not node {expected}")
+                write!(f, "the peer, or the data directory, is node {actual}, not node {expected}")
             }
             Self::IncarnationRefused { node } => {
                 write!(
                     f,
                     "node {node} has other data than the member of that id: it has to join as a new member, with an \
-                     empty folder, and then replace member {node}"
+                     empty directory, and then replace member {node}"
                 )
             }
             Self::MemberRemoved { node } => {
-                write!(f, "member {node} was removed from the group: it can join as a new member, with an empty folder")
+                write!(f, "member {node} was removed from the group: it can join as a new member, with an empty directory")
             }
             Self::MemberNotFound { node } => write!(f, "the group has no member {node}"),
             Self::NotCaughtUp { node, behind: Some(behind) } => {
@@ -135,7 +135,7 @@ impl fmt::Display for Reason {
             }
             Self::AlreadyOpen { path } => write!(f, "{path} is open in another node"),
             Self::FolderNotEmpty { path } => {
-                write!(f, "{path} is not empty: a backup is restored into a folder of its own")
+                write!(f, "{path} is not empty: a backup is restored into a directory of its own")
             }
             Self::RestoreInterrupted { path } => {
                 write!(f, "restoring a backup into {path} was interrupted: restore it again")

@@ -118,7 +118,7 @@ pub(super) fn open_fault(path: &Path, error: heed::Error) -> Fault {
             let context = format!(
                 "cannot open {}: the system lacks a call that LMDB needs. Under an emulator such as \
                  QEMU, build the program with CFLAGS=-DMDB_USE_ROBUST=0, or for the host's own \
-                 processor. Otherwise put the folder on a local disk",
+                 processor. Otherwise put the directory on a local disk",
                 path.display()
             );
             Fault::disk(context, error)

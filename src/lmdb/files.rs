@@ -43,7 +43,10 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
     let above = || folder.ancestors().skip(1).map(here);
     let was_there = folder.is_dir();
     let missing = above().take_while(|above| !above.is_dir()).count();
-    private_folder().recursive(true).create(folder).map_err(cannot("make the folder", folder))?;
+    private_folder()
+        .recursive(true)
+        .create(folder)
+        .map_err(cannot("make the directory", folder))?;
     let is_closed = |above: &&Path| {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
@@ -80,7 +83,7 @@ pub(crate) struct OpenFolder {
 
 impl OpenFolder {
     pub(crate) fn open(path: &Path) -> Result<Self, Fault> {
-        let file = File::open(path).map_err(cannot("sync the folder", path))?;
+        let file = File::open(path).map_err(cannot("sync the directory", path))?;
         Ok(Self { path: path.to_owned(), file })
     }
 
@@ -92,7 +95,7 @@ impl OpenFolder {
     pub(crate) fn sync(&self) -> Result<(), Fault> {
         let synced = sync_file(&self.file);
         point(Point::FolderSynced);
-        synced.map_err(cannot("sync the folder", &self.path))
+        synced.map_err(cannot("sync the directory", &self.path))
     }
 }
 

@@ -63,7 +63,7 @@ impl KnownFile {
             "this file has no data, so if the other files are unchanged, start the member again"
         } else {
             "put the original back, not an older copy, and start the member again. If the original is lost, let a new \
-             member with empty folders join and replace this one, or restore a backup if the group has no majority \
+             member with empty directories join and replace this one, or restore a backup if the group has no majority \
              without it"
         };
         let detail = format!("{} {what} while the member was running: {advice}", lost.display());

@@ -301,7 +301,7 @@ fn foreign(start: &[u8]) -> Fault {
         return damaged("this is not a backup", 0, None);
     }
     let detail = "this is not a backup of quorate, but looks like a snapshot of etcd. To move its keys, run \
-                  `etcdutl snapshot restore`, start etcd on that folder, and make a backup with \
+                  `etcdutl snapshot restore`, start etcd on that directory, and make a backup with \
                   `quorate-etcd copy --from URL --to FILE`";
     Fault::from_reason(Reason::BackupDamaged { offset: 0, detail: detail.to_owned() })
 }

@@ -477,10 +477,10 @@ impl RunningNode {
             });
             match timeout(GRACE * 3, closed).await {
                 Ok(Ok(true)) => Ok(()),
-                Ok(Ok(false) | Err(_)) | Err(_) => {
-                    Err(Fault::assertion("the data folder is still being read after the shutdown")
-                        .into())
-                }
+                Ok(Ok(false) | Err(_)) | Err(_) => Err(Fault::assertion(
+                    "the data directory is still being read after the shutdown",
+                )
+                .into()),
             }
         })
     }

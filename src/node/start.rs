@@ -420,8 +420,9 @@ impl NodeOptions {
         Box::pin(async move {
             if base.is_some() || !log.is_pristine() {
                 let folder = self.folder().display();
-                let detail =
-                    format!("{folder} has a state of its own: a node joins with an empty folder");
+                let detail = format!(
+                    "{folder} has a state of its own: a node joins with an empty directory"
+                );
                 return Err(Reason::BadMembers { detail }.into());
             }
             let join = Join {
@@ -527,7 +528,7 @@ fn advise_other_folder(error: Error) -> Error {
     use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
     match error.underlying().and_then(|it| it.downcast_ref()).map(std::io::Error::kind) {
         Some(PermissionDenied | ReadOnlyFilesystem) => {
-            let text = format!("{error}: choose a writable data folder (QUORATE_DATA_DIR)");
+            let text = format!("{error}: choose a writable data directory (QUORATE_DATA_DIR)");
             error.worded(text)
         }
         _ => error,

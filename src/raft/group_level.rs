@@ -39,7 +39,7 @@ impl LevelOption {
         let highest = self.highest;
         match found > highest {
             true => Err(Fault::format(format!(
-                "the data folder has level {found}, and only {highest} is supported"
+                "the data directory has level {found}, and only {highest} is supported"
             ))),
             false => Ok(()),
         }

@@ -307,7 +307,7 @@ impl Records {
         joined: Joined,
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            assert!(self.founding.is_none(), "a folder belongs to one group");
+            assert!(self.founding.is_none(), "a directory belongs to one group");
             log.write_meta(Meta::Joined, codec::encode(&joined).into()).await?;
             self.remember(joined);
             Ok(())
@@ -326,7 +326,9 @@ impl Records {
         let show =
             |base: Option<Base>| base.map_or_else(|| "nothing".to_owned(), |it| it.to_string());
         let (was, is) = (show(expected(founding)), show(base));
-        Err(Fault::corrupt(format!("this member began with {was}, but the data folder has {is}")))
+        Err(Fault::corrupt(format!(
+            "this member began with {was}, but the data directory has {is}"
+        )))
     }
 
     /// Stores the founding record on disk. Call this before sending the record to any other founder.
@@ -336,7 +338,7 @@ impl Records {
         founding: BootstrapRecord,
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            assert!(self.founding.is_none(), "a folder founds one group");
+            assert!(self.founding.is_none(), "a directory founds one group");
             log.write_meta(Meta::Founding, codec::encode(&founding).into()).await?;
             self.founding = Some(founding);
             Ok(())

@@ -232,20 +232,20 @@ impl ReplicaLog {
         tracing::warn!(
             node,
             limit = ?self.roster.options.leave_within,
-            "no other replica has taken over: the group still counts on this data folder"
+            "no other replica has taken over: the group still counts on this data directory"
         );
         let text = if is_last(member) {
             let anchor = member.anchor().filter(|anchor| !anchor.is_adopting)?;
             format!(
                 "the last replica has stopped, but could not leave all data in its anchor ({}): \
-                 unsaved writes are only in the folder {folder}",
+                 unsaved writes are only in the directory {folder}",
                 anchor.status(member.identity.group)
             )
         } else {
             format!(
                 "the replica has stopped, but could not give its vote back in {waited:.1?}, so the \
                  group still counts on member {node}: if the group has no leader now, start a \
-                 replica with the folder {folder}"
+                 replica with the directory {folder}"
             )
         };
         Some(Error::from(Reason::DeadlinePassed { waited }).worded(text))
@@ -256,7 +256,7 @@ impl ReplicaLog {
         tracing::warn!(
             folder = %folder.display(),
             "the replica's earlier data is set aside, and may have writes that its group lacks: \
-             delete the folder, or read it with `quorate recover`"
+             delete the directory, or read it with `quorate recover`"
         );
     }
 
@@ -274,11 +274,11 @@ impl ReplicaLog {
         let what = if is_restored {
             "the restored backup is NOT used, because the service still has its data"
         } else {
-            "the data folder is not used, because the anchor does not know its group, or has saved \
-             writes that the folder lacks"
+            "the data directory is not used, because the anchor does not know its group, or has \
+             saved writes that the directory lacks"
         };
         let restart =
-            "stop all replicas, empty their data folders, and start a replica on NEW_DIR first";
+            "stop all replicas, empty their data directories, and start a replica on NEW_DIR first";
         let steps = match (&self.roster.anchor, is_restored) {
             (Some(_), true) => {
                 "stop all replicas, and run `quorate restore FILE --into-anchor`".into()

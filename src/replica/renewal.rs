@@ -239,8 +239,8 @@ impl<'a> RecordTask<'a> {
         };
         tracing::error!(
             group = self.roster.name,
-            "the data folder is older than the anchor's record, as after a restore of its volume: \
-             a successor group with all saved writes begins after one permit"
+            "the data directory is older than the anchor's record, as after a restore of its \
+             volume: a successor group with all saved writes begins after one permit"
         );
         self.anchor.rules().missing_data = Some(missing_data);
         self.roster.prompted.notify_one();

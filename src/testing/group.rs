@@ -122,7 +122,7 @@ impl GroupBuilder {
         let turn = TURNS.take(members, limit).await;
         let turn = turn.map_err(cannot("cannot start the thread of a test group"))?;
         let folder =
-            tempfile::tempdir().map_err(cannot("cannot make the folder of a test group"))?;
+            tempfile::tempdir().map_err(cannot("cannot make the directory of a test group"))?;
         let (network, elapsed) = (TestNetwork::default(), Arc::default());
         let (jobs, queue) = mpsc::channel();
         let shared = (network.clone(), Arc::clone(&elapsed));

@@ -17,7 +17,7 @@ use serde::{Serialize, de::DeserializeOwned};
 ///
 /// May be dropped and called again.
 pub async fn app() -> Result<App> {
-    let detail = "cannot create a temporary folder: check TMPDIR".to_owned();
+    let detail = "cannot create a temporary directory: check TMPDIR".to_owned();
     let folder =
         tempfile::tempdir().map_err(|it| Error::new(Reason::BadOption { detail }).because(it))?;
     let mut options = NodeOptions::default();

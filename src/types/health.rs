@@ -227,12 +227,12 @@ impl fmt::Display for Problem {
             Self::ReceivingSnapshot => f.write_str("a snapshot is being received"),
             Self::Behind { entries } => write!(f, "{entries} log entries are not applied yet"),
             Self::MajorityLost { copies: 0 } => f.write_str(
-                "no replica with a copy of the data is reached: start the members with their folders. If \
+                "no replica with a copy of the data is reached: start the members with their directories. If \
                  they are no longer listed, the remaining replicas found an empty group. With \
                  durable_folder, restart them for that",
             ),
             Self::MajorityLost { .. } => f.write_str(
-                "no majority of the voters is reached: start them with their folders, or if they are lost for good, \
+                "no majority of the voters is reached: start them with their directories, or if they are lost for good, \
                  run `quorate refound`, which can lose the latest writes",
             ),
         }

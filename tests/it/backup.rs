@@ -325,7 +325,7 @@ async fn founders_with_different_restored_states_do_not_form_a_group() {
     old.client().put("k", "2").await.unwrap();
     backup(&old, &paths[1]).await;
     old.shutdown().await.unwrap();
-    let advice = "restore one backup into new folders on all founders";
+    let advice = "restore one backup into new directories on all founders";
 
     // The founders restore different backups, and then a backup and nothing.
     let founders = Founders::new();
@@ -359,7 +359,7 @@ async fn a_restore_into_a_data_folder_in_use_is_refused() {
         refused(Backup::restore(&path, &data).await, ErrorKind::Storage, "is open in another");
     assert!(matches!(open.reason(), Reason::AlreadyOpen { .. }));
     node.shutdown().await.unwrap();
-    let text = "is not empty: a backup is restored into a folder of its own";
+    let text = "is not empty: a backup is restored into a directory of its own";
     let full = refused(Backup::restore(&path, &data).await, ErrorKind::InvalidInput, text);
     assert!(matches!(full.reason(), Reason::FolderNotEmpty { .. }));
     let node = builder(&data).solo().await.unwrap();
@@ -391,7 +391,7 @@ async fn a_truncated_backup_is_refused_and_no_node_starts_from_an_interrupted_re
     }
     let missing = Backup::restore(folder.path().join("missing"), folder.path().join("none")).await;
     refused(missing, ErrorKind::Storage, "cannot read");
-    assert!(!folder.path().join("none").exists(), "the folder was created");
+    assert!(!folder.path().join("none").exists(), "the directory was created");
     fs::write(&path, &whole).unwrap();
     // A power loss at the very end of a restore: all data is there, and so is the marker file.
     Backup::restore(&path, &data).await.unwrap();
@@ -476,7 +476,7 @@ fn backups_work_on_any_executor() {
         let restore = Box::pin(Backup::restore(&path, &other));
         futures::poll!(restore)
     }));
-    wait_for("the folder can be restored into, or has been restored completely", || {
+    wait_for("the directory can be restored into, or has been restored completely", || {
         let restored = futures::executor::block_on(Backup::restore(&path, &other));
         let is_whole = |error: &Error| matches!(error.reason(), Reason::FolderNotEmpty { .. });
         restored.as_ref().map_or_else(is_whole, |_| true).then_some(())

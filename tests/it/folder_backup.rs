@@ -128,7 +128,7 @@ async fn the_backup_of_a_folder_without_member_data_is_refused_and_creates_no_fi
         ("file", None, "holds no member"),
         ("", None, "holds no member"),
         ("restored", None, "as after a restore"),
-        ("log", None, "is a log folder"),
+        ("log", None, "is a log directory"),
         ("data", None, "set log_dir"),
         ("data", Some("missing"), "does not have the log"),
     ];

@@ -144,8 +144,8 @@ async fn a_restart_with_log_dir_omitted_added_or_changed_is_refused() {
     disk.refuses("data", None, &["last at log: set log_dir"]).await;
     disk.refuses("data", Some("other"), &["other does not have the log of data", "was log at"])
         .await;
-    disk.refuses("log", Some("data"), &["log is a log folder", "data folder \"data\""]).await;
-    disk.refuses("log", None, &["log is a log folder"]).await;
+    disk.refuses("log", Some("data"), &["log is a log directory", "data directory \"data\""]).await;
+    disk.refuses("log", None, &["log is a log directory"]).await;
     disk.run("data", Some("log"), 2).await;
 
     disk.run("inside", None, 1).await;
@@ -176,12 +176,13 @@ async fn a_log_dir_that_holds_the_log_or_data_of_another_member_is_refused() {
     let disk = Disk::with_member().await;
     disk.run("data-2", Some("log-2"), 1).await;
     disk.run("inside", None, 1).await;
-    disk.refuses("data", Some("log-2"), &["another member, whose data folder was \"data-2\""])
+    disk.refuses("data", Some("log-2"), &["another member, whose data directory was \"data-2\""])
         .await;
-    disk.refuses("data-2", Some("log"), &["another member, whose data folder was \"data\""]).await;
-    disk.refuses("new", Some("log"), &["new is not that member", "an empty log folder"]).await;
+    disk.refuses("data-2", Some("log"), &["another member, whose data directory was \"data\""])
+        .await;
+    disk.refuses("new", Some("log"), &["new is not that member", "an empty log directory"]).await;
     for other in ["data", "inside", "inside/raft", "log/raft-log"] {
-        disk.refuses("new", Some(other), &["give the log a folder of its own"]).await;
+        disk.refuses("new", Some(other), &["give the log a directory of its own"]).await;
     }
     for own in ["new", "new/.", "new/raft"] {
         disk.refuses("new", Some(own), &["overlaps"]).await;
@@ -230,7 +231,7 @@ async fn a_restored_data_folder_needs_an_empty_log_folder() {
     );
     disk.remove("data");
     Backup::restore(disk.at("backup"), disk.at("data")).await.unwrap();
-    disk.refuses("data", Some("log"), &["has a restored backup, give it an empty log folder"])
+    disk.refuses("data", Some("log"), &["has a restored backup, give it an empty log directory"])
         .await;
     disk.run("data", Some("new-log"), 2).await;
 }

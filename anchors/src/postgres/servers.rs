@@ -160,7 +160,7 @@ fn hosts(parameters: &Parameters) -> io::Result<Vec<Host>> {
     if names.is_empty() {
         return Err(invalid(
             "the address has no host: add one, or set PGHOST. For a Unix socket, add \
-             ?host=<its folder>, such as /var/run/postgresql",
+             ?host=<its directory>, such as /var/run/postgresql",
         ));
     }
     let mut ports = [parameters.list(URL_PORT)?, parameters.list("port")?].concat();

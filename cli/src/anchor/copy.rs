@@ -106,7 +106,7 @@ pub(super) fn no_backup(group: &StoredGroup) -> Failure {
 /// A backup has all values and the hashes of passwords.
 pub(crate) fn private_folder() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
-    made.map_err(|it| Failure::from(it).hint("set TMPDIR to a folder for a copy of the data"))
+    made.map_err(|it| Failure::from(it).hint("set TMPDIR to a directory for a copy of the data"))
 }
 
 /// A client of `node` with the permissions that the operator has in the running group.

@@ -82,7 +82,7 @@ async fn end_wait(
             format!("made a new anchor for {name:?}, whose first replica will not wait")
         }
         true if contents.fault.is_some() => {
-            "the wait has ended, but only a replica that has all saved writes in its folder can \
+            "the wait has ended, but only a replica that has all saved writes in its directory can \
              found a group. Without one, see `quorate anchor accept-loss`"
                 .to_owned()
         }

@@ -25,7 +25,7 @@ pub(crate) struct Replacing {
     /// Change the anchor although replicas renew it. They stop serving for one permit
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// The folder for the anchor's old backup, if the command replaces that
+    /// The directory for the anchor's old backup, if the command replaces that
     #[arg(long, value_name = "DIR", default_value = ".")]
     keep_in: PathBuf,
 }
@@ -223,7 +223,7 @@ async fn take_over(
 ) -> Result<(Takeover, Option<PathBuf>), Failure> {
     let cannot_keep = |error| {
         let failure = Failure::from(error).context("cannot keep the old backup");
-        failure.hint("the data is unchanged: name another folder with --keep-in")
+        failure.hint("the data is unchanged: name another directory with --keep-in")
     };
     let mut names = tempfile::Builder::new();
     let file = names.prefix("anchor-").suffix(".backup").tempfile_in(&flags.keep_in);
@@ -241,8 +241,8 @@ async fn take_over(
         out.note(match has_had_group {
             true => {
                 "the group has not ended in order, so the command waits for the end of its permit. \
-                 If it succeeds, writes that only the folders of replicas have are lost. If you \
-                 end it, replicas go on with the old data after a permit"
+                 If it succeeds, writes that only the directories of replicas have are lost. If \
+                 you end it, replicas go on with the old data after a permit"
             }
             false => {
                 "the command waits for one permit, because a new record looks like a deleted one. \

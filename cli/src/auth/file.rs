@@ -84,7 +84,7 @@ pub(super) async fn apply(
 /// has the same checks as a real one.
 async fn rehearse(policy: Policy, is_enabled: bool) -> Result<Policy, Failure> {
     let folder = crate::anchor::copy::private_folder()
-        .map_err(|failure| failure.context("a dry run needs a temporary folder"))?;
+        .map_err(|failure| failure.context("a dry run needs a temporary directory"))?;
     let node = Node::builder(folder.path()).solo().await?;
     let auth = node.client().auth();
     let stored = async {

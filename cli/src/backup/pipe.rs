@@ -53,6 +53,6 @@ pub(super) fn receive(name: &Path) -> Result<Option<TempPath>, Failure> {
     };
     copy().map(Some).map_err(|error| {
         let failure = Failure::from(error).context("cannot copy the backup into a temporary file");
-        failure.hint("TMPDIR chooses its folder")
+        failure.hint("TMPDIR chooses its directory")
     })
 }

@@ -25,8 +25,8 @@ type Flag = (&'static str, &'static str, &'static str);
 #[rustfmt::skip]
 const FLAGS: [(&str, &[Flag]); 4] = [
     ("Member", &[
-        ("data_dir", "DIR", "The data folder"),
-        ("log_dir", "DIR", "A folder of its own for the log"),
+        ("data_dir", "DIR", "The data directory"),
+        ("log_dir", "DIR", "A directory of its own for the log"),
         ("listen", "ADDRESS", "The address for members and clients [default with --solo: 127.0.0.1:7401]"),
         ("advertise", "ADDRESS", "The address at which the others reach this member"),
         ("group_name", "NAME", "Members with different names refuse each other"),
@@ -49,7 +49,7 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("learners", "NUMBER", "How many further replicas keep a copy"),
         ("zone", "NAME", "The zone of this replica"),
         ("host_id", "NAME", "The machine on which this replica runs"),
-        ("durable_folder", SWITCH, "The data folder outlives this process"),
+        ("durable_folder", SWITCH, "The data directory outlives this process"),
         ("accept_data_loss", SWITCH, "Let a rollout replace processes that do not answer, with their data"),
         ("leave_within", "TIME", "How long a replica that stops may take to leave"),
     ]),

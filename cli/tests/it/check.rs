@@ -17,7 +17,7 @@ fn disk_is_measured_and_nothing_is_left_on_it() {
     assert_eq!(folder.path().read_dir().unwrap().count(), 0);
 
     run(quorate(&CHECK).arg("--dir").arg(folder.path().join("missing")))
-        .exits(2, "writable folder");
+        .exits(2, "writable directory");
     run(&mut quorate(&CHECK)).exits(2, "--dir");
     run(quorate(&["check"]).env("QUORATE_HEARTBEAT", "1ms")).exits(2, "20ms");
 }

@@ -69,8 +69,8 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let from = flags.required("from", "copy")?;
     if Path::new(from).exists() {
         return Err(Failure::Usage(format!(
-            "--from needs the URL of a running etcd, and {from} is a file or a folder. Make a folder from a snapshot with \
-             `etcdutl snapshot restore`, start etcd on the folder, and pass its URL"
+            "--from needs the URL of a running etcd, and {from} is a file or a directory. Make a directory from a snapshot with \
+             `etcdutl snapshot restore`, start etcd on the directory, and pass its URL"
         )));
     }
     let url = Url::parse("from", from)?;

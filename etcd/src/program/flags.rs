@@ -22,8 +22,8 @@ pub(crate) type Flag = (&'static str, Kind, &'static str);
 pub(crate) const MEMBER: &[Flag] = &[
     ("config-file", Text, "a YAML file with these names as keys. It replaces all other flags and variables"),
     ("name", Text, "the name of this member [default]"),
-    ("data-dir", Text, "the data folder [<name>.etcd]"),
-    ("wal-dir", Text, "a separate folder for the log"),
+    ("data-dir", Text, "the data directory [<name>.etcd]"),
+    ("wal-dir", Text, "a separate directory for the log"),
     ("listen-client-urls", Text, "where to serve etcd's clients [http://localhost:2379]"),
     ("listen-client-http-urls", Text, "further URLs for clients, which are not in the list of members"),
     ("advertise-client-urls", Text, "the URLs in the list of members [those of listen-client-urls]"),

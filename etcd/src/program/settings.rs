@@ -168,8 +168,11 @@ fn named_builder(
     options.group_name = flags.text("initial-cluster-token").or(default_token).map(Into::into);
     options.join = seeds.into_iter().flatten().map(Url::address).collect();
     options.builder().map_err(|error| {
-        let data_flag =
-            if flags.text("data-dir").is_some() { "--data-dir" } else { "the folder for --name" };
+        let data_flag = if flags.text("data-dir").is_some() {
+            "--data-dir"
+        } else {
+            "the directory for --name"
+        };
         let text = error.to_string().replacen("`data_dir`", data_flag, 1);
         let text = text.replacen("`log_dir`", "--wal-dir", 1);
         Failure::Usage(text.replacen("`group_name`", "--initial-cluster-token", 1))
@@ -278,7 +281,7 @@ mod tests {
             ("--data-dir=~/etcd", "write the whole path"),
             ("--data-dir=etcd\t#SSD", "a comment"),
             ("--wal-dir=%LOGS%", "--wal-dir is \"%LOGS%\""),
-            ("--name=$(POD_NAME)", "the folder for --name is \"$(POD_NAME).etcd\""),
+            ("--name=$(POD_NAME)", "the directory for --name is \"$(POD_NAME).etcd\""),
             ("--initial-cluster-token=${TOKEN}", "--initial-cluster-token is"),
             ("--initial-cluster-state=existing", "one of its other members"),
             (

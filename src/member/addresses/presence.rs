@@ -152,8 +152,8 @@ fn check_not_twins(new: &Presence, running: &Presence) -> Result<(), Error> {
     }
     let Some(id) = new.member_id() else { return Ok(()) };
     let detail = format!(
-        "this data folder is a copy: member {id} runs at {} with the same one, and two processes must not vote as one \
-         member. Start this node with an empty folder",
+        "this data directory is a copy: member {id} runs at {} with the same one, and two processes must not vote as one \
+         member. Start this node with an empty directory",
         running.address
     );
     Err(Reason::BadMembers { detail }.into())

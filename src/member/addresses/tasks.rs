@@ -63,8 +63,8 @@ impl Announcer {
                 return Ok(());
             };
             let detail = format!(
-                "{at} is a member of another group than this data folder: start this node with its own folder, or with the \
-                 addresses of the folder's group"
+                "{at} is a member of another group than this data directory: start this node with its own directory, or with the \
+                 addresses of the directory's group"
             );
             Err(Reason::FoundersDiffer { detail }.into())
         })

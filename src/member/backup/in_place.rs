@@ -79,7 +79,7 @@ impl ReplicaFiles {
             }
             let folder = self.data.display();
             Err(refusal(format!(
-                "{folder} lacks saved writes, so it is an older copy of the folder"
+                "{folder} lacks saved writes, so it is an older copy of the directory"
             )))
         })
     }
@@ -87,7 +87,8 @@ impl ReplicaFiles {
     /// What the restored state in the folder says about the revisions of earlier groups.
     pub(crate) fn restored_revisions(&self) -> Result<EarlierRevisions, Fault> {
         let found = RestoredState::in_folder(&self.data, self.map_bytes)?.earlier_revisions()?;
-        let earlier = found.ok_or_else(|| Fault::assertion("the folder has a restored state"))?;
+        let earlier =
+            found.ok_or_else(|| Fault::assertion("the directory has a restored state"))?;
         if bug(Bug::RestoreIgnoresClock) {
             return Ok(EarlierRevisions { last: u64::MAX, ..earlier });
         }

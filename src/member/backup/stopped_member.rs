@@ -79,7 +79,7 @@ impl StoppedMember {
         let files = find_files(folder, &folders)?;
         if Generations::untrusted(folder)?.is_some() {
             return Err(Fault::corrupt(format!(
-                "{} has the mark UNTRUSTED, because its state is damaged or differs from the group's: use the folder of \
+                "{} has the mark UNTRUSTED, because its state is damaged or differs from the group's: use the directory of \
                  another member, or a backup",
                 folder.display()
             )));
@@ -151,12 +151,12 @@ impl StoppedMember {
         let (view, records) = (self.store.view()?, Records::find(&self.log)?);
         if view.applied().is_some() && self.log.is_pristine() {
             return Err(Fault::corrupt(format!(
-                "{folder} has a state, and has lost the log that led to it: use the folder of another member, or a backup"
+                "{folder} has a state, and has lost the log that led to it: use the directory of another member, or a backup"
             )));
         }
         let empty = || {
             refusal(format!(
-                "{folder} has not received the data of a group yet: use the folder of another member"
+                "{folder} has not received the data of a group yet: use the directory of another member"
             ))
         };
         let records = records.ok_or_else(empty)?;
@@ -185,7 +185,7 @@ impl StoppedMember {
         let in_log = applied.map(|applied| self.log.id_at(applied.index)).transpose()?.flatten();
         if start < first || in_log.is_some_and(|id| Some(id) != applied) {
             return Err(Fault::corrupt(format!(
-                "the log of {} does not continue its state at entry {start}: use the folder of another member, or a backup",
+                "the log of {} does not continue its state at entry {start}: use the directory of another member, or a backup",
                 self.folder.display()
             )));
         }
@@ -278,11 +278,11 @@ fn find_files(folder: &Path, folders: &MemberFolders) -> Result<PathBuf, Fault> 
     };
     let why = match (files, state) {
         (Some(files), Some(_)) => return Ok(files),
-        (Some(_), None) => "it has a log and no state. Use the folder of another member",
+        (Some(_), None) => "it has a log and no state. Use the directory of another member",
         (None, Some(_)) => {
-            "it has a state and no log, as after a restore. Use the backup, or the folder of another member"
+            "it has a state and no log, as after a restore. Use the backup, or the directory of another member"
         }
-        (None, None) => "name the data folder of a member, which has `raft` and `CURRENT` in it",
+        (None, None) => "name the data directory of a member, which has `raft` and `CURRENT` in it",
     };
     Err(refusal(format!("{} holds no member: {why}", folder.display())))
 }

@@ -234,8 +234,8 @@ impl Founders {
         let empty = || "an empty state".to_owned();
         let show = |base: Option<Base>| base.map_or_else(empty, |it| it.to_string());
         let detail = format!(
-            "{sender} begins with {}, and {} with {}: restore one backup into new folders on all \
-             founders, or none on any",
+            "{sender} begins with {}, and {} with {}: restore one backup into new directories on \
+             all founders, or none on any",
             show(base),
             self.own,
             show(self.base)
@@ -527,7 +527,7 @@ impl BootstrapState {
                 {
                     let detail = format!(
                         "{address} runs quorate 0.1, which cannot begin a restored group at the \
-                         clock: upgrade it, and start all founders again on their folders"
+                         clock: upgrade it, and start all founders again on their directories"
                     );
                     return Err(Reason::FoundersDiffer { detail }.into());
                 }

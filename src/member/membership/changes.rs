@@ -163,7 +163,7 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
     }
     let (was, is) = (&peer.address, &join.address);
     let detail = format!(
-        "the folder at {is} is member {node} at {was} already: if that is wrong, remove member {node} first"
+        "the directory at {is} is member {node} at {was} already: if that is wrong, remove member {node} first"
     );
     Err(Reason::BadMembers { detail }.into())
 }

@@ -62,7 +62,7 @@ impl StartMode {
         if !service.starts_with(char::is_alphanumeric) || !service.chars().all(is_allowed) {
             return Err(bad_option(format!(
                 "the name of the service is {service:?}: begin it with a letter or a digit, and \
-                 use only those and `-_.`, because it can name a folder"
+                 use only those and `-_.`, because it can name a directory"
             )));
         }
         options.check()?;

@@ -41,7 +41,7 @@ impl NodeOptions {
         self.check_peers()?;
         self.check_leftovers()?;
         if self.data_dir.is_none() {
-            return Err(self.missing("data_dir", "a member needs a folder"));
+            return Err(self.missing("data_dir", "a member needs a directory"));
         }
         let options = Self { policy: self.read_policy()?, ..self.clone() };
         #[cfg(feature = "tls")]

@@ -53,7 +53,7 @@ impl LogLink {
             ))),
             version => version.and_then(|_| Self::decode(rest)).map(Some).ok_or_else(|| {
                 Fault::corrupt(format!(
-                    "{path} is damaged: the file `raft` in the data folder and the file `OWNER` in the log folder of one \
+                    "{path} is damaged: the file `raft` in the data directory and the file `OWNER` in the log directory of one \
                      member are equal, so copy the other one over it"
                 ))
             }),

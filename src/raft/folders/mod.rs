@@ -58,7 +58,7 @@ const FILES: &str = "raft-log";
 /// The time limit for closing a state. Closing waits only for open readers, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 /// The last sentence of an error about a log that may be lost.
-const IF_LOST: &str = "If it is lost and the other members are a majority, empty both folders, join as a new member, and replace this one. \
+const IF_LOST: &str = "If it is lost and the other members are a majority, empty both directories, join as a new member, and replace this one. \
      If they are not, make a new group from another member or from a backup";
 
 /// The data folder of a member, and its log folder if the options name one.
@@ -92,14 +92,16 @@ impl MemberFolders {
     pub(crate) fn new(data: &Path, log_dir: Option<&Path>) -> Result<Self, Fault> {
         let Some(given) = log_dir else { return Ok(Self { data: data.to_owned(), log_dir: None }) };
         if given.as_os_str().is_empty() {
-            return Err(refusal("log_dir is empty: name a folder, or leave the option out".into()));
+            return Err(refusal(
+                "log_dir is empty: name a directory, or leave the option out".into(),
+            ));
         }
         let (real, log_dir) = (resolve(data)?, resolve(given)?);
         let is_reserved =
             [RAFT, NEW, MOVE, COPY].iter().any(|it| log_dir.starts_with(real.join(it)));
         if log_dir == real || is_reserved || real.starts_with(log_dir.join(FILES)) {
             return Err(refusal(format!(
-                "log_dir {} overlaps with the files of the data folder {}: name another folder, or leave the option out",
+                "log_dir {} overlaps with the files of the data directory {}: name another directory, or leave the option out",
                 given.display(),
                 data.display()
             )));
@@ -135,7 +137,7 @@ impl MemberFolders {
             && let Ok(Some(owner)) = LogLink::read(&self.data.join(OWNER))
         {
             return Err(refusal(format!(
-                "{} is a log folder, and not a data folder: pass it as log_dir, with the data folder {}",
+                "{} is a log directory, and not a data directory: pass it as log_dir, with the data directory {}",
                 self.data.display(),
                 owner.data
             )));
@@ -153,16 +155,17 @@ impl MemberFolders {
     /// Checks that the option `log_dir` agrees with `place`, the location of the log that the data folder records.
     fn check_place(&self, place: &LogPlace) -> Result<(), Fault> {
         let data = self.data.display();
-        let to_move = format!("To move the log, rename {RAFT} to {MOVE} in the data folder first");
+        let to_move =
+            format!("To move the log, rename {RAFT} to {MOVE} in the data directory first");
         match (place, &self.log_dir) {
             (LogPlace::Inside, None) => Ok(()),
             (LogPlace::Outside(link), Some(log_dir)) => self.check_pair(link, log_dir),
             (LogPlace::Inside, Some(log_dir)) => Err(refusal(format!(
-                "the log of {data} is in that folder, and not in {}: leave log_dir out. {to_move}",
+                "the log of {data} is in that directory, and not in {}: leave log_dir out. {to_move}",
                 log_dir.display()
             ))),
             (LogPlace::Outside(link), None) => Err(refusal(format!(
-                "the log of {data} is in a folder of its own, last at {}: set log_dir to that folder. {to_move}",
+                "the log of {data} is in a directory of its own, last at {}: set log_dir to that directory. {to_move}",
                 link.log_dir.display()
             ))),
         }
@@ -178,14 +181,14 @@ impl MemberFolders {
         let why = match LogLink::read(&log_dir.join(OWNER))? {
             None => format!("{log} does not have the log of {data}: {find}"),
             Some(owner) if owner.token != link.token => format!(
-                "{log} has the log of another member, whose data folder was {}, and not that of {data}: {find}",
+                "{log} has the log of another member, whose data directory was {}, and not that of {data}: {find}",
                 owner.data
             ),
             Some(owner) if owner.starts < link.starts => {
                 format!("{log} is an older copy of the log of {data}: {find}")
             }
             Some(owner) if owner.starts - link.starts > 1 => format!(
-                "{data} is an older copy of the data folder of the log in {log}: use the current one, last at {}",
+                "{data} is an older copy of the data directory of the log in {log}: use the current one, last at {}",
                 owner.data
             ),
             // The first start creates a log file before it sets `starts` to 1. So if there is none, the log was lost.
@@ -206,7 +209,7 @@ impl MemberFolders {
             let found = [FILES, RAFT, MOVE, "CURRENT"].iter().any(|it| log_dir.join(it).exists());
             if found || log_files::has_log(log_dir)? {
                 return Err(refusal(format!(
-                    "log_dir {log} has the log or the data of another member: give the log a folder of its own"
+                    "log_dir {log} has the log or the data of another member: give the log a directory of its own"
                 )));
             }
             return Ok(());
@@ -216,9 +219,9 @@ impl MemberFolders {
             return Ok(());
         }
         Err(refusal(format!(
-            "{log} has the log of a member whose data folder was {}, and {data} is not that member: mount the volume of \
+            "{log} has the log of a member whose data directory was {}, and {data} is not that member: mount the volume of \
              the data, or correct the paths. If {data} is meant to be a new member, or has a restored backup, give it an \
-             empty log folder",
+             empty log directory",
             owner.data
         )))
     }
@@ -265,7 +268,7 @@ impl MemberFolders {
         }
         Err(refusal(format!(
             "{} has both {RAFT} and {MOVE}, and the first is not a new copy of the second: keep the one with which the \
-             member ran last under the name {RAFT}, and take the other one out of the folder",
+             member ran last under the name {RAFT}, and take the other one out of the directory",
             self.data.display()
         )))
     }
@@ -351,7 +354,7 @@ impl MemberFolders {
             // But fail if `log_dir` has changed. A copy of the log may remain at the old path, and later starts refuse
             // that copy only if the count of starts has been incremented.
             Err(error) if last.log_dir == *log_dir => {
-                tracing::warn!(%error, "this start is not counted, so an older copy of the log folder may go unnoticed");
+                tracing::warn!(%error, "this start is not counted, so an older copy of the log directory may go unnoticed");
                 Ok(())
             }
             counted => counted,
@@ -363,7 +366,7 @@ impl MemberFolders {
     pub(crate) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
         match self.places()? {
             (None, Some(_)) => Err(refusal(format!(
-                "the log of {} is about to be moved: rename {MOVE} back to {RAFT}, and name the log folder that it had",
+                "the log of {} is about to be moved: rename {MOVE} back to {RAFT}, and name the log directory that it had",
                 self.data.display()
             ))),
             (None, None) => {
@@ -386,7 +389,7 @@ pub(crate) fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
 
 /// The absolute path of a folder. Symbolic links are resolved in the leading part of the path that already exists.
 fn resolve(folder: &Path) -> Result<PathBuf, Fault> {
-    let absolute = path::absolute(folder).map_err(lmdb::cannot("find the folder", folder))?;
+    let absolute = path::absolute(folder).map_err(lmdb::cannot("find the directory", folder))?;
     let real = absolute.ancestors().find_map(|above| {
         let (real, rest) = (above.canonicalize().ok()?, absolute.strip_prefix(above).ok()?);
         Some(real.components().chain(rest.components()).collect())

@@ -97,7 +97,7 @@ pub(crate) fn complete(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault>
     delete_discarded(data, log_dir)?;
     if data.join(RETIRING).join(FOREIGN).exists() {
         let folder = retire(data, log_dir, Disposal::KeepForeign)?.unwrap_or_default();
-        tracing::error!("the data folder is not used, and is set aside in {}", folder.display());
+        tracing::error!("the data directory is not used, and is set aside in {}", folder.display());
     } else if data.join(RETIRING).exists() {
         retire(data, log_dir, Disposal::Keep)?;
     }

@@ -104,7 +104,7 @@ impl Reversions {
                     tracing::warn!(
                         node = sent.vote.leader_id.node_id,
                         member = sent.target,
-                        "a member has lost log entries that it had acknowledged: its folder was \
+                        "a member has lost log entries that it had acknowledged: its directory was \
                          put back to an older state, or its disk loses synced writes. It counts \
                          as silent until all other voters have answered, and then catches up"
                     );

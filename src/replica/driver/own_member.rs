@@ -270,7 +270,7 @@ impl ReplicaDriver {
         let prune =
             move || folders.try_for_each(|folder| retire::keep_newest(&folder, RETIRED_MAX));
         if let Ok(Err(fault)) = run_blocking(prune).await {
-            tracing::warn!(error = %Error::from(fault), "retired folders cannot be deleted");
+            tracing::warn!(error = %Error::from(fault), "retired directories cannot be deleted");
         }
     }
 }

@@ -281,7 +281,7 @@ impl FirstState {
             Self::Empty => "no data",
             Self::OwnCopy(_) => "its own copy",
             Self::AnchorBackup(..) => "the anchor's backup",
-            Self::Restored => "the restored folder",
+            Self::Restored => "the restored directory",
         }
     }
 

@@ -4,7 +4,7 @@
 //! Client::local_state ─▶ what the callers of a key have in common
 //!     ├─ Line, one caller at a time, in the order of arrival
 //!     │    ├─ KeyTurn            updates and transactions
-//!     │    └─ Client::in_round   one request serves all who wait: counters, tasks, worker ids
+//!     │    └─ Client::in_round   one request serves all waiters: counters, tasks, worker ids
 //!     └─ any other type          the copy of a wait queue, in `recipes/shared_queue`
 //! ```
 //!

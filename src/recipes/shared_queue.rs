@@ -207,8 +207,9 @@ impl FollowedQueue {
     ) -> Result<()> {
         let (mark, party) = {
             let copy = &self.state().copy;
-            let Some(mark) = copy.release_mark()?.filter(|_| copy.is_release_due()) else {
-                return Ok(());
+            let mark = match copy.release_mark()? {
+                Some(mark) if copy.is_release_due() => mark,
+                _ => return Ok(()),
             };
             // While those conditions hold in the copy, it has yet to see the outcome.
             let is_behind =

@@ -182,7 +182,10 @@ impl TaskSearch {
     ) -> Result<()> {
         let mut free = Vec::new();
         while selection.missing() > 0 {
-            let next = page.entries.last().filter(|_| page.more).map(|last| first_after(&last.key));
+            let next = match page.entries.last() {
+                Some(last) if page.more => Some(first_after(&last.key)),
+                _ => None,
+            };
             let end = next.clone().or_else(|| range.end.clone());
             let listed = KeyRange { start: range.start.clone(), end };
             let decodable = self.without_undecodable(&page.entries, &listed).into_iter();
@@ -196,8 +199,10 @@ impl TaskSearch {
                     selection.tasks.extend(tasks?);
                 }
             }
-            let Some(next) = next.filter(|_| selection.missing() > 0) else { break };
-            range.start = next;
+            range.start = match next {
+                Some(next) if selection.missing() > 0 => next,
+                _ => break,
+            };
             let limit = (page.entries.len() * 4).min(PAGE_MAX) as u32;
             let read = self.client.range(range.clone()).keys_only().limit(limit);
             page = read.at(selection.revision).consistency(Consistency::Serializable).await?;

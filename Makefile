@@ -158,7 +158,7 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 LONG_RUNS ?= general:1000 takeover:10000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 failover:5000 rollouts:3000 slow:5000 \
 	settings:3000
-# The 19,700 seeds of `release-check`.
+# The 20,700 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 versions:500 auth:400 transact:200 \
 	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 failover:1500 rollouts:1000 slow:3000 \
 	settings:500

@@ -1,24 +1,24 @@
 //! The first program of the README: `QUORATE_SOLO=true cargo run --example first_program`.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use quorate::{App, Result, recipes::Config, recipes::Leadership};
+use futures::{StreamExt, TryStreamExt};
+use quorate::{App, Map, Result, recipes::Leadership};
 use std::{sync::Arc, time::Duration};
 
 /// Runs in one process at a time. If it fails, another process takes over.
-async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()> {
+async fn relay(counts: Map<u64>, lead: Arc<Leadership>) -> Result<()> {
     while !lead.is_stop_requested() {
-        println!("leading with token {}, in batches of {}", lead.token(), batch.get());
+        counts.update("sent", |sent| Some(sent.unwrap_or(0) + 1)).await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
 }
 
-/// Runs in each process.
 async fn service(app: App) -> Result<()> {
-    let batch = app.config("batch", 100).await?; // reloads everywhere
-    app.spawn_leader("relay", batch, relay);
-    app.stopping().await; // your server, whose handlers call `app.with_lock`
-    Ok(())
+    let counts = app.client().map::<u64>("counts/"); // a table that all processes share
+    app.spawn_leader("relay", counts.clone(), relay);
+    let watch = counts.watch().await?.take_until(app.stopping());
+    watch.map_ok(|batch| println!("{:?}", batch.changes)).try_collect().await
 }
 
 #[tokio::main]

@@ -1,28 +1,28 @@
-//! quorate is *etcd as a crate*. It gives a service leader election, locks and live configuration,
-//! with no server to run. Your own processes form a Raft group and share a strongly consistent,
-//! watchable key-value state.
+//! quorate is *etcd as a crate*. Your own processes form a Raft group, and share a typed, strongly
+//! consistent key-value store with transactions, leases and watches. On top of it you get leader
+//! election, locks, service discovery and live settings. There is no server to run.
 //!
 //! Begin with [`App`], which runs a service in its group:
 //!
 //! ```no_run
-//! use quorate::{App, Result, recipes::Config, recipes::Leadership};
+//! use futures::{StreamExt, TryStreamExt};
+//! use quorate::{App, Map, Result, recipes::Leadership};
 //! use std::{sync::Arc, time::Duration};
 //!
 //! /// Runs in one process at a time. If it fails, another process takes over.
-//! async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()> {
+//! async fn relay(counts: Map<u64>, lead: Arc<Leadership>) -> Result<()> {
 //!     while !lead.is_stop_requested() {
-//!         println!("leading with token {}, in batches of {}", lead.token(), batch.get());
+//!         counts.update("sent", |sent| Some(sent.unwrap_or(0) + 1)).await?;
 //!         tokio::time::sleep(Duration::from_secs(1)).await;
 //!     }
 //!     Ok(())
 //! }
 //!
-//! /// Runs in each process.
 //! async fn service(app: App) -> Result<()> {
-//!     let batch = app.config("batch", 100).await?; // reloads everywhere
-//!     app.spawn_leader("relay", batch, relay);
-//!     app.stopping().await; // your server, whose handlers call `app.with_lock`
-//!     Ok(())
+//!     let counts = app.client().map::<u64>("counts/"); // a table that all processes share
+//!     app.spawn_leader("relay", counts.clone(), relay);
+//!     let watch = counts.watch().await?.take_until(app.stopping());
+//!     watch.map_ok(|batch| println!("{:?}", batch.changes)).try_collect().await
 //! }
 //!
 //! #[tokio::main]
@@ -32,26 +32,28 @@
 //! }
 //! ```
 //!
-//! With `QUORATE_SOLO=true` this program runs alone. In production, run it as several *replicas*,
-//! and give all of them the same two variables:
+//! With `QUORATE_SOLO=true` this program runs alone. In production, one of two variables says how
+//! the processes form their group:
 //!
-//! - `QUORATE_ANCHOR` names the [*anchor*](_docs::how_it_works), two small objects in PostgreSQL
-//!   or Kubernetes. With it the replicas find each other, and recover even when all are lost.
-//!   Add the crate `quorate-anchors`, and call [`AppBuilder::anchors`] before `run`.
-//! - `QUORATE_SECRET` is the [*secret*](_docs::tls), which encrypts the traffic and shuts other
-//!   processes out. Enable the feature `tls`. The command `quorate secret` prints a new secret.
+//! - On [machines with disks](_docs::machines), `QUORATE_FORM` lists three addresses.
+//! - In [disposable pods](_docs::pods), `QUORATE_ANCHOR` names the *anchor*, which keeps the data
+//!   in PostgreSQL or Kubernetes. Add the crate `quorate-anchors`, and call
+//!   [`AppBuilder::anchors`] before `run`.
+//!
+//! Both need the feature `tls`, and [a secret](_docs::tls) in `QUORATE_SECRET`. It encrypts the
+//! traffic, and shuts other processes out.
 //!
 //! With `QUORATE_ENDPOINTS` the program is a *remote client* of a group that runs elsewhere. That
 //! also works with `default-features = false`, and so on Windows.
 //!
-//! Continue with the [tutorial](_docs::tutorial), [How it works](_docs::how_it_works),
-//! [Elections, locks and configuration](_docs::uses) and [Production](_docs::production).
+//! Continue with the [tutorial](_docs::tutorial) and [How it works](_docs::how_it_works).
 //!
 //! # What a service uses
 //!
+//! - [`Map`] is a [typed table](_docs::maps) below a key prefix.
+//! - [`Client`], from [`App::client`], reads and writes bytes. [`client`] has its requests, and
+//!   [`Watch`] yields the changes of keys.
 //! - [`recipes`] has locks, elections, shards, jobs, configuration, service discovery and more.
-//! - [`Client`], from [`App::client`], reads and writes keys. [`client`] has its requests.
-//! - [`Watch`] yields changes of keys. [`Map`] is a [typed store](_docs::maps) below a key prefix.
 //! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
 //! - [`limits`] lists the limits of keys, values and requests.
 #![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test.")]

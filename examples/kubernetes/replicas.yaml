@@ -1,4 +1,4 @@
-# Identical replicas without volumes, which run a group among themselves. docs/kubernetes.md explains how to operate them.
+# Identical replicas without volumes, which run a group among themselves. README.md explains how to operate them.
 apiVersion: v1
 kind: Service
 metadata:

@@ -96,7 +96,7 @@ impl NodeBuilder {
     /// The first start ties the two folders to each other. From then on every start needs both. A start fails with
     /// [`Reason::BadOption`] and changes nothing if this option is missing, or if the folder is empty, belongs to
     /// another member, or is an older copy. The paths may change.
-    /// [Options](crate::_docs::options#the-log-in-a-folder-of-its-own) says how an existing member moves its log.
+    /// [The manual](crate::_docs::storage#a-disk-for-the-log) says how a member moves its log.
     ///
     /// ```
     /// # #[tokio::main]

@@ -81,7 +81,7 @@ def new_project(source: Path, program: str, options: str) -> Project:
     shutil.copy(ROOT / program, folder / "src/main.rs")
     shutil.copy(source / "Cargo.lock", folder)
     tokio = '"full"' if program == FIRST_PROGRAM else '"macros", "rt-multi-thread"'
-    subscriber = 'tracing-subscriber = "0.3"' if program == FIRST_PROGRAM else ""
+    others = 'futures = "0.3"\ntracing-subscriber = "0.3"' if program == FIRST_PROGRAM else ""
     (folder / "Cargo.toml").write_text(f"""\
 package = {{ name = "program", edition = "2024" }}
 profile.release.strip = true
@@ -89,7 +89,7 @@ profile.release.package.quorate = {{ {os.environ.get("PROFILE", "")} }}
 [dependencies]
 quorate = {{ path = "{source}"{options} }}
 tokio = {{ version = "1", features = [{tokio}] }}
-{subscriber}
+{others}
 [workspace]
 """)
     return Project(folder, OUT / "build")

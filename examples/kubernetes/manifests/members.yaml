@@ -1,4 +1,4 @@
-# The members of a group: three pods with a name and a volume each. docs/kubernetes.md explains how to operate them.
+# The members of a group: three pods with a name and a volume each. ../README.md explains how to operate them.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,20 +1,21 @@
-use quorate::{App, Result, recipes::Config, recipes::Leadership};
+use quorate::{App, Map, Result, recipes::Config, recipes::Leadership};
 use std::{sync::Arc, time::Duration};
 
-/// Runs in one process at a time. If it fails, another process takes over.
-async fn relay(batch: Config<u32>, lead: Arc<Leadership>) -> std::io::Result<()> {
+async fn relay((counts, batch): (Map<u64>, Config<u64>), lead: Arc<Leadership>) -> Result<()> {
     while !lead.is_stop_requested() {
-        println!("leading with token {}, in batches of {}", lead.token(), batch.get());
+        let size = *batch.get(); // the current value, from memory
+        println!("leading with token {}, in batches of {size}", lead.token());
+        counts.update("sent", |sent| Some(sent.unwrap_or(0) + size)).await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
 }
 
-/// Runs in each process.
 async fn service(app: App) -> Result<()> {
-    let batch = app.config("batch", 100).await?; // reloads everywhere
-    app.spawn_leader("relay", batch, relay);
-    app.stopping().await; // your server, whose handlers call `app.with_lock`
+    let counts = app.client().map::<u64>("counts/");
+    let batch = app.config("batch", 100).await?; // 100 until you set it
+    app.spawn_leader("relay", (counts, batch), relay);
+    app.stopping().await; // or run your server here
     Ok(())
 }
 

@@ -3,12 +3,11 @@
 use quorate::Client;
 use quorate_test_kit::{ChildProcess, Postgres, Signal, free_addresses, until};
 use std::fs::{File, read_to_string};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
-const PRODUCTION: &str = include_str!("../../../docs/production.md");
+const SERVICE: &str = include_str!("../../../docs/service.md");
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
 fn rust_blocks(page: &str) -> Vec<&str> {
@@ -16,34 +15,40 @@ fn rust_blocks(page: &str) -> Vec<&str> {
     after_fences.filter_map(|rest| rest.split_once('\n')?.1.split("```").next()).collect()
 }
 
-/// The README's program up to its `main`, which the tutorial replaces.
-fn first_program() -> &'static str {
-    rust_blocks(README)[0].split_once("#[tokio::main]").unwrap().0
-}
-
 #[test]
 fn the_tutorial_has_this_program() {
-    let program = first_program().to_owned() + &rust_blocks(TUTORIAL).join("\n");
-    assert_eq!(program, include_str!("../src/main.rs"));
+    assert_eq!(rust_blocks(TUTORIAL).join("\n"), include_str!("../src/main.rs"));
 }
 
 #[test]
-fn the_page_on_production_adds_these_probes() {
-    let (imports, serve) = rust_blocks(PRODUCTION)[0].split_once("\n\n").unwrap();
-    let (before, after) = first_program().split_once("app.stopping().await;").unwrap();
+fn the_page_on_the_app_adds_these_probes() {
+    let (imports, serve) = rust_blocks(SERVICE)[0].split_once("\n\n").unwrap();
+    let (before, after) = rust_blocks(TUTORIAL)[0].split_once("app.stopping().await;").unwrap();
     let before = before.replace("(app: App) -> Result<()>", "(app: App) -> anyhow::Result<()>");
     let after = after.split_once('\n').unwrap().1;
-    let main = rust_blocks(TUTORIAL)[0];
-    let program = format!("{imports}\n{before}serve(app).await?;\n{after}{serve}\n{main}");
+    let main = rust_blocks(TUTORIAL)[1];
+    let program = format!("{imports}\n{before}serve(app).await?;\n{after}\n{serve}\n{main}");
     assert_eq!(program, include_str!("../src/probes.rs").split_once("\n\n").unwrap().1);
 }
 
-struct Replica {
+struct Process {
     process: ChildProcess,
     output: PathBuf,
 }
 
-impl Replica {
+impl Process {
+    /// Starts the program with the variables that say how it finds its group.
+    fn start(directory: &Path, address: &str, deployment: &[(&str, &str)]) -> Self {
+        let output = directory.with_extension("log");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tutorial"));
+        command.envs(deployment.iter().copied());
+        command.env("QUORATE_SECRET", SECRET);
+        command.env("QUORATE_LISTEN", address);
+        command.env("QUORATE_DATA_DIR", directory);
+        command.stdout(File::create(&output).unwrap());
+        Self { process: ChildProcess::spawn(&mut command), output }
+    }
+
     /// The token of the last line in which the replica has led with this batch size.
     fn token_with(&self, batch: u32) -> Option<u64> {
         let ending = format!(", in batches of {batch}");
@@ -53,40 +58,81 @@ impl Replica {
     }
 }
 
-#[tokio::test]
-async fn two_replicas_on_postgres_reload_fail_over_and_keep_the_setting() {
-    let postgres = Postgres::new().await;
-    let folder = tempfile::tempdir().unwrap();
-    let addresses = free_addresses(2);
-    let start = |index: usize| {
-        let output = folder.path().join(format!("{index}.log"));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tutorial"));
-        command.env("QUORATE_ANCHOR", format!("{}/postgres", postgres.url()));
-        command.env("QUORATE_GROUP_NAME", "billing");
-        command.env("QUORATE_SECRET", SECRET);
-        command.env("QUORATE_PERMIT", "6s");
-        command.env("QUORATE_LISTEN", &addresses[index]);
-        command.env("QUORATE_DATA_DIR", folder.path().join(index.to_string()));
-        command.stdout(File::create(&output).unwrap());
-        Replica { process: ChildProcess::spawn(&mut command), output }
-    };
-    let mut replicas = [start(0), start(1)];
-    until("a leader", || replicas.iter().find_map(|replica| replica.token_with(100))).await;
-
+async fn connect(addresses: &[String]) -> Client {
     let tls = quorate::Tls::secret(SECRET);
-    let client = Client::builder().endpoints(&addresses).tls(tls).connect().await.unwrap();
+    Client::builder().endpoints(addresses).tls(tls).connect().await.unwrap()
+}
+
+async fn sent(client: &Client) -> u64 {
+    client.map::<u64>("counts/").get("sent").await.unwrap().unwrap_or(0)
+}
+
+/// Changes the setting and kills the leader. Returns the next leader's token, and a count.
+async fn reload_and_fail_over(processes: &[Process], addresses: &[String]) -> (u64, u64) {
+    until("a leader", || processes.iter().find_map(|process| process.token_with(100))).await;
+    let client = connect(addresses).await;
     client.put("batch", "250").await.unwrap();
-    let leads = |replica: &Replica| replica.token_with(250).is_some();
-    let leader = until("the new value", || replicas.iter().position(leads)).await;
-    let other = 1 - leader;
+    let leads = |process: &Process| process.token_with(250).is_some();
+    let leader = until("the new value", || processes.iter().position(leads)).await;
 
-    replicas[leader].process.signal(Signal::KILL);
-    let second_token = until("the next leader", || replicas[other].token_with(250)).await;
-    assert!(Some(second_token) > replicas[leader].token_with(250));
+    let first_token = processes[leader].token_with(250);
+    processes[leader].process.signal(Signal::KILL);
+    let newest_token = || processes.iter().filter_map(|process| process.token_with(250)).max();
+    let second_token =
+        until("the next leader", || newest_token().filter(|token| Some(*token) > first_token));
+    (second_token.await, sent(&client).await)
+}
 
-    replicas[other].process.signal(Signal::INT);
-    assert!(replicas[other].process.ended().await.success());
-    let restarted = start(leader);
-    let third_token = until("a leader after the stop", || restarted.token_with(250)).await;
-    assert!(third_token > second_token);
+async fn kill_all(processes: &mut [Process]) {
+    for process in processes {
+        process.process.signal(Signal::KILL);
+        process.process.ended().await;
+    }
+}
+
+#[tokio::test]
+async fn three_fixed_members_reload_fail_over_and_keep_the_data_in_their_directories() {
+    let root = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(3);
+    let all = addresses.join(",");
+    let deployment = [("QUORATE_FORM", &*all), ("QUORATE_ENDPOINTS", &*all)];
+    let start = |index: usize| {
+        Process::start(&root.path().join(index.to_string()), &addresses[index], &deployment)
+    };
+    let mut processes = [0, 1, 2].map(start);
+    let (token, count) = reload_and_fail_over(&processes, &addresses).await;
+    assert!(count >= 100, "{count}");
+
+    kill_all(&mut processes).await;
+    let mut processes = [0, 1, 2].map(start);
+    let leads = || processes.iter().find_map(|process| process.token_with(250));
+    assert!(until("a leader after the restart", leads).await > token);
+    assert!(sent(&connect(&addresses).await).await >= count);
+
+    processes[0].process.signal(Signal::INT);
+    assert!(processes[0].process.ended().await.success());
+}
+
+#[tokio::test]
+async fn three_replicas_on_postgres_reload_fail_over_and_keep_the_data_without_directories() {
+    let postgres = Postgres::new().await;
+    let root = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(3);
+    let anchor = format!("{}/postgres", postgres.url());
+    let deployment =
+        [("QUORATE_ANCHOR", &*anchor), ("QUORATE_GROUP_NAME", "billing"), ("QUORATE_PERMIT", "6s")];
+    let start = |index: usize| {
+        Process::start(&root.path().join(index.to_string()), &addresses[index], &deployment)
+    };
+    let mut processes = [0, 1, 2].map(start);
+    let (token, count) = reload_and_fail_over(&processes, &addresses).await;
+    assert!(count >= 100, "{count}");
+
+    kill_all(&mut processes).await;
+    let mut fresh = Process::start(&root.path().join("empty"), &addresses[0], &deployment);
+    assert!(until("a leader after the loss", || fresh.token_with(250)).await > token);
+    assert!(sent(&connect(&addresses[..1]).await).await >= count);
+
+    fresh.process.signal(Signal::INT);
+    assert!(fresh.process.ended().await.success());
 }

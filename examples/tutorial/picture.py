@@ -1,4 +1,4 @@
-"""Usage: picture.py PROGRAM SVG. Kills one leader of three replicas, stops the next, and draws that."""
+"""Usage: picture.py PROGRAM SVG. Kills one leader of three members, stops the next, and draws that."""
 import signal
 import socket
 import subprocess
@@ -33,7 +33,7 @@ def record(program, cleanup):
 
     def start(replica):
         variables = {
-            "QUORATE_PEERS": ",".join(addresses),
+            "QUORATE_FORM": ",".join(addresses),
             "QUORATE_LISTEN": addresses[replica],
             "QUORATE_DATA_DIR": f"{folder}/{replica}",
         }
@@ -83,7 +83,7 @@ def draw(ticks, events):
     yield '<rect width="760" height="205" rx="6" fill="#fff" stroke="#ccc"/>'
     yield text(16, 25, "Each dot is a step of the leader's work. Sessions have the default of 5 s.")
     for number, replica in enumerate(rows, 1):
-        yield text(16, y(replica) + 4, f"replica {number}")
+        yield text(16, y(replica) + 4, f"process {number}")
         yield f'<path d="M90 {y(replica)}H744" stroke="#ddd"/>'
     for tick in ticks:
         yield f'<circle cx="{x(tick.at)}" cy="{y(tick.replica)}" r="4.5" fill="#1a66b3"/>'

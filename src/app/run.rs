@@ -11,7 +11,7 @@
 //! itself, so that dropping it ends them. [`EntryPoint`] lists the other differences.
 
 use super::builder::{AppBuilder, AppStart};
-use super::handle::{App, ServiceStops};
+use super::handle::{App, ServiceStops, stop_error};
 use super::lifecycle::{EntryPoint, RUN, START, Stage};
 #[cfg(feature = "node")]
 use super::member;
@@ -352,6 +352,13 @@ impl RunningApp {
             app.fail(self.failed().await);
         } else if let Ok(error) = app.unless_stopping(self.failed()).await {
             app.fail(error);
+        }
+        // The start has failed or was given up, so no group will answer. A call that went on
+        // waiting would keep the application, and the error of the start, back for `stop_within`.
+        if let Some(relay) = &self.relay
+            && app.0.participant.borrow().is_none()
+        {
+            relay.refuse(stop_error());
         }
         pending().await
     }

@@ -63,6 +63,11 @@ pub(super) fn is_transient(error: &Error) -> bool {
         && !matches!(error.reason(), Reason::TooManyClients { .. } | Reason::NotSaved { .. })
 }
 
+/// A relay gives its `Closed` a source, by which `App::run` recognizes the stop of its service.
+pub(super) fn is_closed_without_cause(error: &Error) -> bool {
+    *error.reason() == Reason::Closed && std::error::Error::source(error).is_none()
+}
+
 /// Whether the state machine produced this error when it applied the write. If so, every retry of the write gets the
 /// same error.
 pub(super) fn is_result_of_apply(error: &Error) -> bool {

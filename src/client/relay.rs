@@ -60,11 +60,16 @@ impl Relay {
         let route = if sender.is_remote() { RelayRoute::Remote } else { RelayRoute::Member };
         self.route.send_replace(route(sender.service()));
     }
+
+    /// Fails the calls that wait, and all later ones.
+    pub(crate) fn refuse(&self, error: Error) {
+        self.route.send_replace(RelayRoute::Ended(error));
+    }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.route.send_replace(RelayRoute::Ended(Reason::Closed.into()));
+        self.refuse(Reason::Closed.into());
         self.client.sender().runtime().end();
     }
 }

@@ -36,7 +36,8 @@ pub(super) use local_states::{LocalStates, RequestRules};
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
-    is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected, with_total_wait,
+    is_closed_without_cause, is_result_of_apply, is_transient, malformed, mark_lost_answer,
+    unexpected, with_total_wait,
 };
 use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
@@ -621,7 +622,7 @@ impl RequestSender {
             Some(Ok(response)) => return Ok(response),
             // For a remote client, `Closed` means that its own runtime has ended, and with it the connection. A remote
             // member that was shut down causes `Unreachable` instead.
-            Some(Err(error)) if self.0.is_remote && *error.reason() == Reason::Closed => {
+            Some(Err(error)) if self.0.is_remote && is_closed_without_cause(&error) => {
                 match error.may_have_applied() {
                     true => self.closed().unknown_outcome(),
                     false => self.closed(),

@@ -11,6 +11,7 @@ mod clients;
 mod crash;
 mod default_folder;
 mod disk;
+mod failed_start;
 mod folder_backup;
 mod group;
 mod ip_versions;

@@ -241,7 +241,21 @@ impl WriteTarget<'_> {
             judging =
                 Judging::prepare(client, key, waiting, may_create, connection.timeout()).await?;
         }
-        let write = async |client: Client| write(client.namespace(prefix)).await;
+        // Without a process that follows it, a new key looks the same as a misspelt one.
+        let changes_anchor = replacing.take_over || connection.unserved().is_some();
+        let must_exist = changes_anchor && !may_create && !waiting.no_wait;
+        let write = async |client: Client| {
+            let client = client.namespace(prefix);
+            let is_refused = must_exist && client.get(key).await?.is_none();
+            // This write goes to a copy of the saved state, which a failure discards.
+            let written = write(client).await?;
+            if is_refused {
+                let text = format!("{key} is not set, and no process can tell if it is a setting");
+                let hint = "check the spelling and QUORATE_GROUP_NAME, or give --create";
+                return Err(Failure::new(Exit::NotTaken, text).hint(hint));
+            }
+            Ok(written)
+        };
         let (revision, changes) = save(replacing, may_create, connection, out, write).await?;
         changes.iter().for_each(|it| note_changes(it, out));
         let text = format!("written at revision {revision}");

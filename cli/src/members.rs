@@ -144,6 +144,14 @@ pub(crate) async fn replace(
             });
         }
     }
+    // The group would accept a mistyped id too, and a removed member cannot return.
+    if is_voter(&members, old) && !is_voter(&members, new) {
+        let roster = Roster::probe(&members, &client, connection).await;
+        if let Some(step) = roster.before_replacement(old) {
+            let text = format!("member {old} works, and the group needs it for its majority");
+            return Err(Failure::new(Exit::Refused, text).hint(step));
+        }
+    }
     let change = async |timeout| client.replace_member(old).with(new).timeout(timeout).await;
     let again = format!("quorate replace {old} --with {new}");
     let waiter = CatchUp { client: &client, learner: new, wait: args.wait, again, out };

@@ -121,6 +121,15 @@ impl Roster {
         is_weak.then(|| after.weakness(&after.remedy()))
     }
 
+    /// The next step instead of replacing `old`, if that would keep a silent voter in its place.
+    pub(crate) fn before_replacement(&self, old: NodeId) -> Option<String> {
+        // Where the group survives a further failure, a silent voter is no reason to wait.
+        if !self.answers(old) || self.margin() > 0 {
+            return None;
+        }
+        self.after_refusal()
+    }
+
     /// The next step after the leader has refused a change that would have left no majority.
     pub(crate) fn after_refusal(&self) -> Option<String> {
         let lost = self.silent_voter()?;

@@ -33,6 +33,20 @@ fn promotion_beside_a_dead_voter_warns_and_names_the_replacement() {
 }
 
 #[test]
+fn replacement_of_a_live_voter_beside_a_dead_one_is_refused() {
+    let mut group = Group::start(3);
+    let new = group.join();
+    group.kill(2);
+    let [live, lost, new] = [0, 2, new].map(|at| group.members[at].id);
+    let refused = group.run(&["replace", &live.to_string(), "--with", &new.to_string()]);
+    let refused = refused.exits(6, &format!("`quorate replace {lost} --with {new}`"));
+    assert!(voters(&group).contains(&live));
+    follow(&group, &refused);
+    let voters = voters(&group);
+    assert!(voters.len() == 3 && voters.contains(&live) && voters.contains(&new), "{voters:?}");
+}
+
+#[test]
 fn refused_removal_of_a_live_voter_names_the_dead_one_and_the_learner_that_answers() {
     let mut group = Group::start(3);
     let (dead_learner, new) = (group.join(), group.join());

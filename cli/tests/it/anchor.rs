@@ -99,6 +99,8 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     assert_eq!(service.run("backup killed --json").ok().json()["is_current"], true);
     service.run("put mode 3").exits(4, "without members");
     service.run("config rollback mode 7").exits(3, "no value of revision 7");
+    service.run("config set mood 3").exits(13, "give --create");
+    service.run("get mood").exits(3, "mood");
     let undone = service.run(&format!("config rollback mode {good}")).ok();
     let kept = undone.stderr.split_whitespace().find(|it| it.ends_with(".backup")).unwrap();
     let replica = service.start();

@@ -207,7 +207,8 @@ impl BootstrapRecord {
                 format!("the group was founded by {known}: start it with form(), and not alone")
             } else {
                 format!(
-                    "the group was founded by {known}, not by {given}: a new member comes in with join()"
+                    "the group was founded by {known}, not by {given}: for a new member, set \
+                     QUORATE_JOIN in place of QUORATE_FORM, or call join()"
                 )
             };
             return Err(Reason::FoundersDiffer { detail }.into());

@@ -331,5 +331,5 @@ async fn a_group_that_began_at_the_clock_refuses_to_start_without_its_state() {
     node.shutdown().await.unwrap();
     fs::remove_dir_all(folder.state().parent().unwrap()).unwrap();
     fs::remove_file(folder.path().join("CURRENT")).unwrap();
-    is_corrupt(&folder.start().await.unwrap_err(), "the data folder has nothing");
+    is_corrupt(&folder.start().await.unwrap_err(), "the data directory has nothing");
 }

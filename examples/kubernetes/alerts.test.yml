@@ -219,7 +219,7 @@ tests:
       - eval_time: 10m
         expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
         exp_samples: []
-      - eval_time: 13m
+      - eval_time: 14m
         expr: *firing
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
@@ -235,6 +235,27 @@ tests:
         expr: *firing
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
+  - name: a crash loop is an alert although scrapes miss it for over two minutes
+    interval: 135s
+    input_series:
+      - { series: 'quorate_work_declared{job="quorate", kind="election", work="relay"}', values: 1x9 }
+      - { series: 'quorate_work_running{job="quorate", kind="election", work="relay"}', values: 0x9 }
+    promql_expr_test:
+      - eval_time: 390s
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
+  - name: a rollout is no alert although three scrapes in a row miss its short-lived leaders
+    interval: 1m
+    input_series:
+      - { series: 'quorate_work_declared{job="quorate", kind="election", work="relay"}', values: 1x9 }
+      - { series: 'quorate_work_running{job="quorate", kind="election", work="relay"}', values: 1 0 0 0 1x5 }
+    promql_expr_test:
+      - eval_time: 9m
+        expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
+        exp_samples: []
 
   - name: a blocked process beside one that works is a warning, and is critical when it is alone
     interval: 30s

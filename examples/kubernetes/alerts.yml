@@ -7,11 +7,12 @@
 groups:
   - name: quorate-work
     rules:
-      # The first start takes about 40 s. The ranges keep the series of a process in a crash loop.
+      # The first start takes about 40 s. The ranges span two scrapes that miss: a process in a
+      # crash loop is often down, and a leader in a rollout can end before its first scrape.
       - alert: QuorateWorkDoesNotRun
         expr: |
-          max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_running[90s])) == 0
-          and max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_declared[90s])) > 0
+          max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_running[150s])) == 0
+          and max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_declared[150s])) > 0
         for: 90s
         labels: { severity: critical }
         annotations:

@@ -181,9 +181,13 @@ class Trial:
             self.applied = time.time()
 
     def through_anchor(self, *arguments):
-        """Without the secret, the command reaches only the API, as from a laptop."""
-        anchor = f"QUORATE_ANCHOR=kubernetes:{self.namespace}/counter"
-        return run("env", anchor, "QUORATE_GROUP_NAME=counter", self.command[0], *arguments)
+        """With only the anchor's key, the command reaches the API and no pod, as from a laptop."""
+        variables = [
+            f"QUORATE_ANCHOR=kubernetes:{self.namespace}/counter",
+            f"QUORATE_ANCHOR_KEY_FILE={self.folder / 'secret'}",
+            "QUORATE_GROUP_NAME=counter",
+        ]
+        return run("env", *variables, self.command[0], *arguments)
 
     def start(self):
         if self.has_anchor:

@@ -2,9 +2,10 @@
 
 use crate::kit::{SECOND, count, with_clients};
 use futures::future::try_join_all;
-use quorate::testing::{Group, MemoryAnchor};
-use quorate::{App, AppBuilder, Client, Reason, Result};
+use quorate::testing::{AnchorFault, Group, MemoryAnchor};
+use quorate::{App, AppBuilder, Client, NodeBuilder, Reason, Result};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 /// A release with this default. Its leader needs a value that is derived from the setting.
 fn release(default: u32) -> impl AsyncFnOnce(usize, AppBuilder) -> Result<()> + Clone + Send {
@@ -51,6 +52,46 @@ async fn a_release_uses_and_reports_its_own_default() {
     group.on(0, async |client| client.put("limit", "30").await).await.unwrap();
     group.run_for(SECOND * 2).await;
     assert_eq!(count(&group, "quorate/config-default/").await, 0);
+}
+
+#[tokio::test]
+async fn a_replica_that_restarts_without_its_store_is_ready_with_its_default() {
+    let anchor = MemoryAnchor::default();
+    let group = Group::builder(1).anchor(anchor.clone()).start_service(release(20)).await.unwrap();
+    group.run_for(SECOND * 2).await;
+    anchor.set_fault(Some(AnchorFault::Away));
+    group.restart(0).await.unwrap();
+    group.run_for(SECOND * 7).await;
+    let app = group.app(0).await;
+    group.on(0, async |_| app.readiness()).await.unwrap();
+    assert!(app.leadership("relay").is_none());
+}
+
+#[tokio::test]
+async fn a_fixed_member_that_restarts_alone_has_its_default_until_the_group_answers() {
+    let group = Group::builder(3).fixed_members().start_service(release(20)).await.unwrap();
+    group.run_for(SECOND * 2).await;
+    group.kill(0).await;
+    group.on(1, async |client| client.put("limit", "30").await).await.unwrap();
+    group.kill(1).await;
+    group.kill(2).await;
+    group.restart(0).await.unwrap();
+    let app = group.app(0).await;
+    let limit = group.on(0, async |_| app.config("limit", 20).await).await.unwrap();
+    assert!(*limit.get() == 20 && limit.is_stale());
+    group.restart(1).await.unwrap();
+    group.run_until(|| *limit.get() == 30 && !limit.is_stale()).await;
+}
+
+#[tokio::test]
+async fn a_member_without_data_does_not_show_that_a_key_is_unset() {
+    // The state of these founders is that of a new member before its first snapshot.
+    let group = Group::builder(3).node(NodeBuilder::revisions_without_clock).start().await.unwrap();
+    group.isolate(0).await;
+    let opens = async |client: Client| {
+        timeout(SECOND * 15, client.config_with("limit", 20).open_in_outage()).await
+    };
+    group.on(0, opens).await.unwrap_err();
 }
 
 #[tokio::test]

@@ -111,7 +111,7 @@ async fn a_lock_waits_through_an_outage_and_gets_a_new_session() {
 }
 
 #[tokio::test]
-async fn in_an_outage_a_configuration_opens_from_the_copy_and_takes_its_default_only_if_told() {
+async fn in_an_outage_a_configuration_opens_with_the_value_or_the_default_of_the_copy() {
     let (group, database) = start(3).await;
     group.run_for(10 * SECOND).await;
     group.kill(1).await;
@@ -123,10 +123,7 @@ async fn in_an_outage_a_configuration_opens_from_the_copy_and_takes_its_default_
     assert!(*limit.get() == 250 && limit.is_stale());
 
     let app = group.app(0).await;
-    let waits = async |_| tokio::time::timeout(15 * SECOND, app.config("other", 7)).await;
-    group.on(0, waits).await.unwrap_err();
-    let other =
-        group.on(0, async |_| app.config("other", 7).default_in_outage().await).await.unwrap();
+    let other = group.on(0, async |_| app.config("other", 7).await).await.unwrap();
     let doubled = group.on(0, async |_| other.map(|it| anyhow::Ok(it * 2)).await).await.unwrap();
     assert!(*other.get() == 7 && other.is_stale() && doubled.is_stale());
 

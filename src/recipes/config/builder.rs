@@ -183,9 +183,9 @@ impl<T> ConfigBuilder<T> {
     }
 
     /// Lets the configuration open while the group has no majority. If the group has not answered
-    /// after two seconds, it takes the copy of the member that serves this client. The value
-    /// [is stale](Config::is_stale) until the group answers. Without a good copy, opening waits for
-    /// the group without a limit.
+    /// after two seconds, it takes the copy of the member that serves this client, or the default
+    /// if the key is not set there. The value [is stale](Config::is_stale) until the group answers.
+    /// Without a good copy, opening waits for the group without a limit.
     pub fn open_in_outage(mut self) -> Self {
         self.in_outage = self.in_outage.max(InOutage::TakeCopy);
         self

@@ -238,6 +238,10 @@ impl<T> ValueUpdater<T> {
         self.change_silently(|state| state.status.fits_backup = fits_backup);
     }
 
+    pub(super) fn note_unset_in_copy(&self) {
+        self.change_silently(|state| state.status.is_unset_in_copy = true);
+    }
+
     pub(super) fn backup_reader(&self) -> Option<&SavedKeysReader> {
         self.row.as_ref()?.configs.read_saved.as_ref()
     }

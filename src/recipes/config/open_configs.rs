@@ -75,6 +75,8 @@ pub(super) struct ValueStatus {
     pub(super) unknown_fields: Option<String>,
     /// Whether the anchor's backup had no better value at the latest read.
     pub(super) fits_backup: bool,
+    /// Whether the member's copy lacked the key. The default is then as good as a copied value.
+    pub(super) is_unset_in_copy: bool,
     /// Whether the process has started with an earlier value, and cannot read all later ones.
     pub(super) may_lack_later: bool,
     /// Whether the group has shown that the key was not set, so that the default was the value.
@@ -157,7 +159,10 @@ impl OpenValue {
             // The group is silent, and the anchor has no better value.
             ValueStanding::Provisional if self.matches_anchor(source) => false,
             ValueStanding::Provisional if self.is_refused(source) => !self.allows_fallback,
-            ValueStanding::Provisional => self.status.is_default(),
+            ValueStanding::Provisional => {
+                let of_config = &source.unwrap_or(self).status;
+                self.status.is_default() && !(of_config.is_default() && of_config.is_unset_in_copy)
+            }
             ValueStanding::Outdated | ValueStanding::Confirmed => {
                 self.lags_behind(source) && self.status.is_default()
             }

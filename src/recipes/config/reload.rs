@@ -156,9 +156,17 @@ impl<T: Send + Sync + 'static> Reload<T> {
         timeout: Duration,
     ) -> BoxFuture<'a, bool> {
         let of_member = async move {
-            let read = self.client.get(&self.rules.key).consistency(Consistency::Serializable);
-            let Ok(Some(entry)) = read.timeout(timeout).await else { return false };
-            self.take_entry(&entry, None, updater).await
+            let read = self.client.range(KeyRange::key(&self.rules.key)).timeout(timeout);
+            let Ok(page) = read.consistency(Consistency::Serializable).await else { return false };
+            match page.entries.first() {
+                Some(entry) => self.take_entry(entry, None, updater).await,
+                // A new member lacks all keys until it has received the group's data.
+                None if page.revision == Revision::FIRST => false,
+                None => {
+                    updater.note_unset_in_copy();
+                    true
+                }
+            }
         };
         join(of_member, self.take_backup(updater))
             .map(|(is_good, is_read)| is_good || is_read)

@@ -144,7 +144,7 @@ SHORT_RUNS = takeover:40 replicas:100 auth:30 transact:30 recipes:30 anchor:50 s
 define sim.short.run
 set -e -o pipefail; \
 program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
-	sed -n 's/.*"executable":"\([^"]*\/deps\/sim-[^"]*\)".*/\1/p'); \
+	sed -n 's/.*"executable":"\([^"]*\/sim-[^"\/]*\)".*/\1/p'); \
 IMAGES=100 SEEDS=20 "$$program" --nocapture --test-threads 4; \
 for run in $(SHORT_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} "$$program" --nocapture seeds; done
 endef

@@ -54,7 +54,7 @@ async fn main() -> Result<()> {
     let client = node.client();
 
     // This reads the file once. The check and the map run on the client's runtime, and must not wait for a disk.
-    let file = Figment::from(Toml::file_exact(&path));
+    let file = Figment::from(Toml::file(&path).search(false));
     let (live, mut settings) = start(&client, &file).await?;
     assert_eq!(*settings.get(), Settings { workers: 4, queue: 100 });
     println!("from the file:      {:?}", settings.get());

@@ -51,6 +51,7 @@ pub fn is_invisible(char: char) -> bool {
 }
 
 #[cfg(test)]
+#[expect(clippy::little_endian_bytes, reason = "Windows saves UTF-16 in that order")]
 mod tests {
     use super::decode;
 

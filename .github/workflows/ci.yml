@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 60
     # .ci/run installs Debian's packages, and makes network namespaces as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -37,7 +37,7 @@ jobs:
           key: cargo-${{ matrix.part }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/shared-build', '.ci/rustc', '.github/workflows/ci.yml') }}
       - run: .ci/run ${{ matrix.part }}
 
-  # The two commands that the README gives to a new user, with the runner's own Rust.
+  # The two commands that the README gives to a new user, with the latest stable Rust.
   readme:
     name: readme on ${{ matrix.runner }}
     strategy:
@@ -48,6 +48,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - run: rustup update stable
       - run: cargo run -p quorate-replicas --profile demo
       - run: cargo test --locked
 
@@ -57,4 +58,5 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
+      - run: rustup update stable
       - run: .ci/platforms windows

@@ -19,7 +19,6 @@
 use quorate::admin::Status;
 use quorate::auth::{AccessRole, Auth, Permission, PolicyRefusal};
 use quorate::{KeyRange, Node, NodeId, Reason, Replica, Result};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -162,7 +161,7 @@ impl Admissions {
     }
 
     /// Completes the admission of `node`, and answers [`Self::next_id`].
-    pub(crate) async fn run(&self, node: &Node) -> Infallible {
+    pub(crate) async fn run(&self, node: &Node) -> ! {
         let answer = async {
             while let Some(answer) = self.asked.lock().await.recv().await {
                 // The handler may have been cancelled.

@@ -41,7 +41,7 @@ impl Host<'_> {
                         shared.admissions.run(node).await
                     };
                     tokio::select! {
-                        never = admissions => match never {},
+                        never = admissions => never,
                         () = follow_leader(self, &shared) => {}
                     }
                     member.send_replace(None);

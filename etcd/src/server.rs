@@ -15,7 +15,6 @@ use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate::{Node, Replica};
-use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -59,7 +58,7 @@ const WARNING_TIME: Duration = Duration::from_secs(60);
 /// # Errors
 ///
 /// As for [`Server::serve`]. The listener must be on a loopback address.
-pub async fn serve(node: &Node, listener: TcpListener) -> Result<Infallible, ServeError> {
+pub async fn serve(node: &Node, listener: TcpListener) -> Result<!, ServeError> {
     Server::new(node).listen(listener).serve().await
 }
 
@@ -236,7 +235,7 @@ impl<'a> Server<'a> {
     /// # Cancel safety
     ///
     /// Dropping the future closes the listeners and all connections. A write that was running may still be applied.
-    pub async fn serve(self) -> Result<Infallible, ServeError> {
+    pub async fn serve(self) -> Result<!, ServeError> {
         self.serve_until(std::future::pending()).await
     }
 
@@ -427,7 +426,7 @@ async fn serve_connection(
             let count = move |frame: Frame<Bytes>| {
                 frame.map_data(|bytes| callers.anonymous.count_unsent(bytes))
             };
-            Ok::<_, Infallible>(answer.map(|body| body.map_frame(count)))
+            Ok::<_, !>(answer.map(|body| body.map_frame(count)))
         }
     });
     let mut served = pin!(http.serve_connection(TokioIo::new(io), service));

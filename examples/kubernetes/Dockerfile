@@ -2,7 +2,7 @@
 #
 #     docker build -f examples/kubernetes/Dockerfile -t quorate-example:1 .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release -p quorate-example-service -p quorate-cli

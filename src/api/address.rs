@@ -52,9 +52,7 @@ impl fmt::Display for Host<'_> {
             },
             Self::Scoped(ip, interface) => write!(f, "[{ip}%{interface}]"),
             // A dot at the end marks a fully qualified name, which is the same host.
-            Self::Name(name) => {
-                f.write_str(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase())
-            }
+            Self::Name(name) => f.write_str(&name.trim_suffix('.').to_ascii_lowercase()),
         }
     }
 }
@@ -256,7 +254,7 @@ fn name_or_ipv4<'a>(host: &'a str, port: &str) -> Result<Host<'a>, String> {
         };
         return Err(format!("has {char:?}, which no host name has: {next}"));
     }
-    let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
+    let mut labels = host.trim_suffix('.').split('.');
     if host.len() > NAME_BYTES_MAX + 1
         || labels.any(|label| label.is_empty() || label.len() > LABEL_BYTES_MAX)
     {

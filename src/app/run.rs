@@ -29,7 +29,6 @@ use crate::poison::IgnorePoison;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all, try_join};
 use futures::{FutureExt, TryFutureExt, select_biased};
-use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -326,7 +325,7 @@ impl RunningApp {
             let app = self.app.clone();
             select_biased! {
                 () = app.end_work_at_stop().fuse() => {}
-                never = self.supervise().fuse() => match never {},
+                never = self.supervise().fuse() => never,
             }
             // A start that goes on would still have the folder and the port after `shutdown`.
             if let Some(starting) = self.starting.take()
@@ -346,7 +345,7 @@ impl RunningApp {
     }
 
     /// Runs the participant, and stops the service if the participant fails.
-    async fn supervise(&mut self) -> Infallible {
+    async fn supervise(&mut self) -> ! {
         let app = self.app.clone();
         if app.0.settings.entry.drains_after_stop {
             app.fail(self.failed().await);

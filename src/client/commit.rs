@@ -3,7 +3,6 @@
 use crate::error::{DefaultsTo, Result, Work};
 use crate::types::Revision;
 use futures::FutureExt;
-use std::convert::Infallible;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +10,7 @@ use std::task::{Context, Poll};
 /// The future of [`Client::transact`](crate::Client::transact), [`Map::update`](crate::Map::update)
 /// and similar calls. `E` is the error type of the application's closure, as in [`Work`].
 #[must_use = "nothing is written until this is awaited"]
-pub struct Commit<F, E = Infallible>(Work<F, E>);
+pub struct Commit<F, E = !>(Work<F, E>);
 
 impl<F, E> Commit<F, E> {
     pub(super) fn new(write: F) -> Self {

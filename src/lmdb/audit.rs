@@ -151,7 +151,14 @@ pub(super) fn audit(path: &Path, depth: Depth) -> Result<(), Finding> {
             None => node.data.to_vec(),
         };
         check_free(page, &list)?;
-        free.extend(list.chunks_exact(8).skip(1).take(number(&list) as usize).map(number));
+        free.extend(
+            list.as_chunks::<8>()
+                .0
+                .iter()
+                .skip(1)
+                .take(number(&list) as usize)
+                .map(|it| number(it)),
+        );
         Ok(())
     })?;
     // Mark the free pages last, when all pages in use are marked, to detect a page that is both free and in use.
@@ -413,7 +420,7 @@ fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
     }
     let mut nodes = Vec::with_capacity((lower - PAGE_HEAD) / 2);
     let mut ranges = Vec::with_capacity(nodes.capacity());
-    for offset in page[PAGE_HEAD..lower].chunks_exact(2) {
+    for offset in page[PAGE_HEAD..lower].as_chunks::<2>().0 {
         let start = usize::from(short(offset));
         let bytes = page.get(start..).filter(|it| start >= upper && it.len() >= NODE_HEAD);
         let node = bytes.and_then(|bytes| node(bytes, kind));
@@ -474,7 +481,8 @@ fn check_free(page: u64, list: &[u8]) -> Result<(), Finding> {
     let count = list.get(..8).map(number);
     let count = count.filter(|count| *count < list.len() as u64 / 8);
     let Some(count) = count else { return wrong(page, "a list of free pages is cut off") };
-    let pages: Vec<u64> = list.chunks_exact(8).skip(1).take(count as usize).map(number).collect();
+    let pages: Vec<u64> =
+        list.as_chunks::<8>().0.iter().skip(1).take(count as usize).map(|it| number(it)).collect();
     match pages.windows(2).all(|pair| pair[0] > pair[1]) {
         true => Ok(()),
         false => wrong(page, "a list of free pages is out of order"),

@@ -42,7 +42,7 @@ type SortedSeries = BTreeMap<(&'static str, String), Vec<Arc<Series>>>;
 impl Series {
     pub(super) fn update(&self, change: impl Fn(f64) -> f64) {
         let changed = |bits| Some(change(f64::from_bits(bits)).to_bits());
-        _ = self.value.fetch_update(Relaxed, Relaxed, changed);
+        _ = self.value.try_update(Relaxed, Relaxed, changed);
     }
 
     pub(super) fn observe(&self, seconds: f64, count: u64) {

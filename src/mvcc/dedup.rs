@@ -165,7 +165,7 @@ struct KeptAnswer {
 }
 
 /// An encoded answer. The answer to a put, a delete or a lease command fits inline and needs no allocation.
-type AnswerBytes = SmallVec<[u8; 32]>;
+type AnswerBytes = SmallVec<u8, 32>;
 
 impl KeptAnswer {
     fn new(client: u64, number: u64, bytes: AnswerBytes) -> Self {
@@ -383,7 +383,7 @@ fn kept(origin: &RequestOrigin, outcome: &Outcome) -> KeptAnswer {
             Ok(applied) => applied.write(bytes),
             Err(reason) => reason.write_number(bytes),
         }
-        SmallVec::from_slice(bytes)
+        SmallVec::from(&bytes[..])
     });
     KeptAnswer::new(origin.client, origin.sequence, bytes)
 }

@@ -203,11 +203,10 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
 /// Whether a follower that has lost acknowledged entries may catch up. In the simulation only a bug
 /// loses them, and an assertion of openraft has to report it.
 pub(crate) fn allows_reversion() -> bool {
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
-        return false;
+    cfg_select! {
+        feature = "sim" => crate::sim::world().is_none(),
+        _ => true,
     }
-    true
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use super::mirror::{Mirror, Snapshot};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use tower::discover::Change;
@@ -46,7 +45,7 @@ impl<T: Send + Sync + 'static> Mirror<T> {
     /// # Ok(()) }
     /// ```
     #[must_use = "a stream does nothing until it is polled"]
-    pub fn changes(self) -> BoxStream<'static, Result<Change<String, Arc<T>>, Infallible>> {
+    pub fn changes(self) -> BoxStream<'static, Result<Change<String, Arc<T>>, !>> {
         let first = ChangeStream {
             mirror: self,
             known: Snapshot::default(),
@@ -94,7 +93,7 @@ mod tests {
     use std::time::Duration;
     use tower::discover::{Change, Discover};
 
-    type Item = Result<Change<String, std::sync::Arc<u64>>, std::convert::Infallible>;
+    type Item = Result<Change<String, std::sync::Arc<u64>>, !>;
 
     /// Returns the next change as `+key=value` or `-key`.
     async fn next(changes: &mut (impl Stream<Item = Item> + Unpin)) -> String {

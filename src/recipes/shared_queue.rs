@@ -18,7 +18,6 @@ use crate::types::{Compare, KeyRange, Op, Revision};
 use copy::QueuePlace;
 use futures::channel::oneshot;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::Notify;
 
@@ -51,8 +50,8 @@ struct QueueState {
     /// Why the task has ended.
     failure: Option<Error>,
     /// By the create revision of the waiter's entry.
-    waiters: BTreeMap<Revision, oneshot::Sender<Infallible>>,
-    waiters_for_any_change: Vec<oneshot::Sender<Infallible>>,
+    waiters: BTreeMap<Revision, oneshot::Sender<!>>,
+    waiters_for_any_change: Vec<oneshot::Sender<!>>,
 }
 
 /// When a waiter looks at the copy again.
@@ -184,7 +183,7 @@ impl FollowedQueue {
         self.state.lock().ignore_poison()
     }
 
-    async fn follow(&self, client: &Client, range: KeyRange) -> Result<Infallible> {
+    async fn follow(&self, client: &Client, range: KeyRange) -> Result<!> {
         let read = || client.range(range.clone()).read_all();
         let (entries, revision) = repeat_until_answered(client, read).await?;
         self.state().apply(RangeUpdate::Reread(entries, revision))?;

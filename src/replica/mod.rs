@@ -532,7 +532,7 @@ async fn run(driver: ReplicaDriver, shared: Arc<ReplicaShared>, roster: Arc<Rost
     let replica = async {
         select_biased! {
             outcome = driver.run().boxed().fuse() => outcome,
-            never = renewal::run(&roster, shared.member.subscribe()).boxed().fuse() => match never {},
+            never = renewal::run(&roster, shared.member.subscribe()).boxed().fuse() => never,
         }
     };
     let outcome = select_biased! {

@@ -16,7 +16,6 @@ use crate::types::StoreTimeline;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use tokio::sync::{MutexGuard, watch};
@@ -45,8 +44,8 @@ struct RecordRead<'a> {
 pub(super) async fn run(
     roster: &Roster,
     mut member: watch::Receiver<Option<Arc<MemberContext>>>,
-) -> Infallible {
-    let Some(anchor) = roster.anchor.as_deref() else { return pending().await };
+) -> ! {
+    let Some(anchor) = roster.anchor.as_deref() else { pending().await };
     let mut task = RecordTask { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
     let mut read = None;
     loop {
@@ -56,7 +55,7 @@ pub(super) async fn run(
             current.as_ref().map(|member| save_while_leading(anchor, member).boxed().fuse());
         select_biased! {
             _ = member.changed().fuse() => {}
-            never = task.run(current.as_deref(), &mut read).fuse() => return never,
+            never = task.run(current.as_deref(), &mut read).fuse() => never,
             _ = OptionFuture::from(saver) => {}
         }
     }
@@ -67,7 +66,7 @@ impl<'a> RecordTask<'a> {
         &mut self,
         member: Option<&MemberContext>,
         read: &mut Option<RecordRead<'a>>,
-    ) -> Infallible {
+    ) -> ! {
         let mut leadership = member.map(|member| member.leader.changes());
         let leader = || member.filter(|member| member.leader.current().is_me);
         loop {
@@ -83,7 +82,7 @@ impl<'a> RecordTask<'a> {
             };
             let outcome = select_biased! {
                 outcome = attempt.fuse() => outcome,
-                never = self.report_delay(began).fuse() => return never,
+                never = self.report_delay(began).fuse() => never,
             };
             // A joiner waits for a new nonce.
             let group = self.roster.own().group.map_or(0, |group| group.id);
@@ -122,7 +121,7 @@ impl<'a> RecordTask<'a> {
 
     /// An attempt with many slow steps goes on, but counts as failing until it ends. The leader can
     /// then hand over while the permit lasts.
-    async fn report_delay(&self, began: Instant) -> Infallible {
+    async fn report_delay(&self, began: Instant) -> ! {
         sleep_until(began + self.anchor.permit / 3).await;
         let error = AnchorError::Away("the anchor's store answers slowly. Check its load".into());
         self.anchor.troubles().record.get_or_insert(AnchorFailure { error, at: Instant::now() });

@@ -23,7 +23,6 @@ use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
 use futures::{FutureExt, select_biased};
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -82,14 +81,14 @@ struct SaverConditions {
     nearly_full: LoggedCondition,
 }
 
-pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> Infallible {
+pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> ! {
     let mut leadership = member.leader.changes();
     let mut logged = SaverConditions::default();
     while let Ok(term) = leadership.wait_for(|now| now.is_me).await.map(|now| now.term) {
         let saver = Saver::begin(anchor, member, &mut logged);
         select_biased! {
             () = leadership.wait_for(|now| !now.is_me || now.term != term).map(drop) => {}
-            never = saver.run().fuse() => return never,
+            never = saver.run().fuse() => never,
         }
     }
     pending().await
@@ -128,7 +127,7 @@ impl<'a> Saver<'a> {
         }
     }
 
-    async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> ! {
         let mut progress = self.anchor.saving.subscribe();
         let mut wanted = self.anchor.wanted.subscribe();
         loop {

@@ -21,7 +21,6 @@ use crate::error::Result;
 use crate::node::{Node, NodeBuilder};
 use crate::poison::IgnorePoison;
 use crate::replica::Autopilot;
-use std::convert::Infallible;
 use std::future::ready;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -224,7 +223,7 @@ impl Driver {
 
     fn replica(&self, index: usize) -> AppBuilder {
         let peers = Arc::clone(&self.peers);
-        let list = move || ready(Ok::<_, Infallible>(peers.lock().ignore_poison().clone()));
+        let list = move || ready(Ok::<_, !>(peers.lock().ignore_poison().clone()));
         let listed = Autopilot::from_fn(list, self.members);
         let autopilot = self.anchor.clone().map_or(listed, Autopilot::anchor);
         let mut builder = self.builder(index, "test");

@@ -27,7 +27,6 @@ use futures::future::{BoxFuture, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -130,7 +129,7 @@ struct Queued<S: BatchSender> {
 struct Answer<S: BatchSender> {
     outcome: BatchOutcome<S::Answer>,
     /// Shared by all answers of a call. The channel closes once every caller has received its answer.
-    _untaken: Arc<oneshot::Sender<Infallible>>,
+    _untaken: Arc<oneshot::Sender<!>>,
 }
 
 /// The future that yields the outcome of a queued request. It works on any executor.

@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SealingKey(
     #[cfg(feature = "tls")] pub(crate) [u8; 32],
-    #[cfg(not(feature = "tls"))] pub(crate) std::convert::Infallible,
+    #[cfg(not(feature = "tls"))] pub(crate) !,
 );
 
 impl fmt::Debug for SealingKey {

@@ -45,7 +45,7 @@ async fn writes(client: &Client) -> Result<()> {
     let (second, before) = client.put(String::from("k"), String::from("2")).prev().await?;
     assert_eq!(before.unwrap().value, "1");
     client.put(b"k", Vec::from("3")).lease(lease).await?;
-    client.put([b'k'], "").ignore_value().ignore_lease().await?;
+    client.put(*b"k", "").ignore_value().ignore_lease().await?;
     let found = client.get("k").await?.unwrap();
     assert_eq!((&found.value[..], found.lease), (&b"3"[..], Some(lease)));
 

@@ -133,7 +133,7 @@ async fn updates_without_a_pause_neither_delay_a_move_nor_are_undone_by_it() {
         let instance = register(&client, "0", true).await;
         let (serving, _) = discover(client.clone()).await;
         let updates = async {
-            for number in 1.. {
+            for number in 1..u64::MAX {
                 instance.registration.update(&number.to_string()).await.unwrap();
             }
         };

@@ -67,8 +67,7 @@ impl Verifier {
             parse(der).is_ok_and(|it| lacks(&it, ID_CE_NAME_CONSTRAINTS))
         };
         let Ok(own) = parse(own) else { return false };
-        let mut fields = own.subject.0.iter().flat_map(|it| it.0.iter());
-        let name = fields.find(|it| it.oid == COMMON_NAME).map(|it| it.value.value());
+        let name = own.subject().iter().find(|it| it.oid == COMMON_NAME).map(|it| it.value.value());
         !self.given.is_empty()
             && lacks(&own, ID_CE_SUBJECT_ALT_NAME)
             && self.given.iter().chain(chain).all(is_unrestricted)
@@ -77,15 +76,15 @@ impl Verifier {
 }
 
 fn parse(der: &[u8]) -> Result<TbsCertificate, Error> {
-    Ok(Certificate::from_der(der).or(Err(CertificateError::BadEncoding))?.tbs_certificate)
+    Ok(Certificate::from_der(der).or(Err(CertificateError::BadEncoding))?.tbs_certificate().clone())
 }
 
 fn lacks(certificate: &TbsCertificate, extension: ObjectIdentifier) -> bool {
-    certificate.extensions.iter().flatten().all(|it| it.extn_id != extension)
+    certificate.extensions().into_iter().flatten().all(|it| it.extn_id != extension)
 }
 
 fn check_dates(der: &[u8], now: UnixTime) -> Result<(), Error> {
-    let validity = parse(der)?.validity;
+    let validity = *parse(der)?.validity();
     match now.as_secs() {
         now if now < validity.not_before.to_unix_duration().as_secs() => {
             Err(CertificateError::NotValidYet.into())
@@ -100,7 +99,7 @@ fn check_dates(der: &[u8], now: UnixTime) -> Result<(), Error> {
 /// The public key of a certificate that rustls cannot parse.
 fn key_if_unparsed(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
     ParsedCertificate::try_from(der).err()?;
-    Some(parse(der).ok()?.subject_public_key_info.to_der().ok()?.into())
+    Some(parse(der).ok()?.subject_public_key_info().to_der().ok()?.into())
 }
 
 impl ServerCertVerifier for Verifier {

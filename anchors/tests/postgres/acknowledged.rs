@@ -29,7 +29,7 @@ impl Receipts {
         // One call writes the whole line, so a kill leaves no part of one.
         let note = |line: String| (&file).write_all((line + "\n").as_bytes()).unwrap();
         let callers = (0..CALLERS).map(async |caller| {
-            for index in 0_u64.. {
+            for index in 0..u64::MAX {
                 let key = format!("{prefix}/{caller}/{index}");
                 if client.put(&key, key.clone()).await.is_ok() {
                     note(key);

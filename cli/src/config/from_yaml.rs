@@ -61,14 +61,18 @@ impl<'a> Converter<'a> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::StreamEnd => return Ok(json.unwrap_or("null".to_owned())),
-                Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
-                Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "~" => {}
+                Event::StreamEnd { .. } => return Ok(json.unwrap_or("null".to_owned())),
+                Event::StreamStart { .. }
+                | Event::DocumentStart { .. }
+                | Event::DocumentEnd { .. } => {}
+                Event::Scalar { value, style: ScalarStyle::Plain { .. }, tag: None, .. }
+                    if value == "~" => {}
                 _ if json.is_some() => {
                     return Err(refusal(span, "begins a second value: remove further documents"));
                 }
                 event => {
-                    let is_plain = matches!(event, Event::Scalar(_, ScalarStyle::Plain, ..));
+                    let is_plain =
+                        matches!(event, Event::Scalar { style: ScalarStyle::Plain { .. }, .. });
                     let node = self.node(event, span, 0)?;
                     if is_plain && node.json.starts_with('"') {
                         let cause = "and the rest are one text in YAML: write `name: value`, or \
@@ -91,12 +95,12 @@ impl<'a> Converter<'a> {
     /// Converts the node that begins with `event`, inside of `outer` lists and maps.
     fn node(&mut self, event: Event<'a>, span: Span, outer: usize) -> Result<Node, String> {
         let node = match event {
-            Event::Alias(id) => match self.recall(id, span)? {
+            Event::Alias { anchor_id: id, .. } => match self.recall(id, span)? {
                 Anchored::Scalar(event) => scalar(&event).map_err(|cause| refusal(span, cause))?,
                 Anchored::Collection(node) => node,
             },
-            Event::Scalar(ref text, style, ..) => {
-                let is_plain = style == ScalarStyle::Plain && !text.is_ascii();
+            Event::Scalar { value: ref text, style, .. } => {
+                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && !text.is_ascii();
                 if is_plain && has_space_after_sign(text) && self.begins_line(span) {
                     return Err(refusal(span, SPECIAL_SPACE));
                 }
@@ -121,7 +125,7 @@ impl<'a> Converter<'a> {
 
     fn collection(&mut self, start: &Event<'a>, span: Span, outer: usize) -> Result<Node, String> {
         let (kind, node) = match start {
-            Event::SequenceStart(..) => ("seq", self.list(outer)?),
+            Event::SequenceStart { .. } => ("seq", self.list(outer)?),
             _ => ("map", self.map(outer)?),
         };
         let node = match meaning(start.tag()).map_err(|cause| refusal(span, cause))? {
@@ -140,7 +144,7 @@ impl<'a> Converter<'a> {
         let mut list = Node { json: "[".to_owned(), depth: 1 };
         loop {
             let (event, span) = self.next()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 list.json.push(']');
                 return Ok(list);
             }
@@ -159,7 +163,7 @@ impl<'a> Converter<'a> {
         let mut depth = 1;
         loop {
             let (event, key_span) = self.next()?;
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 return Ok(Node { json: map.into_json(), depth });
             }
             let name = self.key(event, key_span)?;
@@ -184,15 +188,15 @@ impl<'a> Converter<'a> {
     /// The name of a field as it is written; `None` for the merge key `<<`.
     fn key(&mut self, mut event: Event<'a>, span: Span) -> Result<Option<String>, String> {
         self.keep_scalar(&event, span)?;
-        if let Event::Alias(id) = event
+        if let Event::Alias { anchor_id: id, .. } = event
             && let Anchored::Scalar(anchored) = self.recall(id, span)?
         {
             event = anchored;
         }
-        let Event::Scalar(name, style, _, tag) = event else {
+        let Event::Scalar { value: name, style, tag, .. } = event else {
             return Err(refusal(span, "has a list or a map as a key: quote the key"));
         };
-        let is_plain = style == ScalarStyle::Plain && tag.is_none();
+        let is_plain = matches!(style, ScalarStyle::Plain { .. }) && tag.is_none();
         let has_special_space = || {
             !name.is_ascii()
                 && (name.trim_matches(is_special_space) != name || has_space_after_sign(&name))
@@ -209,7 +213,7 @@ impl<'a> Converter<'a> {
     }
 
     fn keep_scalar(&mut self, event: &Event<'a>, span: Span) -> Result<(), String> {
-        if let Event::Scalar(text, _, id @ 1.., _) = event {
+        if let Event::Scalar { value: text, anchor_id: id @ 1.., .. } = event {
             self.count_copy(ANCHOR_BYTES + text.len(), span)?;
             self.anchors.insert(*id, Anchored::Scalar(event.clone()));
         }
@@ -328,11 +332,13 @@ fn variant(name: &str, data: Node) -> Node {
 }
 
 fn scalar(event: &Event<'_>) -> Result<Node, &'static str> {
-    let (text, style) = event.scalar().unwrap_or(("", ScalarStyle::Plain));
+    let (text, style) = event.scalar().ok_or("is not a single value")?;
     let meaning = meaning(event.tag())?;
     let json = match &meaning {
         TagMeaning::Standard(kind) => yaml_scalar::tagged(kind, text)?,
-        TagMeaning::Absent | TagMeaning::Variant(_) if style == ScalarStyle::Plain => {
+        TagMeaning::Absent | TagMeaning::Variant(_)
+            if matches!(style, ScalarStyle::Plain { .. }) =>
+        {
             yaml_scalar::plain(text)?
         }
         _ => document::quoted(text),

@@ -62,7 +62,7 @@ pub(super) fn is_null(text: &str) -> bool {
 /// A decimal number keeps its digits. It only gains those that JSON needs, as in `0.5` for `.5`.
 fn number(text: &str) -> Result<Option<String>, &'static str> {
     let sign = if text.starts_with('-') { "-" } else { "" };
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['+', '-']);
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
         return Err(NOT_FINITE);
     }

@@ -13,7 +13,6 @@ use quorate::recipes::{Leadership, LockGuard};
 use quorate::{Client, ClientBuilder, FencingToken, Reason, Session};
 use rustix::process::Pid;
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::fs;
 use std::future::pending;
 use std::time::Duration;
@@ -140,7 +139,7 @@ impl<'a> Contender<'a> {
         let group = format!("the group at {}", endpoints.join(", "));
         tokio::select! {
             held = self.attempts(&builder, &group) => held,
-            never = self.note_silence(&group) => match never {},
+            never = self.note_silence(&group) => never,
             () = self.passed(self.wait_left()) => Err(self.gave_up().hint(match &*self.obstacle.borrow() {
                 Obstacle::Silence => format!("{group} has not answered"),
                 Obstacle::Outage(failure) => failure.to_string(),
@@ -161,7 +160,7 @@ impl<'a> Contender<'a> {
     }
 
     /// An attempt reports its cause only after `--timeout`, which can be a minute.
-    async fn note_silence(&self, group: &str) -> Infallible {
+    async fn note_silence(&self, group: &str) -> ! {
         sleep(NOTE_AFTER).await;
         if matches!(*self.obstacle.borrow(), Obstacle::Silence) {
             self.out.note(format!("waiting for an answer of {group}"));

@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         biased;
         Err(failure) = checked => Err(failure),
         served = served => Ok(served?),
-        never = monitor.run(connection.clone(), out) => match never {},
+        never = monitor.run(connection.clone(), out) => never,
     }
 }
 
@@ -93,7 +93,7 @@ async fn check(builder: ClientBuilder) -> Result<(), Failure> {
 /// Parses `ip:port`, `localhost:port` or a port alone, and refuses addresses that other machines can reach.
 fn loopback(typed: &str) -> Result<SocketAddr, String> {
     let typed = typed.trim().to_ascii_lowercase();
-    let port = typed.strip_prefix("localhost:").unwrap_or(&typed);
+    let port = typed.trim_prefix("localhost:");
     if let Ok(port) = port.parse() {
         return Ok((Ipv4Addr::LOCALHOST, port).into());
     }

@@ -24,7 +24,6 @@ use quorate::admin::RecentEvent;
 use quorate::{Client, NodeId, Result};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -106,13 +105,13 @@ impl Monitor {
         (monitor, Feed { asked: asked.0, view: view.1 })
     }
 
-    pub(super) async fn run(mut self, mut connection: Connection, out: Output) -> Infallible {
+    pub(super) async fn run(mut self, mut connection: Connection, out: Output) -> ! {
         let mut known = Vec::new();
         while self.asked.changed().await.is_ok() {
             let (sender, checkups) = mpsc::channel(1);
             let checking = check_repeatedly(&mut connection, &mut known, sender, out);
             tokio::select! {
-                never = checking => match never {},
+                never = checking => never,
                 () = self.publish_while_asked(checkups) => {}
             }
             // A client that is kept would go on checking its endpoint.
@@ -236,7 +235,7 @@ async fn check_repeatedly(
     known: &mut Vec<String>,
     checkups: mpsc::Sender<Checked>,
     out: Output,
-) -> Infallible {
+) -> ! {
     let asker = Asker::new(ANSWER_TIMEOUT.min(connection.timeout()));
     let mut serves = false;
     loop {

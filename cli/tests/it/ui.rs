@@ -483,7 +483,7 @@ async fn work(app: quorate::App, worker: u64) {
     let load = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             ticks.tick().await;
             let key = format!("orders/{worker}/{number}");
             let _ = tokio::join!(app.client().put(&key, vec![0; 1000]), app.client().get(&key));

@@ -24,7 +24,6 @@ use quorate_etcd::messages::{
 };
 use quorate_etcd::messages::{LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -174,7 +173,7 @@ async fn copy_all(
 }
 
 /// Renews all leases of `target` until an error occurs. Otherwise short leases would expire during a long copy.
-async fn renew_leases(target: &Client) -> Result<Infallible, Failure> {
+async fn renew_leases(target: &Client) -> Result<!, Failure> {
     loop {
         let leases = stream::iter(target.lease_list().without_keys().timeout(PATIENCE).await?);
         let renewals =

@@ -10,7 +10,6 @@ use quorate::{Client, Node};
 use quorate_etcd::admissions::Admissions;
 use quorate_etcd::rustls::ServerConfig;
 use quorate_etcd::{MemberMetrics, ServeError, Server};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -108,9 +107,9 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     tracing::info!(node = node_id, etcd_id, urls = urls.join(","), "serving client requests");
     let failure = tokio::select! {
         served = server.serve_until(signal) => served.err(),
-        never = PeerHosts::follow(peer_hosts, &node) => match never {},
-        never = systemd::report_ready(&node) => match never {},
-        never = set_token_idle(node.client(), token_idle) => match never {},
+        never = PeerHosts::follow(peer_hosts, &node) => never,
+        never = systemd::report_ready(&node) => never,
+        never = set_token_idle(node.client(), token_idle) => never,
     };
     let ended = node.shutdown().await;
     match failure {
@@ -143,7 +142,7 @@ fn warn_about_logins(flags: &Flags) {
 }
 
 /// Puts `--auth-token-ttl` into the policy. That needs a majority, so the member serves in the meantime.
-async fn set_token_idle(client: Client, seconds: Option<u32>) -> Infallible {
+async fn set_token_idle(client: Client, seconds: Option<u32>) -> ! {
     let (auth, mut has_warned) = (client.auth(), false);
     while let Some(seconds) = seconds
         && let Err(error) = auth.set_token_idle(seconds).await

@@ -13,7 +13,6 @@ use quorate::{Client, Node, Tls};
 use quorate_etcd::admissions::Admissions;
 use quorate_etcd::rustls::pki_types::ServerName;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -67,10 +66,8 @@ impl PeerHosts {
     }
 
     /// Accepts the hosts of all members and of all open admissions.
-    pub(crate) async fn follow(hosts: Option<Self>, node: &Node) -> Infallible {
-        let Some(hosts) = hosts.filter(|it| !it.is_fixed) else {
-            return std::future::pending().await;
-        };
+    pub(crate) async fn follow(hosts: Option<Self>, node: &Node) -> ! {
+        let Some(hosts) = hosts.filter(|it| !it.is_fixed) else { std::future::pending().await };
         let admissions = Admissions::new(node);
         // A removed member stays in `members`, because it has to connect to learn of its removal.
         let (mut members, mut admitted) = (BTreeSet::new(), Vec::new());

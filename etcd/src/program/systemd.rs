@@ -1,7 +1,6 @@
 //! Tells systemd that the member is ready. A unit with `Type=notify`, such as Debian's, is ended without that message.
 
 use quorate::Node;
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Sends `READY=1` to the socket in `NOTIFY_SOCKET`, once the member has caught up with a leader.
-pub(crate) async fn report_ready(node: &Node) -> Infallible {
+pub(crate) async fn report_ready(node: &Node) -> ! {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|it| !it.is_empty()) {
         // `ready` fails while the other members refuse this one, for example until they trust its host. The node logs the
         // cause, so this loop only tries again.

@@ -54,8 +54,11 @@ pub(super) fn load(text: &str) -> Result<YamlFile, String> {
     let mut documents = Vec::new();
     loop {
         match loader.next()? {
-            Event::StreamEnd => return Ok(YamlFile { documents, anchored: loader.anchored }),
-            Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+            Event::StreamEnd { .. } => {
+                return Ok(YamlFile { documents, anchored: loader.anchored });
+            }
+            Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {
+            }
             event => documents.push(loader.node(event, 0)?),
         }
     }
@@ -85,18 +88,18 @@ impl<'a> Loader<'a> {
         let anchor = event.anchor_id();
         let before = self.bytes;
         let (content, depth) = match event {
-            Event::Alias(id) => {
+            Event::Alias { anchor_id: id, .. } => {
                 let node = self.anchors.get(&id).cloned();
                 let node = node.ok_or(format!("line {} refers to itself", self.line))?;
                 self.count(node.bytes, outer + node.depth)?;
                 return Ok(node);
             }
-            Event::Scalar(text, style, _, tag) => {
+            Event::Scalar { value: text, style, tag, .. } => {
                 self.count(text.len() + 1, outer)?;
-                let is_plain = style == ScalarStyle::Plain && tag.is_none();
+                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && tag.is_none();
                 (Content::Scalar { text: text.into_owned(), is_plain }, 0)
             }
-            Event::SequenceStart(..) => self.list(outer + 1)?,
+            Event::SequenceStart { .. } => self.list(outer + 1)?,
             _ => self.map(outer + 1)?,
         };
         let node = Rc::new(Node { content, bytes: self.bytes - before, depth });
@@ -109,7 +112,7 @@ impl<'a> Loader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                Event::SequenceEnd => break,
+                Event::SequenceEnd { .. } => break,
                 event => items.push(self.node(event, level)?),
             }
         }
@@ -123,7 +126,7 @@ impl<'a> Loader<'a> {
         let mut names = BTreeSet::new();
         loop {
             let key = match self.next()? {
-                Event::MappingEnd => break,
+                Event::MappingEnd { .. } => break,
                 event => self.node(event, level)?,
             };
             let name = key.scalar().unwrap_or_default().to_owned();

@@ -200,6 +200,7 @@ async fn a_json_web_token_of_an_issuer_names_its_user() {
     fails(until_time(1).put(put("w")).await, BAD_TOKEN);
 }
 
+#[expect(deprecated, reason = "an application may leave the provider to the features of rustls")]
 #[tokio::test]
 async fn grpc_and_json_act_under_the_clients_certificate_and_never_under_the_servers() {
     let mut params = CertificateParams::default();

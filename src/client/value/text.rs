@@ -38,7 +38,7 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
     let location =
         if line == 0 { String::new() } else { format!(" at line {line} column {column}") };
     let text = error.to_string();
-    let text = text.strip_suffix(&location).unwrap_or(&text);
+    let text = text.trim_suffix(&location);
     if error.classify() == Category::Data {
         // serde_json stops at the first type mismatch. If the rest is not even valid JSON, report the syntax error
         // instead.

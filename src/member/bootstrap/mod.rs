@@ -362,7 +362,8 @@ impl BootstrapState {
         }
         if own.is_empty() || is_founding {
             founding.check(name, addresses)?;
-            return Ok(Some(founding.identity(own, records.incarnation)?).filter(|_| !is_founding));
+            let identity = founding.identity(own, records.incarnation)?;
+            return Ok((!is_founding).then_some(identity));
         }
         self.identity().map_or_else(|| founding.identity(own, records.incarnation), Ok).map(Some)
     }

@@ -31,7 +31,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -61,7 +60,7 @@ pub(crate) fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFu
             let campaign = campaign(&local, last.map(|lost| lost.vote));
             let lost = select_biased! {
                 lost = next_loss(&local, &exits, last).fuse() => lost,
-                never = campaign.then(|_| campaign_after_silences(&local)).fuse() => match never {},
+                never = campaign.then(|_| campaign_after_silences(&local)).fuse() => never,
             };
             let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
             local.leader.note_unreachable(lost.vote.leader_id.term);
@@ -83,7 +82,7 @@ pub(crate) fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFu
 ///
 /// openraft would first wait for a further election timeout. That wait rarely saves a leader: one
 /// that has had no quorum for the time of its lease pauses its heartbeats, so that it is replaced.
-async fn campaign_after_silences(local: &LocalMember) -> Infallible {
+async fn campaign_after_silences(local: &LocalMember) -> ! {
     let lease = local.timing.election_max();
     let mut has_campaigned = false;
     loop {

@@ -147,7 +147,7 @@ pub(super) fn names(value: &OptionValue) -> Result<Vec<String>, String> {
 pub(super) fn urls(value: &OptionValue) -> Result<Vec<String>, String> {
     let text = value.text();
     // Strip brackets only around the whole text, where they mark a list. An IPv6 address like `[::1]:80` keeps its own.
-    let list = text.strip_prefix('[').and_then(|list| list.strip_suffix(']')).unwrap_or(&text);
+    let list = text.strip_circumfix('[', ']').unwrap_or(&text);
     let urls: Vec<String> =
         list.split(separates_items).filter(|url| !url.is_empty()).map(str::to_owned).collect();
     if urls.is_empty() || matches!(value, OptionValue::Switch(_) | OptionValue::Count(_)) {

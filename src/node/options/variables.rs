@@ -128,7 +128,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
 /// can have all three, and its option would otherwise be ignored as an unknown name.
 pub(super) fn clean_name(name: &str) -> String {
     let name = trim(name);
-    trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
+    trim(name.trim_prefix("export ")).to_owned()
 }
 
 /// Returns the option that `name` was probably meant to be. The comparison ignores letter case,

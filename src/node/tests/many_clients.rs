@@ -85,7 +85,7 @@ async fn write_until_spread(from: &Node, to: &Node, clients: &mut [(Session, Wat
 /// Forwards the first `first` connections to `members[0]`, and all later ones to `members[1]`.
 async fn balance(listener: TcpListener, members: Vec<String>, first: usize) {
     let mut pipes = JoinSet::new();
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let (mut client, _) = listener.accept().await.unwrap();
         let mut member = TcpStream::connect(&members[usize::from(number >= first)]).await.unwrap();
         pipes.spawn(async move { copy_bidirectional(&mut client, &mut member).await });

@@ -14,7 +14,7 @@ async fn member_profiles_reach_all_members_and_are_updated_after_restarts_and_re
     let (folder, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
     let start = |index: usize, name: &str| {
         let builder = Node::builder(folder.path().join(index.to_string())).heartbeat(HEARTBEAT * 3);
-        let urls = Some(format!("http://{name}:2379")).filter(|_| !name.is_empty());
+        let urls = (!name.is_empty()).then(|| format!("http://{name}:2379"));
         let builder = builder.display_name(name).client_addresses(urls);
         builder.listen(&addresses[index]).form(addresses.clone())
     };

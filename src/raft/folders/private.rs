@@ -67,7 +67,7 @@ pub(crate) fn tighten(folder: &Path) {
 }
 
 fn is_own(name: &str) -> bool {
-    let name = name.strip_suffix(".draft").unwrap_or(name);
+    let name = name.trim_suffix(".draft");
     let is_numbered =
         |prefix: &&str| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u64>().is_ok());
     OWN_NAMES.contains(&name) || OWN_PREFIXES.iter().any(is_numbered)

@@ -54,7 +54,6 @@ use read_batch::ReadBatch;
 pub(crate) use record::Meta;
 use segment::Segment;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::fmt::Debug;
 use std::io;
 use std::mem;
@@ -89,7 +88,7 @@ struct Inner {
     shared: Arc<Mutex<SharedLog>>,
     writer: Worker<LogJob>,
     flushed: watch::Receiver<Flushed>,
-    ended: Arc<Mutex<mpsc::Receiver<Infallible>>>,
+    ended: Arc<Mutex<mpsc::Receiver<!>>>,
     /// The highest format level found in the log when it was opened. The level is the version of the data formats that
     /// the members may use, and is raised by a log entry.
     level: Level,

@@ -22,7 +22,6 @@ use crate::telemetry::meters::names::Timed;
 use crate::telemetry::trace::PortableSpan;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
-use std::convert::Infallible;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -120,7 +119,7 @@ impl LogStore {
 }
 
 /// The writer thread drops this sender when it ends. `LogStore::close` waits for the channel to disconnect.
-pub(super) type Alive = mpsc::Sender<Infallible>;
+pub(super) type Alive = mpsc::Sender<!>;
 
 /// Values that live until the writer thread ends. The fields are dropped in the order of their declaration.
 struct Held {

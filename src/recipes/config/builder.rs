@@ -292,9 +292,9 @@ where
     let local = LocalValue::updated_by(&client, updater, async move |updater| {
         select_biased! {
             () = updater.run_to_end(reload.follow(opened, &updater)).fuse() => {}
-            never = reload.history.copy_in_background(has_anchor).fuse() => match never {},
-            never = reload.follow_backup(&updater).fuse() => match never {},
-            never = updater.sample_staleness(&own_client).fuse() => match never {},
+            never = reload.history.copy_in_background(has_anchor).fuse() => never,
+            never = reload.follow_backup(&updater).fuse() => never,
+            never = updater.sample_staleness(&own_client).fuse() => never,
         }
     });
     local.admit().await?;

@@ -145,7 +145,7 @@ impl<T: Send + Sync + 'static> Config<T> {
             };
             select_biased! {
                 () = updater.run_to_end(updates).fuse() => {}
-                never = updater.check_earlier_value(&history).fuse() => match never {},
+                never = updater.check_earlier_value(&history).fuse() => never,
             }
         });
         local.admit().await?;

@@ -33,7 +33,6 @@ use crate::vec_map::VecMap;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -213,7 +212,7 @@ impl ValueHistory {
         }
     }
 
-    pub(super) async fn copy_in_background(&self, has_anchor: bool) -> Infallible {
+    pub(super) async fn copy_in_background(&self, has_anchor: bool) -> ! {
         let mut was_reported = false;
         loop {
             self.accepted.notified().await;

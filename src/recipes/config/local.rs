@@ -14,7 +14,6 @@ use crate::types::Revision;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -278,7 +277,7 @@ impl<T> ValueUpdater<T> {
     }
 
     /// If the process has started with an earlier value, decides whether that is outdated.
-    pub(super) async fn check_earlier_value(&self, history: &ValueHistory) -> Infallible {
+    pub(super) async fn check_earlier_value(&self, history: &ValueHistory) -> ! {
         let mut writes = self.sender.borrow().writes.subscribe();
         while self.sender.borrow().status.standing == ValueStanding::Provisional {
             _ = writes.changed().await;
@@ -304,7 +303,7 @@ impl<T> ValueUpdater<T> {
     }
 
     /// Keeps the metric of staleness current.
-    pub(super) async fn sample_staleness(&self, client: &Client) -> Infallible {
+    pub(super) async fn sample_staleness(&self, client: &Client) -> ! {
         // `has_stale_watches` makes the client's watches poll more often, so a program without metrics does not call it.
         while cfg!(feature = "metrics") && client.ended().is_none() {
             self.meter_staleness(self.is_provisional() || client.has_stale_watches());
@@ -483,6 +482,6 @@ async fn run_task<T>(
     let Some(row) = &updater.row else { return updates.await };
     select_biased! {
         () = updates.fuse() => {}
-        never = row.report_if_lasting(&client).fuse() => match never {},
+        never = row.report_if_lasting(&client).fuse() => never,
     }
 }

@@ -21,7 +21,6 @@ use crate::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -461,7 +460,7 @@ impl ConfigRow {
             .find(|standing| matches!(standing, ValueStanding::Outdated | ValueStanding::Confirmed))
     }
 
-    pub(super) async fn report_if_lasting(&self, client: &Client) -> Infallible {
+    pub(super) async fn report_if_lasting(&self, client: &Client) -> ! {
         if !self.is_of_start {
             client.sleep(REPORT_AFTER).await;
             self.edit(|value| value.is_lasting = true);

@@ -12,7 +12,6 @@ use crate::recipes::retry::report_retry;
 use crate::types::{Consistency, Event, KeyRange, KeyValue, Revision};
 use futures::future::{BoxFuture, join};
 use futures::{FutureExt, select_biased};
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,10 +190,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
     }
 
     /// Keeps the value as current as the anchor's backup, whenever no group serves the process.
-    pub(super) fn follow_backup<'a>(
-        &'a self,
-        updater: &'a ValueUpdater<T>,
-    ) -> BoxFuture<'a, Infallible> {
+    pub(super) fn follow_backup<'a>(&'a self, updater: &'a ValueUpdater<T>) -> BoxFuture<'a, !> {
         Box::pin(async move {
             let Some(reader) = updater.backup_reader() else { return pending().await };
             let mut changes = reader.changes.clone();
@@ -266,7 +262,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         let check = updater.check_earlier_value(&self.history);
         select_biased! {
             error = self.keep_current(range, seen, updater).fuse() => error,
-            never = check.fuse() => match never {},
+            never = check.fuse() => never,
         }
     }
 

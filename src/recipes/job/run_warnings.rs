@@ -2,7 +2,6 @@
 
 use super::schedule::from_millis;
 use crate::client::Client;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// A run is reported as slow after this time at the earliest.
@@ -26,7 +25,7 @@ impl<'a> RunWarnings<'a> {
     }
 
     /// Warns when the next slot is due, and then each time that the age of the run has doubled.
-    pub(super) async fn while_slow(&self, client: &Client, next_slot_in: Duration) -> Infallible {
+    pub(super) async fn while_slow(&self, client: &Client, next_slot_in: Duration) -> ! {
         let mut age = next_slot_in.max(SLOW_MIN);
         client.sleep(age).await;
         while client.ended().is_none() {

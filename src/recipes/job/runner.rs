@@ -248,7 +248,7 @@ impl Job {
                 let client = self.session.client();
                 let ran = select_biased! {
                     ran = run.0.supervise(Box::pin(working), shutdown.as_mut()).fuse() => ran,
-                    never = warnings.while_slow(client, runner.next_slot_in()).fuse() => match never {},
+                    never = warnings.while_slow(client, runner.next_slot_in()).fuse() => never,
                 };
                 meters.count_end(began.elapsed(), matches!(ran, Ok(None)), runner.now());
                 let is_stopped = self.stop_within.is_some() && shutdown.is_terminated();

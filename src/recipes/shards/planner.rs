@@ -27,7 +27,6 @@ use crate::types::{KeyRange, KeyValue, Op, Revision};
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -88,10 +87,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Keeps `assigned` equal to this process's share of the plan, until an error.
-    pub(super) async fn follow(
-        mut self,
-        assigned: &watch::Sender<BTreeSet<u32>>,
-    ) -> Result<Infallible> {
+    pub(super) async fn follow(mut self, assigned: &watch::Sender<BTreeSet<u32>>) -> Result<!> {
         let (client, id) = (self.own.session().client(), self.own.created().get());
         let mut pauses = Backoff::outage();
         loop {

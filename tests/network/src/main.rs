@@ -89,7 +89,7 @@ async fn member(name: &str, folder: &str, founders: &[&str]) -> Result<()> {
         let order = tokio::select! {
             order = orders.recv() => order,
             cause = node.failed() => return Err(cause),
-            never = report_raft(&node) => match never {},
+            never = report_raft(&node) => never,
         };
         match order.as_deref() {
             Some("lead") => drop(tokio::spawn(lead_raft(node.client(), node.id()))),
@@ -105,7 +105,7 @@ async fn lead_raft(client: Client, own: quorate::NodeId) -> Result<()> {
 }
 
 /// Reports whether this member leads Raft, the term, the format level, and blocked tasks.
-async fn report_raft(node: &Node) -> std::convert::Infallible {
+async fn report_raft(node: &Node) -> ! {
     let mut last = None;
     loop {
         if node.health().problems.iter().any(|it| matches!(it, Problem::Blocked { .. })) {

@@ -90,7 +90,7 @@ async fn canary(client: Client, ttl: Duration) {
 }
 
 async fn put(client: &Client, unique: &str) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let (client, key) = (client.clone(), format!("d/put/{unique}.{number}"));
         tokio::spawn(async move {
             match client.put(&key, "x").await {
@@ -105,7 +105,7 @@ async fn put(client: &Client, unique: &str) {
 
 /// The value of the counter is `COUNT/TAG`, so that each attempt can be found in the history.
 async fn increment(client: &Client, unique: &str) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         if let Ok(old) = client.get(COUNTER).await {
             let count =
                 |kv: &KeyValue| text(&kv.value).split('/').next().unwrap().parse::<u64>().unwrap();

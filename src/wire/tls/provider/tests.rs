@@ -204,6 +204,7 @@ fn rsa() -> String {
 /// Members of an earlier version use rustls' provider, and may be in the same group.
 #[test]
 fn this_provider_interoperates_with_that_of_rustls_and_negotiates_the_same_algorithms() {
+    #[expect(deprecated, reason = "rustls prefers providers with post-quantum ciphers")]
     let theirs = rustls::crypto::ring::default_provider;
     let generate = |algorithm: &'static SignatureAlgorithm| KeyPair::generate_for(algorithm);
     let keys = [
@@ -242,6 +243,7 @@ fn this_provider_interoperates_with_that_of_rustls_and_negotiates_the_same_algor
 
 #[test]
 fn this_provider_accepts_the_same_signature_algorithms_as_the_rustls_provider() {
+    #[expect(deprecated, reason = "rustls prefers providers with post-quantum ciphers")]
     let (ours, theirs) = (provider(), rustls::crypto::ring::default_provider());
     let schemes = |of: &CryptoProvider| {
         of.signature_verification_algorithms.mapping.iter().map(|it| it.0).collect::<Vec<_>>()

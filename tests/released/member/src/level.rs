@@ -3,7 +3,6 @@
 
 use crate::say;
 use quorate::Node;
-use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -30,7 +29,7 @@ pub(crate) async fn say_newest(folder: &str) -> Result<(), Box<dyn Error>> {
 }
 
 /// Prints the level of the group, and each change of it.
-pub(crate) async fn report(node: &Node) -> Infallible {
+pub(crate) async fn report(node: &Node) -> ! {
     let mut reported = None;
     loop {
         let level = node.status().format_level;

@@ -127,7 +127,7 @@ async fn run_member(
     tokio::select! {
         done = serve(&client, name, seen) => done?,
         cause = node.failed() => return Err(cause.into()),
-        never = level::report(&node) => match never {},
+        never = level::report(&node) => never,
     }
     Ok(node.shutdown().await?)
 }

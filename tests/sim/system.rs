@@ -131,7 +131,10 @@ unsafe fn open_at(folder: c_int, name: *const c_char, flags: c_int, mode: libc::
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn open(name: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
+pub unsafe extern "C" fn open(name: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    // The caller passes a mode only if it may create the file.
+    let creates = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    let mode = if creates { unsafe { rest.next_arg() } } else { 0 };
     unsafe { open_at(libc::AT_FDCWD, name, flags, mode) }
 }
 

@@ -7,7 +7,6 @@ use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate_anchors::open;
 use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port, until};
 use std::io::ErrorKind;
-use std::process::Command;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -151,7 +150,7 @@ async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_a
 #[expect(clippy::print_stdout, reason = "the test says that it is skipped")]
 fn a_server_beyond_loopback_needs_tls_unless_a_mode_is_set() {
     let in_namespace = |script: &str| {
-        let mut command = Command::new("unshare");
+        let mut command = std::process::Command::new("unshare");
         let script = format!("PATH=$PATH:/usr/sbin; ip link set lo up && {script}");
         command.args(["--user", "--map-root-user", "--net", "sh", "-c", &script]);
         command.arg(std::env::current_exe().unwrap()).env_remove("PGSSLMODE").output()

@@ -452,8 +452,9 @@ impl RunningNode {
             }
             let (log, state) = member.stop(GRACE).await;
             state.have_calls_ended.send_replace(is_leaderless);
+            // A long pause would let the other members take this shutdown for an outage.
             #[cfg(feature = "testing")]
-            let pause = Duration::from_millis(if is_leaderless { 50 } else { 1000 });
+            let pause = Duration::from_millis(50);
             #[cfg(feature = "testing")]
             for _ in 0..GRACE.as_millis() / pause.as_millis() {
                 crate::world::let_others_end(pause).await;

@@ -257,6 +257,36 @@ tests:
         expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
         exp_samples: []
 
+  - name: short-lived pods that are all standbys are an alert only after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="0"}', values: 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="0", kind="election", work="relay"}', values: 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="0", kind="election", work="relay"}', values: 0 0 stale }
+      - { series: 'up{job="quorate", instance="1"}', values: _x2 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="1", kind="election", work="relay"}', values: _x2 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="1", kind="election", work="relay"}', values: _x2 0 0 stale }
+      - { series: 'up{job="quorate", instance="2"}', values: _x4 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="2", kind="election", work="relay"}', values: _x4 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="2", kind="election", work="relay"}', values: _x4 0 0 stale }
+      - { series: 'up{job="quorate", instance="3"}', values: _x6 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="3", kind="election", work="relay"}', values: _x6 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="3", kind="election", work="relay"}', values: _x6 0 0 stale }
+      - { series: 'up{job="quorate", instance="4"}', values: _x8 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="4", kind="election", work="relay"}', values: _x8 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="4", kind="election", work="relay"}', values: _x8 0 0 stale }
+      - { series: 'up{job="quorate", instance="5"}', values: _x10 1 1 stale }
+      - { series: 'quorate_work_declared{job="quorate", instance="5", kind="election", work="relay"}', values: _x10 1 1 stale }
+      - { series: 'quorate_work_running{job="quorate", instance="5", kind="election", work="relay"}', values: _x10 0 0 stale }
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count(max_over_time(ALERTS{alertstate="firing"}[10m]))
+        exp_samples: []
+      - eval_time: 11m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateWorkDoesNotRun", severity="critical", job="quorate", kind="election", work="relay"}' }
+
   - name: a blocked process beside one that works is a warning, and is critical when it is alone
     interval: 30s
     input_series:

@@ -9,10 +9,19 @@ groups:
     rules:
       # The first start takes about 40 s. The ranges span two scrapes that miss: a process in a
       # crash loop is often down, and a leader in a rollout can end before its first scrape.
+      # If pods live for less than three scrapes, Prometheus can meet only standbys for minutes.
+      # The first half leaves such pods out, and the second half gives them ten minutes.
       - alert: QuorateWorkDoesNotRun
         expr: |
           max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_running[150s])) == 0
+          and max by (cluster, namespace, job, kind, work) (
+            max_over_time(quorate_work_declared[150s])
+            unless on (cluster, namespace, job, instance) count_over_time(up[5m]) < 3
+          ) > 0
+          or
+          max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_running[10m])) == 0
           and max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_declared[150s])) > 0
+          and max by (cluster, namespace, job, kind, work) (max_over_time(quorate_work_declared[5m] offset 9m)) > 0
         for: 90s
         labels: { severity: critical }
         annotations:

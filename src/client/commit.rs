@@ -19,7 +19,8 @@ impl<F, E> Commit<F, E> {
 
     /// Also returns the revision of the write, for example for
     /// [`Mirror::wait_for`](crate::recipes::Mirror::wait_for). If the call has changed nothing,
-    /// that is the revision at which it has read, or 0 for a transaction without reads.
+    /// that is the revision at which it has read, or 0 for a transaction without reads. An `update`
+    /// that leaves its entry unchanged returns the revision of that entry.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {

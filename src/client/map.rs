@@ -14,7 +14,7 @@ mod range;
 pub use range::{MapPage, MapRange};
 
 use super::answers::with_total_wait;
-use super::value::{Codec, Overwrite, wrong_type};
+use super::value::{Codec, Edit, wrong_type};
 use super::{Client, Commit, KeyTurn};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result};
 use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
@@ -146,7 +146,8 @@ impl<T> Map<T> {
     }
 
     /// Lets an edit such as [`update`](Self::update) store the whole value, as [`put`](Self::put)
-    /// does. The expiry stays. Use it for a migration that removes a field, or stores a default.
+    /// does. The expiry stays, and data that `T` does not know is lost. Use it for a migration that
+    /// removes a field.
     #[must_use]
     pub fn drop_unknown_fields(self) -> Self {
         Self { keeps_unknown_fields: false, ..self }
@@ -245,7 +246,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
 
     /// Edits an entry as [`update`](Self::update) does, if its last write was at `revision`.
     /// Returns the new revision, or `None` if the entry has been written or deleted since.
-    /// Revision 0 stands for a key that does not exist.
+    /// Revision 0 stands for a key that does not exist. Unlike `update`, it also writes a value that
+    /// is unchanged.
     ///
     /// ```
     /// # async fn f(seats: quorate::Map<u32>) -> quorate::Result<()> {
@@ -257,7 +259,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// Those of [`get`](Self::get) and [`put`](Self::put).
+    /// Those of [`get`](Self::get) and [`put`](Self::put), and `WrongType` as for `update`.
     ///
     /// # Cancel safety
     ///
@@ -273,27 +275,30 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         if found.as_ref().map_or(0.into(), |kv| kv.mod_revision) != revision {
             return Ok(None);
         }
-        if let Some(kv) = &found {
-            // An edit of a value that this release cannot read would replace all of it.
-            self.codec.decode::<T>(&key, &kv.value)?;
-        }
-        self.put_over(&key, found.as_ref(), value)?.await
+        let (_, edit) = self.begin_edit(found.as_ref())?.unzip();
+        let value = self.encode_edit(edit.as_ref(), value)?;
+        self.put_over(&key, found.as_ref(), value).await
+    }
+
+    fn begin_edit<'a>(&self, found: Option<&'a KeyValue>) -> Result<Option<(T, Edit<'a>)>> {
+        let Some(kv) = found else { return Ok(None) };
+        let old = self.codec.decode(&kv.key, &kv.value)?;
+        let edit = Edit::of_read(self.codec, &kv.value, &old);
+        Ok(Some((old, edit.keep_unknown(self.keeps_unknown_fields))))
+    }
+
+    fn encode_edit(&self, edit: Option<&Edit<'_>>, value: &T) -> Result<Bytes> {
+        edit.map_or_else(|| self.codec.encode_readable(value), |edit| edit.encode(value))
     }
 
     /// The request that writes `value` if the key is still as it was `found`.
-    fn put_over(
-        &self,
-        key: &[u8],
-        found: Option<&KeyValue>,
-        value: &T,
-    ) -> Result<super::PutIf<'_>> {
+    fn put_over(&self, key: &[u8], found: Option<&KeyValue>, value: Bytes) -> super::PutIf<'_> {
         let Some(kv) = found else {
-            let put = self.client.put_if_absent(key, self.codec.encode_readable(value)?);
-            return Ok(self.ttl.into_iter().fold(put, super::PutIf::ttl));
+            let put = self.client.put_if_absent(key, value);
+            return self.ttl.into_iter().fold(put, super::PutIf::ttl);
         };
-        let value = self.encode_change(key, value, &kv.value)?;
         let put = self.client.update_if(key, kv.mod_revision, value);
-        Ok(if kv.lease.is_some() { put.ignore_lease() } else { put })
+        if kv.lease.is_some() { put.ignore_lease() } else { put }
     }
 
     /// Writes a value, and attaches its key to a lease. The key is deleted when the lease ends.
@@ -348,11 +353,18 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// so it must not have side effects. The callers of one key in one process take turns, in the
     /// order of their calls. A call that is no longer polled loses its turn after 50 ms.
     ///
-    /// The write changes only what `edit` has changed. The key keeps its expiry, and the stored
-    /// JSON keeps the fields that `T` does not know, and those that it reads with a loss.
-    /// [Changing a record's type](crate::_docs::maps#change-a-records-type) has the limits.
+    /// After `Ok`, a read returns what it would after a `put` of the result. The key keeps its expiry,
+    /// and stored data that `T` cannot read stays with the struct or the item that has it.
+    /// [The manual](crate::_docs::maps#what-an-edit-keeps) has the rules.
+    ///
+    /// If `edit` leaves the value unchanged, and the stored JSON has all its fields, nothing is
+    /// written: the entry keeps its revision, and no watch sees a change. With an anchor, the call
+    /// still waits until that entry is saved.
     ///
     /// # Errors
+    ///
+    /// [`WrongType`](crate::Reason::WrongType) as for `get` and `put`, or if it is unclear where
+    /// such data belongs after the edit. Nothing is written then.
     ///
     /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if every attempt conflicted with another write to the key.
     /// After any error for which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of
@@ -416,16 +428,24 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         loop {
             turn.take().await?;
             let left = || all.saturating_sub(began.elapsed());
-            let read = self.client.get(&key).timeout(left()).into_future();
-            let found = turn.during(read).await.map_err(of_all)?;
-            let old = found.as_ref().map(|kv| self.codec.decode(&key, &kv.value)).transpose()?;
+            let read = self.client.get(&key).timeout(left()).with_revision();
+            let (found, read_at) = turn.during(read).await.map_err(of_all)?;
+            let (old, stored) = self.begin_edit(found.as_ref())?.unzip();
             let new = edit(old)?;
             if left().is_zero() {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
-            let put =
-                new.as_ref().map(|new| self.put_over(&key, found.as_ref(), new)).transpose()?;
-            let seen = found.map_or(0.into(), |kv| kv.mod_revision);
+            let value =
+                new.as_ref().map(|new| self.encode_edit(stored.as_ref(), new)).transpose()?;
+            let seen = found.as_ref().map_or(0.into(), |kv| kv.mod_revision);
+            if found.as_ref().is_some_and(|kv| Some(&kv.value) == value.as_ref()) {
+                turn.end();
+                if self.client.is_read_saved(read_at, left()).await.map_err(of_all)? {
+                    return Ok((new, seen));
+                }
+                continue;
+            }
+            let put = value.map(|value| self.put_over(&key, found.as_ref(), value));
             let is_unchanged = Compare::mod_revision(&key[..]).equals(seen);
             let write = async {
                 let Some(put) = put else {
@@ -504,26 +524,20 @@ impl<T: DeserializeOwned> Map<T> {
         }
         let (value, ignored) = self.codec.decode_with_ignored(&kv.key, &kv.value)?;
         if !ignored.is_empty() {
-            self.warn_of_fields(message, &kv.key, &ignored);
+            let detail = format!("{}: {:.500}", kv.key.escape_ascii(), ignored.join(", "));
+            self.client.sender().runtime().warnings().warn_about(message, &self.prefix, &detail);
         }
         Ok(value)
     }
 
-    pub(super) fn encode_change(&self, key: &[u8], value: &T, stored: &[u8]) -> Result<Bytes>
+    /// Encodes a value that replaces `stored`, if there is such an entry.
+    pub(super) fn encode_over(&self, value: &T, stored: Option<&[u8]>) -> Result<Bytes>
     where
         T: Serialize,
     {
-        let stored = if self.keeps_unknown_fields { stored } else { b"" };
-        let (encoded, dropped) = self.codec.encode_over(value, stored, Overwrite::Changes)?;
-        if !dropped.is_empty() {
-            self.warn_of_fields("a write drops unknown fields of an entry", key, &dropped);
-        }
-        Ok(encoded)
-    }
-
-    fn warn_of_fields(&self, message: &'static str, key: &[u8], fields: &[String]) {
-        let detail = format!("{}: {:.500}", key.escape_ascii(), fields.join(", "));
-        self.client.sender().runtime().warnings().warn_about(message, &self.prefix, &detail);
+        let Some(stored) = stored else { return self.codec.encode_readable(value) };
+        let edit = Edit::of_stored::<T>(self.codec, stored);
+        edit.keep_unknown(self.keeps_unknown_fields).encode(value)
     }
 }
 

@@ -97,7 +97,7 @@ pub use session::Session;
 pub use session::keys::KeySuffix;
 pub use transact::Transaction;
 pub use value::Codec;
-pub(crate) use value::{Overwrite, check_json_syntax};
+pub(crate) use value::{Edit, check_json_syntax};
 pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};

@@ -146,9 +146,14 @@ impl Get<'_> {
     }
 
     async fn send(self) -> Result<Option<KeyValue>> {
+        Ok(self.with_revision().await?.0)
+    }
+
+    /// Also returns the revision of the state that was read.
+    pub(crate) async fn with_revision(self) -> Result<(Option<KeyValue>, Revision)> {
         let txn = TxnOp::single(OpKind::Get(self.op));
-        match single_result(self.client.sender().query(txn, self.fresh, self.timeout).await?)?.1 {
-            OpResult::Get(found) => Ok(found),
+        match single_result(self.client.sender().query(txn, self.fresh, self.timeout).await?)? {
+            (revision, OpResult::Get(found)) => Ok((found, revision)),
             _ => Err(malformed("outcome of a get")),
         }
     }

@@ -119,6 +119,23 @@ impl Client {
         Ok(result)
     }
 
+    /// For an edit that has nothing to write: waits as its write would have, until the anchor has
+    /// the state that was read at `revision`. Returns `false` if a recovery has replaced that state.
+    pub(crate) async fn is_read_saved(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> Result<bool> {
+        let (_, flags, _) = self.sender().request_rules();
+        if flags.is_unsaved {
+            return Ok(true);
+        }
+        match self.save(revision, Some(timeout)).await {
+            Err(error) if *error.reason() == Reason::GroupReplaced => Ok(false),
+            saved => saved.map(|()| true),
+        }
+    }
+
     /// Waits until the anchor has all that the group of `revision` has committed.
     fn save(&self, revision: Revision, timeout: Option<Duration>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {

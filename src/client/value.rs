@@ -5,12 +5,19 @@
 //! | [`Codec::Json`] | yes | yes, with a default | each value contains the field names |
 //! | [`Codec::Bincode`] | no | no: use another key | only the values |
 
-mod aliases;
 mod edit;
+mod loss;
+mod merge;
+mod origins;
+mod outline;
+mod pairing;
 mod parts;
+mod probes;
 mod read_back;
+mod reading;
 mod scan;
 mod text;
+mod tree;
 mod two_names;
 mod unknown;
 
@@ -18,15 +25,16 @@ use crate::codec::{self, GuardedWriter, TOO_DEEP, Unfit};
 use crate::error::{Error, Reason, Result};
 use crate::types::read_in_any_form;
 use bytes::Bytes;
+use loss::Loss;
 use parts::DECODINGS_MAX;
-use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
+use scan::{NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::any::type_name;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub(crate) use edit::Overwrite;
+pub(crate) use edit::Edit;
 
 /// How typed values are stored.
 ///
@@ -76,10 +84,6 @@ pub enum Codec {
 const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincode finds fields and variants by their order, \
      so the type has to read exactly what it writes: remove `skip_serializing`, `skip_deserializing` and skipped variants, \
      or use `Codec::Json`";
-
-/// The error message for an edit that removes one of several items which look alike to the type.
-const AMBIGUOUS_ITEM: &str = "the edit removes one of several items of a list that differ only in \
-    what this type does not know, and could remove the wrong one: make it with the newer release";
 
 /// The maximum number of stack bytes that decoding a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
@@ -216,44 +220,6 @@ impl Codec {
         let mut paths = self.decode_with_ignored::<T>(b"", stored).map_or(Vec::new(), |it| it.1);
         paths.retain(|it| !listed.contains(it));
         [paths, unread].concat()
-    }
-
-    /// Encodes a value that replaces `stored`, and keeps what `overwrite` leaves of that. The
-    /// result decodes as `value` alone would. Also returns the paths of the unknown fields that are
-    /// dropped, for example because `value` no longer has the object around them, or `stored` is no
-    /// `T`.
-    ///
-    /// # Errors
-    ///
-    /// As for [`encode_readable`](Self::encode_readable), and if it is unclear which item of a list
-    /// the edit has removed.
-    pub(crate) fn encode_over<T: Serialize + DeserializeOwned>(
-        self,
-        value: &T,
-        stored: &[u8],
-        overwrite: Overwrite,
-    ) -> Result<(Bytes, Vec<String>)> {
-        let new = self.encode_readable(value)?;
-        let (Some(mut old), Ok(text)) = (self.json_text(stored), str::from_utf8(&new)) else {
-            return Ok((new, Vec::new()));
-        };
-        let mut ignored = Vec::new();
-        let known = self.read::<T>(stored, READ_STACK_MAX, Some(&mut ignored)).ok();
-        let Some(known) = known.as_ref().and_then(to_json) else {
-            let lost = unknown::lost_fields(&old, text, "").into_iter();
-            let dropped =
-                lost.filter(|field| !field.is_explained).map(|field| field.path).collect();
-            return Ok((new, dropped));
-        };
-        // Of a field with two names, only the one that counts is written back.
-        if old.contains('\t') {
-            let (_, resolved) = from_json_with_two_names::<T>(old.as_bytes(), None);
-            old = String::from_utf8_lossy(&resolved).into_owned();
-        }
-        let ignored = BTreeSet::from_iter(ignored.into_iter().map(|(name, _)| name));
-        let merged = edit::merge([&old, &known, text], &ignored, overwrite, round_trip::<T>);
-        let (merged, dropped) = merged.ok_or_else(|| self.refuse::<T>("", AMBIGUOUS_ITEM))?;
-        Ok((merged.into(), dropped))
     }
 
     /// `None` unless `stored` may be JSON.
@@ -409,8 +375,12 @@ fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
 }
 
 fn to_json<T: Serialize>(value: &T) -> Option<String> {
-    String::from_utf8(catch_unwind(AssertUnwindSafe(|| Codec::Json.written(value))).ok()?.ok()?)
-        .ok()
+    String::from_utf8(serialized(Codec::Json, value)?).ok()
+}
+
+/// Encodes a value that was decoded from stored bytes, on which `Serialize` may fail or panic.
+fn serialized<T: Serialize>(codec: Codec, value: &T) -> Option<Vec<u8>> {
+    catch_unwind(AssertUnwindSafe(|| codec.written(value))).ok()?.ok()
 }
 
 /// Retries a failed decoding with all numbers converted to `u64`, `i64` or `f64`. With its feature

@@ -158,7 +158,7 @@ async fn updates_lose_neither_each_other_nor_unknown_fields() {
         let check = |new: &Limits| if new.burst < 100 { Ok(()) } else { Err("too high") };
         let limits = client.config_with("limits", Limits { burst: 20 }).validate(check).await?;
         assert_eq!(limits.update(|_| {}).await?.burst, 20);
-        assert_eq!(client.get("limits").await?, None);
+        assert_eq!(client.get("limits").await?.unwrap().value, r#"{"burst":20}"#);
         try_join_all((0..10).map(|_| limits.update(|limits| limits.burst += 1))).await?;
         assert_eq!(limits.get().burst, 30);
 

@@ -10,6 +10,7 @@ mod deadlines;
 mod defaults;
 mod discovery;
 mod draining;
+mod edits;
 mod elections;
 mod existing;
 mod failover;

@@ -152,7 +152,7 @@ async fn a_write_of_the_same_bytes_repeats_a_build_that_has_failed() {
 }
 
 #[tokio::test]
-async fn a_read_decodes_once_and_a_write_drops_a_field_that_would_override_it() {
+async fn a_read_decodes_once_and_a_write_keeps_the_name_that_the_type_has_read() {
     static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
     #[derive(Serialize, Deserialize)]
     #[serde(from = "serde_json::Value")]
@@ -166,7 +166,7 @@ async fn a_read_decodes_once_and_a_write_drops_a_field_that_would_override_it() 
         }
     }
     on_a_client(async |client| {
-        let [old, new] = [r#"{"active":true}"#, r#"{"enabled":false}"#];
+        let [old, new] = [r#"{"active":true}"#, r#"{"active":false}"#];
         client.put("switch", old).await?;
         assert!(client.map::<Switch>("").get("switch").await?.unwrap().enabled);
         assert_eq!(*SEEN.lock().unwrap(), [old]);

@@ -106,6 +106,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::service("command/config-status", [Start::ConfigStatusCommand; 2], 1.5)
         .at(&[Place::Remote]),
     Row::repeated("update/own-key", [Call::OwnUpdate, Call::OwnGetAndPut], 1, 1.5),
+    Row::repeated("update/unchanged", [Call::OwnUnchangedUpdate, Call::OwnGet], 1, 2.5),
+    Row::repeated("update/unknown-fields", [Call::OwnUpdateOfNewerEntry, Call::OwnUpdate], 1, 1.5),
     Row::repeated("transact/own-key", [Call::OwnTransact, Call::OwnGetAndPut], 1, 1.5),
     Row::repeated("free/lock", [Call::OwnLock, Call::OwnPutAndDelete], 1, 1.5),
     Row::repeated("free/semaphore", [Call::OwnPermit, Call::OwnPutAndDelete], 1, 1.5),

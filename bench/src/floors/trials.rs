@@ -173,6 +173,24 @@ impl Callers {
         Ok(client.put(key, serde_json::to_vec(&self.raised(old))?).await.map(drop)?)
     }
 
+    /// Edits an entry that has a field, also in each of ten items, which the type does not know.
+    async fn update_newer_entry(&self, key: &str) -> Result {
+        #[derive(serde::Serialize, serde::Deserialize)]
+        struct Node {
+            count: u64,
+            items: Vec<Node>,
+        }
+        let (client, key) = (&self.host.client, format!("{}/newer/{key}", self.work.name));
+        let raise = |old: Option<Node>| old.map(|old| Node { count: old.count + 1, ..old });
+        if client.map("").update(&key, raise).await?.is_none() {
+            let item = |count| serde_json::json!({ "count": count, "items": [], "note": "" });
+            let items = Vec::from_iter((0..10).map(item));
+            let entry = serde_json::json!({ "count": 0, "items": items, "note": self.value });
+            client.put(key, entry.to_string()).await?;
+        }
+        Ok(())
+    }
+
     async fn call(&self, call: Call, number: usize) -> Result {
         let Self { session, entries, work: Work { name, size, .. }, .. } = self;
         let (client, own) = (&self.host.client, format!("{name}-{number}"));
@@ -183,6 +201,15 @@ impl Callers {
             Call::Update | Call::OwnUpdate => {
                 entries.update(key, |old| Some(self.raised(old))).await?;
             }
+            Call::OwnGet => {
+                if entries.get(key).await?.is_none() {
+                    entries.put(key, &self.raised(None)).await?;
+                }
+            }
+            Call::OwnUnchangedUpdate => {
+                _ = entries.update(key, |_| Some(self.raised(None))).await?
+            }
+            Call::OwnUpdateOfNewerEntry => self.update_newer_entry(key).await?,
             Call::Transact | Call::OwnTransact => {
                 let raise = client.transact(async |tx| {
                     let old = entries.get_in(tx, key).await?;

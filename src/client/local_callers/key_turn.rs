@@ -206,7 +206,8 @@ impl<'a> KeyTurn<'a> {
         self.first_loss.is_some()
     }
 
-    fn end(&mut self) {
+    /// Lets the next caller go on.
+    pub(crate) fn end(&mut self) {
         // The pace is recorded before the next caller goes on. In a forked child, a thread of the
         // parent may have held its mutex.
         if let Some(_turn) = self.turn.take()

@@ -71,23 +71,24 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     }
 
     /// Writes a value as part of a transaction. If the closure has read the key through a map, this
-    /// is an edit as by [`update`](Self::update), which keeps the expiry and all that the value has
-    /// not changed. Otherwise it replaces the entry, as [`put`](Self::put) does.
+    /// is an edit as by [`update`](Self::update), which keeps the expiry and the data that `T`
+    /// does not know. Otherwise it replaces the entry, as [`put`](Self::put) does. It always writes.
     ///
     /// # Errors
     ///
-    /// [`WrongType`](Reason::WrongType) as for `put`, and `BadOption` as for [`get_in`](Self::get_in).
+    /// [`WrongType`](Reason::WrongType) as for `update`, and `BadOption` as for [`get_in`](Self::get_in).
     pub fn put_in(&self, tx: &mut Transaction, key: &str, value: &T) -> Result<()> {
         let key = self.key_in(tx, key)?;
         let edited = match tx.writes.put_of(&key) {
             Some(written) => written.map(|put| (&put.value[..], put.expiry)),
             None => tx.typed_reads.get(&key[..]).map(|kv| (&kv.value[..], Expiry::of(kv))),
         };
-        let (stored, expiry) = edited.unwrap_or((b"", Expiry::after(self.default_ttl())));
+        let (stored, expiry) = edited.unzip();
+        let expiry = expiry.unwrap_or(Expiry::after(self.default_ttl()));
         if let Expiry::After(time) = expiry {
             check_time(time)?;
         }
-        let value = self.encode_change(&key, value, stored)?;
+        let value = self.encode_over(value, stored)?;
         tx.writes.put(&key, value, expiry);
         Ok(())
     }

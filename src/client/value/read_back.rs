@@ -5,14 +5,13 @@
 //! for a field that differs, it tests whether the type looks at that field at all.
 
 use super::parts::{inner_path, items, paired_items, parts, parts_by_name, position, unordered};
+use super::probes::NONSENSE;
 use super::two_names::entry;
 use super::unknown::RoundTrip;
 use std::collections::BTreeSet;
 
 /// Each test decodes the whole value, so only this many fields are tested.
 const TESTS_MAX: usize = 16;
-/// A type that looks at a field either refuses this value, or reads another value from it.
-const NONSENSE: &str = r#"[{"":[null]},0.5]"#;
 
 const IGNORED: &str = "the type does not read this field, so the value would come back changed: \
     read and write it under one name, or put the larger variant first in an untagged enum";

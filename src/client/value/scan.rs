@@ -17,15 +17,20 @@
 //!   secret.
 //! - Two values that differ only in the order of a set or map have the same shape and the same findings.
 
+use super::loss::Loss;
+use super::outline::{Form, PartKind, is_type_of_tag, kind_of_collection, kind_of_tuple};
 use crate::codec::{Stack, TOO_DEEP};
 use serde::Serialize;
 use serde::ser;
+use std::any::type_name;
 use std::fmt::{self, Write};
 
 /// The maximum nesting depth of lists and objects that `serde_json` can read.
 pub(super) const JSON_DEPTH_MAX: usize = 127;
 /// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
+/// The struct and the field as which serde_json passes the text of a `RawValue`.
+const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
 /// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With that feature a `Number` holds
 /// a `String`, so `needs_drop` is true for it.
@@ -46,6 +51,8 @@ pub(super) struct Scan {
     /// The number of lists and objects that contain the current part.
     depth: usize,
     stack: Stack,
+    /// The [outline](super::outline), which only an edit asks for.
+    forms: Option<Vec<Form>>,
 }
 
 /// A *finding*: a field or item of a value that may be changed or lost when the value is encoded and decoded.
@@ -56,67 +63,6 @@ pub(super) struct LossyPart {
     part_id: u64,
     pub(super) loss: Loss,
     pub(super) path: String,
-}
-
-/// How a format can lose a part of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Loss {
-    /// JSON writes NaN as `null`.
-    NotANumber,
-    /// JSON writes infinity as `null`.
-    Infinite,
-    /// JSON writes negative infinity as `null`.
-    NegativeInfinite,
-    /// JSON writes this `Some` as `null`, like `None`.
-    SomeNull,
-    /// Two keys of a map become the same key in JSON.
-    SameKey,
-    /// JSON can write the integer, but a type that tries several variants, such as an untagged enum, may read it as a
-    /// float.
-    LongInteger,
-    /// With serde_json's feature `arbitrary_precision`, a type that inspects the data, such as an untagged enum, may
-    /// read the float as a map.
-    Float,
-    /// `skip_serializing_if` leaves out the field, but bincode finds fields by their order.
-    LeftOut,
-}
-
-impl Loss {
-    /// Whether this loss is certain even without decoding the value. Only custom deserialization code could avoid it.
-    pub(super) fn is_certain(self) -> bool {
-        matches!(self, Self::NotANumber | Self::Infinite | Self::NegativeInfinite)
-    }
-
-    /// The problem and its solution, for an error message.
-    pub(super) fn text(self) -> &'static str {
-        match self {
-            Self::NotANumber => {
-                "it is NaN, for which JSON has no number: leave it out, for example as `None`, or use `Codec::Bincode`"
-            }
-            Self::Infinite | Self::NegativeInfinite => {
-                "it is infinite, for which JSON has no number: store the largest number, leave it out, for example as `None`, \
-                 or use `Codec::Bincode`"
-            }
-            Self::SomeNull => {
-                "it is a `Some` that JSON writes as `null`, and would come back as `None`: replace the outer `Option` by an enum, \
-                 or use `Codec::Bincode`"
-            }
-            Self::SameKey => {
-                "two of its keys are the same as text, and JSON would keep one of them: use other keys, or `Codec::Bincode`"
-            }
-            Self::LongInteger => {
-                "it is an integer of more than 64 bits, and would come back as a rounded number: store it as text, or use \
-                 `Codec::Bincode`"
-            }
-            Self::Float => {
-                "it is a float, and would come back as a map, because serde_json's feature `arbitrary_precision` is enabled: use `Codec::Bincode`"
-            }
-            Self::LeftOut => {
-                "`skip_serializing_if` leaves it out, but bincode finds fields by their order, and would read the next one instead: \
-                 remove that attribute, or use `Codec::Json`"
-            }
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,14 +80,32 @@ pub(super) enum ScanError {
 }
 
 impl Scan {
+    fn new(is_json: bool, stack: usize, forms: Option<Vec<Form>>) -> Self {
+        let stack = Stack::up_to(stack);
+        Self { is_json, shape: 0, findings: Vec::new(), path: Vec::new(), depth: 0, stack, forms }
+    }
+
+    /// The forms of the lists and objects in the JSON of a value.
+    pub(super) fn forms_of<T: Serialize>(value: &T, stack: usize) -> Option<Vec<Form>> {
+        let mut scan = Self::new(true, stack, Some(Vec::new()));
+        scan.part(0, Role::Value, value).ok()?;
+        scan.forms
+    }
+
+    /// Records that a list or an object begins, and returns the index of its form.
+    fn open(&mut self, kind: PartKind, type_name: &'static str) -> usize {
+        let Some(forms) = &mut self.forms else { return 0 };
+        forms.push(Form { kind, type_name, tags: Vec::new() });
+        forms.len() - 1
+    }
+
     /// Scans a value, using at most `stack` bytes of the stack. An error comes with the path of the part that failed.
     pub(super) fn of<T: Serialize + ?Sized>(
         is_json: bool,
         value: &T,
         stack: usize,
     ) -> Result<Self, (ScanError, String)> {
-        let (findings, path, stack) = (Vec::new(), Vec::new(), Stack::up_to(stack));
-        let mut scan = Self { is_json, shape: 0, findings, path, depth: 0, stack };
+        let mut scan = Self::new(is_json, stack, None);
         match scan.part(0, Role::Value, value) {
             Ok(shape) => {
                 scan.shape = shape;
@@ -168,7 +132,11 @@ impl Scan {
         if self.stack.is_used_up() {
             return Err(ScanError::Cause(TOO_DEEP));
         }
-        value.serialize(Scanner { scan: self, part_id, role })
+        value.serialize(Scanner { scan: self, part_id, role, type_name: type_name::<T>() })
+    }
+
+    fn kind_of(&self, collection: &str, other: PartKind) -> PartKind {
+        if self.forms.is_some() { kind_of_collection(collection, other) } else { other }
     }
 
     fn report(&mut self, part_id: u64, loss: Loss) {
@@ -207,6 +175,7 @@ struct Scanner<'a> {
     scan: &'a mut Scan,
     part_id: u64,
     role: Role,
+    type_name: &'static str,
 }
 
 /// Scans the children of a list, map or struct, and combines their shapes.
@@ -219,6 +188,8 @@ struct Parts<'a> {
     key: u64,
     /// Hashes of the keys of a JSON map. If two are equal, JSON would lose an entry.
     keys: Vec<u64>,
+    /// The index in [`Scan::forms`].
+    form: usize,
 }
 
 fn mix(one: u64, other: u64) -> u64 {
@@ -289,13 +260,25 @@ impl<'a> Scanner<'a> {
         Ok(2)
     }
 
+    fn list(self, shape: u64, kind: PartKind) -> Result<Parts<'a>, ScanError> {
+        self.scan.open(kind, "");
+        self.parts(shape, 1)
+    }
+
+    fn map(self, kind: PartKind) -> Result<Parts<'a>, ScanError> {
+        self.scan.open(kind, self.type_name);
+        self.parts(8, 1)
+    }
+
+    /// The children belong to the form that was opened last.
     fn parts(self, shape: u64, depth: usize) -> Result<Parts<'a>, ScanError> {
+        let form = self.scan.forms.as_ref().map_or(0, |forms| forms.len().saturating_sub(1));
         self.scan.depth += depth;
         if self.is_json() && self.scan.depth > JSON_DEPTH_MAX {
             return Err(ScanError::Cause(TOO_DEEP));
         }
         let Self { scan, part_id, .. } = self;
-        Ok(Parts { scan, part_id, shape, count: 0, depth, key: 0, keys: Vec::new() })
+        Ok(Parts { scan, part_id, shape, count: 0, depth, key: 0, keys: Vec::new(), form })
     }
 }
 
@@ -326,9 +309,21 @@ impl Parts<'_> {
         name: &'static str,
         value: &T,
     ) -> Result<(), ScanError> {
+        self.note_tag(type_name::<T>());
         let shape = self.part(PathSegment::Field(name), mix_text(self.part_id, name), value)?;
         self.shape = mix(mix_text(self.shape, name), shape);
         Ok(())
+    }
+
+    /// Marks the next field if it has the Rust type of a tag, and stands where a tag can.
+    fn note_tag(&mut self, type_name: &str) {
+        if let Some(form) = self.scan.forms.as_mut().and_then(|forms| forms.get_mut(self.form))
+            && self.depth > 0
+            && (self.count == 0 || form.kind == PartKind::Flattened)
+            && is_type_of_tag(type_name)
+        {
+            form.tags.push(self.count);
+        }
     }
 
     fn skip(&mut self, name: &'static str) {
@@ -440,6 +435,11 @@ impl<'a> ser::Serializer for Scanner<'a> {
     }
 
     fn serialize_str(self, value: &str) -> Result<u64, ScanError> {
+        if matches!(self.scan.path.last(), Some(PathSegment::Field(RAW_VALUE)))
+            && value.starts_with(['[', '{'])
+        {
+            self.scan.open(PartKind::Raw, "");
+        }
         match self.role {
             Role::Key => Ok(mix_text(0, value)),
             Role::Value | Role::InSome { .. } => Ok(mix(4, value.len() as u64)),
@@ -447,6 +447,7 @@ impl<'a> ser::Serializer for Scanner<'a> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<u64, ScanError> {
+        self.scan.open(PartKind::List, "");
         Ok(mix(4, value.len() as u64))
     }
 
@@ -496,21 +497,42 @@ impl<'a> ser::Serializer for Scanner<'a> {
         variant: &'static str,
         value: &T,
     ) -> Result<u64, ScanError> {
+        self.scan.open(PartKind::Struct, "");
         let mut parts = self.parts(0, 1)?;
         parts.field(variant, value)?;
         parts.close()
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, ScanError> {
-        self.parts(6, 1)
+        self.list(6, PartKind::List)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, ScanError> {
+        let kind = self.scan.kind_of(type_name::<I>(), PartKind::List);
+        let mut parts = self.list(6, kind)?;
+        items.into_iter().try_for_each(|item| parts.item(&item))?;
+        parts.close()
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I>(self, entries: I) -> Result<u64, ScanError>
+    where
+        I: IntoIterator<Item = (K, V)>,
+    {
+        let kind = self.scan.kind_of(type_name::<I>(), PartKind::Map);
+        let mut parts = self.map(kind)?;
+        for (key, value) in entries {
+            ser::SerializeMap::serialize_entry(&mut parts, &key, &value)?;
+        }
+        parts.close()
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, ScanError> {
-        self.parts(7, 1)
+        let kind = kind_of_tuple(self.type_name);
+        self.list(7, kind)
     }
 
     fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, ScanError> {
-        self.parts(7, 1)
+        self.list(7, PartKind::Tuple)
     }
 
     fn serialize_tuple_variant(
@@ -520,17 +542,23 @@ impl<'a> ser::Serializer for Scanner<'a> {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<'a>, ScanError> {
+        self.scan.open(PartKind::Struct, "");
+        self.scan.open(PartKind::Tuple, "");
         self.parts(mix_text(7, variant), 2)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts<'a>, ScanError> {
-        self.parts(8, 1)
+    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a>, ScanError> {
+        self.map(if length.is_some() { PartKind::Map } else { PartKind::Flattened })
     }
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, ScanError> {
         // Do not count serde_json's private wrappers of numbers and raw text as nesting: they do not appear in the
         // JSON.
-        self.parts(9, usize::from(!name.starts_with("$serde_json::private::")))
+        if name.starts_with("$serde_json::private::") {
+            return self.parts(9, 0);
+        }
+        self.scan.open(PartKind::Struct, name);
+        self.parts(9, 1)
     }
 
     fn serialize_struct_variant(
@@ -540,6 +568,8 @@ impl<'a> ser::Serializer for Scanner<'a> {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<'a>, ScanError> {
+        self.scan.open(PartKind::Struct, "");
+        self.scan.open(PartKind::Struct, variant);
         self.parts(mix_text(9, variant), 2)
     }
 
@@ -613,6 +643,7 @@ impl ser::SerializeMap for Parts<'_> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), ScanError> {
+        self.note_tag(type_name::<T>());
         let shape = self.part(PathSegment::Item(self.count), mix(self.part_id, self.key), value)?;
         self.shape = self.shape.wrapping_add(mix(self.key, shape));
         Ok(())

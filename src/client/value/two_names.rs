@@ -26,7 +26,7 @@ pub(super) fn unmarked(json: &str) -> String {
     json.replace('\t', "")
 }
 
-/// If a field has two names, and the second has a mark, removes the outdated one from all objects.
+/// If a field has two names, and one has a mark, removes the outdated one from all objects.
 /// `is_resolved` decodes a text, and returns whether that gets past the field `name`.
 pub(super) fn without_outdated(
     json: &str,
@@ -50,8 +50,8 @@ pub(super) fn without_outdated(
     }))
 }
 
-/// Gives `choose` the name and the mark of each marked field beside a field `name`. Removes the
-/// field that it returns from that object.
+/// Gives `choose` the name and the mark of each marked field beside a field `name`. If only `name`
+/// has a mark, each other field gets the opposite one. Removes the field that `choose` returns.
 fn remove_beside(
     json: &str,
     name: &str,
@@ -63,8 +63,16 @@ fn remove_beside(
         return json.to_owned();
     }
     let mut fields = parts(json);
-    if fields.iter().any(|field| field.0 == name) {
-        let marks = fields.iter().map(|(other, value)| (other, mark_before(json, value)));
+    if let Some((_, value)) = fields.iter().find(|field| field.0 == name) {
+        let opposite = match mark_before(json, value) {
+            CHANGED => UNCHANGED,
+            UNCHANGED => CHANGED,
+            _ => "",
+        };
+        let marks = fields.iter().map(|(other, value)| match mark_before(json, value) {
+            "" => (other, opposite),
+            mark => (other, mark),
+        });
         let mut marked = marks.filter(|(other, mark)| *other != name && !mark.is_empty());
         let removed = marked.find_map(|(other, mark)| choose(other, mark));
         fields.retain(|field| Some(&field.0) != removed.as_ref());
@@ -79,7 +87,11 @@ fn remove_beside(
 
 /// The field that a type has found twice.
 pub(super) fn duplicate_of(error: &serde_json::Error) -> Option<String> {
-    Some(error.to_string().strip_prefix("duplicate field `")?.split('`').next()?.to_owned())
+    duplicate_in(&error.to_string())
+}
+
+pub(super) fn duplicate_in(message: &str) -> Option<String> {
+    Some(message.strip_prefix("duplicate field `")?.split('`').next()?.to_owned())
 }
 
 pub(super) fn entry(name: &str, mark: &str, value: &str) -> String {

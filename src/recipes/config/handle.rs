@@ -3,8 +3,7 @@
 use super::history::ValueHistory;
 use super::local::{ConfigMeters, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
-use crate::backoff::Backoff;
-use crate::client::{KeyTurn, Overwrite};
+use crate::client::{Client, Codec, Edit, KeyTurn};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Compare, KeyValue, Revision};
 use bytes::Bytes;
@@ -13,9 +12,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
-
-/// After this many conflicts, `set` writes without a condition, so that it cannot starve.
-const CONFLICTS_MAX: usize = 8;
 
 /// A value that every process reads locally, and that any process can change. Made by
 /// [`Client::config_with`](crate::Client::config_with) or [`Client::config`](crate::Client::config).
@@ -317,23 +313,12 @@ impl<T> Config<T> {
         Ok(written == revision)
     }
 
-    /// Returns `false` for a revision from before a recovery, which the anchor cannot confirm.
+    /// Returns `false` if the anchor cannot confirm the revision, as after a recovery.
     async fn is_saved(&self, revision: Revision) -> Result<bool> {
         match self.local.client.saved(revision).await {
             Err(error) if error.kind() == ErrorKind::NotSaved => Err(error),
             saved => Ok(saved.is_ok()),
         }
-    }
-
-    /// Encodes `value` with the unknown fields of `old`.
-    fn encode_over(&self, value: &T, old: Option<&KeyValue>, parts: Overwrite) -> Result<Bytes> {
-        let (stored, dropped) =
-            self.rules.to_stored_over(value, old.map_or(&[], |it| &it.value), parts)?;
-        if let Some(fields) = dropped {
-            let key = &self.rules.key;
-            tracing::warn!(key, fields, "a write drops unknown fields of a configuration");
-        }
-        Ok(stored)
     }
 }
 
@@ -341,14 +326,17 @@ impl<T: Serialize> Config<T> {
     /// Stores the value, and returns the write's revision. [`get`](Self::get) then has the value, or
     /// a newer one. Other processes see it a moment later.
     ///
-    /// Stored fields that `T` does not know are kept. Each field of `T` is written.
+    /// This is [an edit](crate::_docs::maps#what-an-edit-keeps): it stores each field of `T`, and
+    /// keeps the stored data that `T` does not know. [`replace`](Self::replace) drops that data.
     /// If the same bytes are stored already, it returns their revision. It writes them again only
     /// if the key has a lease, or if an [anchor](crate::_docs::anchor) cannot confirm that it has them.
     ///
     /// # Errors
     ///
     /// [`WrongType`](Reason::WrongType) if the JSON form of the value could not be decoded, as with an infinite
-    /// number; [`ValueRefused`](Reason::ValueRefused) if the value fails the check. Nothing is stored then.
+    /// number, or if unknown data cannot be kept; [`ValueRefused`](Reason::ValueRefused) if the value
+    /// fails the check; [`DeadlinePassed`](Reason::DeadlinePassed) if other writes of the key
+    /// outlast the timeout of the client. Nothing is stored then.
     /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
     /// # Cancel safety
@@ -367,28 +355,24 @@ impl<T: Serialize> Config<T> {
     /// # Ok(()) }
     /// ```
     pub async fn set(&self, value: &T) -> Result<Revision> {
-        let client = &self.local.client;
+        let client = self.local.client.with_reserve();
         let key = &self.rules.key;
         let (_, decoded) = self.rules.to_stored(value)?;
-        let mut pauses = Backoff::contention();
-        let mut conflicts = 0;
+        client.sender().await_first_group(None).await?;
+        let mut writer = ConditionalWriter::new(&client, key);
         loop {
-            let old = client.get(key).await?;
-            let stored = self.encode_over(value, old.as_ref(), Overwrite::AllFields)?;
+            let (old, _) = writer.read().await?;
+            let stored = self.rules.encode_over(value, old.as_ref().map(|kv| &kv.value[..]))?;
             let seen = revision_of(old.as_ref());
-            let is_stored = old.as_ref().is_some_and(|it| it.value == stored && it.lease.is_none());
-            let written = if is_stored && self.is_saved(seen).await? {
-                Some(seen)
-            } else if conflicts < CONFLICTS_MAX {
-                client.with_reserve().update_if(key, seen, stored.clone()).await?
-            } else {
-                Some(client.with_reserve().put(key, stored.clone()).await?)
-            };
-            if let Some(written) = written {
+            if old.as_ref().is_some_and(|kv| kv.value == stored && kv.lease.is_none()) {
+                writer.turn.end();
+                if self.is_saved(seen).await? {
+                    return self.finish_write(old, seen, &stored, decoded).await;
+                }
+            }
+            if let Some(written) = writer.write(seen, stored.clone()).await? {
                 return self.finish_write(old, written, &stored, decoded).await;
             }
-            conflicts += 1;
-            client.sleep(pauses.next()).await;
         }
     }
 
@@ -401,13 +385,13 @@ impl<T: Serialize> Config<T> {
     /// ```
     ///
     /// `edit` gets the stored value, or the default if the key is not set. It runs again after a
-    /// conflict. If it changes nothing, nothing is written.
+    /// conflict. If it changes nothing, and the stored value has all fields of `T`, nothing is
+    /// written. So an update of a key that is not set stores the whole value, even the default.
     ///
     /// # Errors
     ///
     /// Those of [`set`](Self::set). `WrongType` or `ValueRefused` also if the stored value is
-    /// refused: replace it with `set`. [`DeadlinePassed`](Reason::DeadlinePassed) if the conflicts
-    /// outlast the timeout of the client.
+    /// refused: overwrite it with [`replace`](Self::replace).
     ///
     /// # Cancel safety
     ///
@@ -416,38 +400,29 @@ impl<T: Serialize> Config<T> {
         let client = self.local.client.with_reserve();
         let key = &self.rules.key;
         client.sender().await_first_group(None).await?;
-        let mut turn = KeyTurn::of_key(&client, key.as_bytes());
-        let mut first_conflict = None;
+        let mut writer = ConditionalWriter::new(&client, key);
         loop {
-            turn.take().await?;
-            let old = turn.during(client.get(key).into_future()).await?;
-            let before = match &old {
-                Some(old) => old.value.clone(),
-                None => self.rules.encode(&self.default)?,
+            let (old, read_at) = writer.read().await?;
+            let before = old.as_ref().map(|kv| kv.value.clone());
+            let mut value = match &before {
+                Some(before) => self.rules.decode_good(before)?,
+                None => self.rules.decode_good(&self.rules.encode(&self.default)?)?,
             };
-            let mut value = self.rules.decode_good(&before)?;
+            let begun = before.as_ref().map(|before| Edit::of_read(Codec::Json, before, &value));
             edit(&mut value);
-            let (stored, _) = self.rules.to_stored_over(&value, &before, Overwrite::Changes)?;
-            if stored == before {
-                drop(turn);
-                // The caller may rely on a value that the anchor has yet to get.
-                self.is_saved(revision_of(old.as_ref())).await?;
-                return Ok(value);
+            let stored = self.rules.encode_edit(&value, begun.as_ref())?;
+            if before.as_ref() == Some(&stored) {
+                writer.turn.end();
+                if client.is_read_saved(read_at, client.sender().timeout()).await? {
+                    return Ok(value);
+                }
+                writer.pause_after_conflict().await?;
+                continue;
             }
             let decoded = self.rules.decode_good(&stored)?;
-            let seen = revision_of(old.as_ref());
-            let write = client.update_if(key, seen, stored.clone()).into_future();
-            let is_unchanged = [Compare::mod_revision(key).equals(seen)];
-            if let Some(written) = turn.during_write(&is_unchanged, write).await? {
-                drop(turn);
+            if let Some(written) = writer.write(revision_of(old.as_ref()), stored.clone()).await? {
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| value);
             }
-            let waited = first_conflict.get_or_insert_with(Instant::now).elapsed();
-            if waited > client.sender().timeout() {
-                return Err(Reason::DeadlinePassed { waited }.into());
-            }
-            let pause = turn.note_loss();
-            turn.pause(pause).await;
         }
     }
 
@@ -477,7 +452,7 @@ impl<T: Serialize> Config<T> {
     ///
     /// [`WrongType`](Reason::WrongType) or [`ValueRefused`](Reason::ValueRefused) if `value` or the stored value does not
     /// decode, or fails the check. For the stored value a retry cannot succeed: `current` returns the revision of the
-    /// last good value, not that of the key's last write. Overwrite the stored value with [`set`](Self::set) instead.
+    /// last good value, not that of the key's last write. Overwrite the stored value with [`replace`](Self::replace).
     /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
     /// # Cancel safety
@@ -511,7 +486,7 @@ impl<T: Serialize> Config<T> {
                 }
                 return Ok(false);
             }
-            let stored = self.encode_over(value, old.as_ref(), Overwrite::AllFields)?;
+            let stored = self.rules.encode_over(value, old.as_ref().map(|kv| &kv.value[..]))?;
             // If this fails, the other write may have stored the same bytes, so read again.
             if let Some(written) =
                 client.with_reserve().update_if(key, seen, stored.clone()).await?
@@ -519,6 +494,47 @@ impl<T: Serialize> Config<T> {
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| true);
             }
         }
+    }
+}
+
+/// The attempts of one call to read the key, and to write it if it is unchanged.
+struct ConditionalWriter<'a> {
+    client: &'a Client,
+    key: &'a str,
+    turn: KeyTurn<'a>,
+    first_conflict: Option<Instant>,
+}
+
+impl<'a> ConditionalWriter<'a> {
+    fn new(client: &'a Client, key: &'a str) -> Self {
+        Self { client, key, turn: KeyTurn::of_key(client, key.as_bytes()), first_conflict: None }
+    }
+
+    /// Returns the entry, and the revision of the read.
+    async fn read(&mut self) -> Result<(Option<KeyValue>, Revision)> {
+        self.turn.take().await?;
+        self.turn.during(self.client.get(self.key).with_revision()).await
+    }
+
+    /// Returns `None` if the key was written after `seen`, and there is time for another attempt.
+    async fn write(&mut self, seen: Revision, stored: Bytes) -> Result<Option<Revision>> {
+        let write = self.client.update_if(self.key, seen, stored).into_future();
+        let is_unchanged = [Compare::mod_revision(self.key).equals(seen)];
+        if let Some(written) = self.turn.during_write(&is_unchanged, write).await? {
+            self.turn.end();
+            return Ok(Some(written));
+        }
+        self.pause_after_conflict().await.map(|()| None)
+    }
+
+    async fn pause_after_conflict(&mut self) -> Result<()> {
+        let waited = self.first_conflict.get_or_insert_with(Instant::now).elapsed();
+        if waited > self.client.sender().timeout() {
+            return Err(Reason::DeadlinePassed { waited }.into());
+        }
+        let pause = self.turn.note_loss();
+        self.turn.pause(pause).await;
+        Ok(())
     }
 }
 

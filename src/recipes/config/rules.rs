@@ -1,6 +1,6 @@
 //! Decides whether a value of a configuration is good: it decodes, and it passes the application's checks.
 
-use crate::client::{Codec, Overwrite};
+use crate::client::{Codec, Edit};
 use crate::error::{Reason, Result};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -21,15 +21,16 @@ pub(super) struct Decoded<T> {
 /// A check of the application. The error is its explanation.
 pub(super) type ValueCheck<T> = Box<dyn Fn(&T) -> Result<(), String> + Send + Sync>;
 
-type Encoder<T> = fn(&T, &[u8], Overwrite) -> Result<(Bytes, Vec<String>)>;
+type Encoder<T> = fn(&T, Option<&Edit<'_>>) -> Result<Bytes>;
 type Decoder<T> = fn(&[u8], &[u8]) -> Result<(T, Vec<String>)>;
 
 pub(super) struct ValueRules<T> {
     pub(super) key: String,
     checks: Vec<ValueCheck<T>>,
     denies_unknown_fields: bool,
-    /// These three need `T: DeserializeOwned`, a bound that `Config::set` lacks and must not gain.
+    /// These four need `T: DeserializeOwned`, a bound that `Config::set` lacks and must not gain.
     encoder: Encoder<T>,
+    begin_edit: fn(&[u8]) -> Edit<'_>,
     find_unknown: fn(&[u8]) -> Vec<String>,
     decoder: Decoder<T>,
 }
@@ -43,7 +44,11 @@ impl<T> ValueRules<T> {
             key,
             checks,
             denies_unknown_fields,
-            encoder: |value, stored, parts| Codec::Json.encode_over(value, stored, parts),
+            encoder: |value, edit| match edit {
+                Some(edit) => edit.encode(value),
+                None => Codec::Json.encode_readable(value),
+            },
+            begin_edit: |stored| Edit::of_stored::<T>(Codec::Json, stored),
             find_unknown: |stored| Codec::Json.unknown_fields::<T>(stored),
             decoder: |key, stored| Codec::Json.decode_with_ignored(key, stored),
         }
@@ -82,7 +87,7 @@ impl<T> ValueRules<T> {
     }
 
     pub(super) fn encode(&self, value: &T) -> Result<Bytes> {
-        Ok((self.encoder)(value, b"", Overwrite::AllFields)?.0)
+        (self.encoder)(value, None)
     }
 
     pub(super) fn reported_default(&self, default: &T) -> Option<String> {
@@ -100,17 +105,23 @@ impl<T> ValueRules<T> {
         Ok((stored, decoded))
     }
 
-    /// Encodes a value with the unknown fields of `old`. Also names those that are dropped.
-    pub(super) fn to_stored_over(
-        &self,
-        value: &T,
-        old: &[u8],
-        parts: Overwrite,
-    ) -> Result<(Bytes, Option<String>)> {
-        if self.denies_unknown_fields {
-            return Ok((self.encode(value)?, self.unknown_in(old)));
+    /// Encodes the result of an edit. Without a stored value there is no `edit`.
+    pub(super) fn encode_edit(&self, value: &T, edit: Option<&Edit<'_>>) -> Result<Bytes> {
+        (self.encoder)(value, edit)
+    }
+
+    /// Encodes a value with the unknown data of `old`, which need not be a good value.
+    pub(super) fn encode_over(&self, value: &T, old: Option<&[u8]>) -> Result<Bytes> {
+        let Some(old) = old else { return self.encode(value) };
+        // The program has asked for a value without such fields, and would refuse its own write.
+        if self.denies_unknown_fields
+            && let Some(fields) = self.unknown_in(old)
+        {
+            let key = &self.key;
+            tracing::warn!(key, fields, "a write drops unknown fields of a configuration");
+            return self.encode(value);
         }
-        (self.encoder)(value, old, parts).map(|(stored, dropped)| (stored, listed(&dropped)))
+        self.encode_edit(value, Some(&(self.begin_edit)(old)))
     }
 
     /// `what` names the value in the error.

@@ -10,7 +10,7 @@ mod corpus;
 mod folder;
 
 use crate::api::{self, Proposal, Request, Response};
-use crate::client::{Codec, Overwrite};
+use crate::client::{Codec, Edit};
 use crate::codec::layout::Layout;
 use crate::error::Error;
 use crate::mvcc;
@@ -172,10 +172,8 @@ fn value(input: &[u8]) {
     }
     if let Ok(mut value) = Codec::Json.decode::<Nested>(b"key", input) {
         value.a.reverse();
-        for overwrite in [Overwrite::Changes, Overwrite::AllFields] {
-            let (merged, _) = Codec::Json.encode_over(&value, input, overwrite).unwrap_or_default();
-            let read = Codec::Json.decode::<Nested>(b"key", &merged).ok();
-            assert!(merged.is_empty() || read.as_ref() == Some(&value));
+        if let Ok(merged) = Edit::of_stored::<Nested>(Codec::Json, input).encode(&value) {
+            assert_eq!(Codec::Json.decode::<Nested>(b"key", &merged).ok(), Some(value));
         }
     }
 }

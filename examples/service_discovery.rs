@@ -45,9 +45,9 @@ async fn main() -> Result<()> {
     let (third, dying) = instance(&address, "10.0.0.3:80", &signal).await?;
     wait_for_list(&mut billing, &["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"]).await?;
 
-    let own = billing.get(kept.id()).expect("it is there");
+    let own = billing.get(kept.id())?.expect("it is there");
     kept.update(&Instance { weight: 50, ..(*own).clone() }).await?;
-    while billing.get(kept.id()).expect("it stays").weight != 50 {
+    while billing.get(kept.id())?.expect("it stays").weight != 50 {
         billing.changed().await?;
     }
     println!("the first takes more of the traffic now");
@@ -73,7 +73,7 @@ async fn main() -> Result<()> {
 
     let node = start(folder.path(), &address).await?;
     let (fourth, new) = instance(&address, "10.0.0.4:80", &signal).await?;
-    while billing.get(new.id()).is_none() {
+    while billing.get(new.id())?.is_none() {
         billing.changed().await?;
     }
     println!("the group is back, and the caller gets changes again");

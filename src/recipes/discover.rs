@@ -27,6 +27,9 @@ impl<T: Send + Sync + 'static> Mirror<T> {
     /// consumer gets only the newest state of an entry. `examples/balance` in the repository has a gRPC channel that
     /// uses this stream.
     ///
+    /// The stream has only the readable entries, because a balancer can call no others: an entry
+    /// that becomes unreadable is removed. To tell that from a deletion, use [`changes_since`](Self::changes_since).
+    ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -78,9 +81,13 @@ impl<T> ChangeStream<T> {
 
     fn compare_with_mirror(&mut self) {
         let differences = self.mirror.changes_since(&mut self.known);
-        self.changes.extend(differences.into_iter().map(|entry| match entry.new {
-            Some(value) => Change::Insert(entry.key, value),
-            None => Change::Remove(entry.key),
+        self.changes.extend(differences.into_iter().filter_map(|entry| {
+            match (entry.old, entry.new) {
+                (_, Ok(Some(value))) => Some(Change::Insert(entry.key, value)),
+                // The address of an unreadable instance is unknown, and the earlier one is outdated.
+                (Ok(Some(_)), _) => Some(Change::Remove(entry.key)),
+                _ => None,
+            }
         }));
     }
 }
@@ -120,6 +127,10 @@ mod tests {
         fake.commit(vec![Op::delete("s/a"), Op::put("s/c", "4")]);
         assert_eq!(next(&mut changes).await, "-a");
         assert_eq!(next(&mut changes).await, "+c=4");
+        fake.commit(vec![Op::put("s/a", "typo"), Op::put("s/b", "typo")]);
+        assert_eq!(next(&mut changes).await, "-b");
+        fake.commit(vec![Op::delete("s/a"), Op::put("s/b", "5")]);
+        assert_eq!(next(&mut changes).await, "+b=5");
         fake.down();
         let hour = Duration::from_secs(3600);
         assert!(tokio::time::timeout(hour, changes.next()).await.is_err(), "it waits");

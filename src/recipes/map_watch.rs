@@ -9,18 +9,24 @@
 //!
 //! Invariant: a consumer that applies each batch, and stores its cursor together with the result,
 //! ends with the entries of the map, wherever it stops and resumes.
+//!
+//! That includes a consumer that resumes with a newer type, and can now read entries that it got as
+//! `Unreadable`. A cursor cannot list them, because there may be a million. It has a digest of their
+//! keys instead. A watch that resumes computes the digest again, from the entries at the cursor's
+//! revision and with its own type. If the two differ, the watch begins afresh.
 
 use super::range_watch::{RangeUpdate, RangeWatch};
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, SeededRandom};
 use crate::client::runtime::yield_now;
 use crate::client::{Client, Map, MapEntry};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
@@ -33,6 +39,9 @@ const PART_ENTRIES: usize = 1000;
 /// After this time without a change, a batch without changes advances the cursor. The default
 /// history is far longer, so the stored cursor of a quiet map stays valid.
 const QUIET_TIME: Duration = Duration::from_secs(10);
+/// The digest of a map without unreadable entries. It is not 0, because 0.2.0 wrote the bare id of
+/// the group into each cursor, also after an unreadable entry.
+const DIGEST_OF_NONE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// One step of a [`MapWatch`].
 #[derive(Clone, Debug)]
@@ -43,8 +52,9 @@ pub enum MapChange<T> {
     Put(MapEntry<T>),
     /// The entry with this key was deleted, or has expired.
     Delete(String),
-    /// The value of this key is no `T`, as when a newer release has written a new variant. Do not
-    /// go on using its earlier value.
+    /// This key exists, but its value is no `T`, as after a typo, or when a newer release has
+    /// written a new variant. Its earlier value is outdated. A watch that
+    /// [resumes](MapWatchBuilder::resume) with a type that can read the value delivers it.
     Unreadable(String, Error),
     /// All entries that existed at the last `Reset` have been delivered.
     Synced,
@@ -62,13 +72,16 @@ pub struct MapBatch<T> {
     pub cursor: MapCursor,
 }
 
-/// Where a [`MapWatch`] resumes. It names its group and its map.
+/// Where a [`MapWatch`] resumes. It is valid only for its group and its map.
 ///
-/// serde, `Display` and `FromStr` write and read it as one short text.
+/// serde, `Display` and `FromStr` write and read it as a text of 58 characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct MapCursor {
-    group: u128,
+    /// The id of the group, XOR the digest of the unreadable keys. The digest has no field of its
+    /// own, because 0.2.0 could not parse that after a rollback. It takes this for the cursor of
+    /// another group, and begins afresh.
+    fingerprint: u128,
     /// A hash of the map's prefix, with its namespace.
     map: u32,
     /// The first revision that was not delivered. It is 0 until all existing entries were.
@@ -115,8 +128,21 @@ pub struct MapWatch<T> {
 struct Feed<T> {
     map: Map<T>,
     range: RangeWatch,
-    cursor: MapCursor,
+    group: u128,
+    /// As in [`MapCursor`].
+    map_hash: u32,
+    /// As in [`MapCursor`].
+    next: u64,
+    unreadable: UnreadableKeys,
     existing: Option<ExistingEntries>,
+}
+
+/// The hashes of the keys whose last change the consumer has got as `Unreadable`.
+#[derive(Default)]
+struct UnreadableKeys {
+    hashes: HashSet<u64>,
+    /// The XOR of `hashes`.
+    combined: u64,
 }
 
 /// The entries of a fresh start that have not been delivered.
@@ -137,6 +163,11 @@ impl<T> Map<T> {
 impl<T> MapWatchBuilder<T> {
     /// Continues after the batch that had this cursor. The watch begins afresh if there is none, if
     /// the cursor belongs to another group or map, or if the history no longer reaches back to it.
+    ///
+    /// If entries were [unreadable](MapChange::Unreadable) at the cursor, opening the watch reads
+    /// the map once. If `T` can read any of them now, as after an upgrade, the watch begins afresh,
+    /// and so delivers them. Otherwise it continues. A cursor of quorate 0.2.0 does not tell whether
+    /// there were any, so it leads to a fresh start.
     pub fn resume(mut self, cursor: impl Into<Option<MapCursor>>) -> Self {
         self.cursor = cursor.into();
         self
@@ -206,27 +237,26 @@ impl<T: DeserializeOwned> Feed<T> {
     async fn open(map: Map<T>, stored: Option<MapCursor>) -> Result<Self> {
         let (client, prefix, _) = map.parts();
         let newest = client.txn().await?.revision;
-        let mut cursor = MapCursor {
-            group: client.status().await?.group,
-            map: crc32c::crc32c(&[&client.namespace_prefix(), prefix].concat()),
-            next: 0,
-        };
-        // The revisions of another group can look valid. A cursor ahead of its own group means that
-        // all members were set back to a copy of their files.
+        let group = client.status().await?.group;
+        let map_hash = crc32c::crc32c(&[&client.namespace_prefix(), prefix].concat());
+        let (mut next, mut unreadable) = (0, UnreadableKeys::default());
+        // A cursor ahead of its own group means that all members were set back to a copy of their
+        // files.
         if let Some(stored) = stored
-            && (stored.group, stored.map) == (cursor.group, cursor.map)
-            && stored.next <= newest.next().get()
+            && stored.map == map_hash
+            && (1..=newest.next().get()).contains(&stored.next)
+            && let Some(keys) = UnreadableKeys::of_cursor(&map, group, stored).await?
         {
-            cursor = stored;
+            next = stored.next;
+            unreadable = keys;
         }
-        let ranges = vec![KeyRange::prefix(prefix)];
-        let mut range = RangeWatch::for_caller(client, ranges, cursor.next.into());
+        let mut range = RangeWatch::for_caller(client, vec![KeyRange::prefix(prefix)], next.into());
         let mut existing = None;
-        if cursor.next == 0 {
+        if next == 0 {
             let (entries, revision) = range.read_and_watch().await?;
             existing = Some(ExistingEntries::new(entries, revision));
         }
-        Ok(Self { map, range, cursor, existing })
+        Ok(Self { map, range, group, map_hash, next, unreadable, existing })
     }
 
     async fn next(&mut self) -> Result<MapBatch<T>> {
@@ -238,18 +268,18 @@ impl<T: DeserializeOwned> Feed<T> {
             }
             let client = self.map.parts().0;
             match self.range.next_or_progress(|| client.sleep(QUIET_TIME)).await? {
-                RangeUpdate::Changes(changes) if changes.revision.get() < self.cursor.next => {}
+                RangeUpdate::Changes(changes) if changes.revision.get() < self.next => {}
                 RangeUpdate::Changes(changes) => {
-                    self.cursor.next = changes.revision.next().get();
-                    let decoded = changes.events.iter().map(|event| match event {
+                    self.next = changes.revision.next().get();
+                    let decoded = Vec::from_iter(changes.events.iter().map(|event| match event {
                         Event::Put { kv, .. } => self.decode(kv),
-                        Event::Delete { key, .. } => MapChange::Delete(self.map.name_of(key)),
-                    });
-                    return Ok(self.batch(decoded.collect(), changes.revision));
+                        Event::Delete { key, .. } => self.delete(key),
+                    }));
+                    return Ok(self.batch(decoded, changes.revision));
                 }
                 RangeUpdate::Reread(entries, revision) => {
                     // The client of a replica goes on with the group that replaces its own.
-                    self.cursor.group = Box::pin(group_of(client)).await?;
+                    self.group = Box::pin(group_of(client)).await?;
                     self.existing = Some(ExistingEntries::new(entries, revision));
                 }
             }
@@ -260,31 +290,118 @@ impl<T: DeserializeOwned> Feed<T> {
         let mut changes = Vec::new();
         if !std::mem::replace(&mut existing.has_begun, true) {
             changes.push(MapChange::Reset);
+            self.unreadable = UnreadableKeys::default();
         }
         changes.extend(existing.entries.by_ref().take(PART_ENTRIES).map(|kv| self.decode(&kv)));
         let revision = existing.revision;
         if existing.entries.len() == 0 {
             changes.push(MapChange::Synced);
-            self.cursor.next = revision.next().get();
+            self.next = revision.next().get();
         } else {
             // A consumer that stops here lacks entries, and has to begin afresh.
-            self.cursor.next = 0;
+            self.next = 0;
             self.existing = Some(existing);
         }
         self.batch(changes, revision)
     }
 
     fn batch(&self, changes: Vec<MapChange<T>>, revision: Revision) -> MapBatch<T> {
-        MapBatch { changes, revision, cursor: self.cursor }
+        let fingerprint = self.group ^ u128::from(self.unreadable.digest());
+        let cursor = MapCursor { fingerprint, map: self.map_hash, next: self.next };
+        MapBatch { changes, revision, cursor }
     }
 
-    fn decode(&self, kv: &KeyValue) -> MapChange<T> {
+    fn decode(&mut self, kv: &KeyValue) -> MapChange<T> {
         let key = self.map.name_of(&kv.key);
         match self.map.parts().2.decode(&kv.key, &kv.value) {
-            Ok(value) => MapChange::Put(MapEntry { key, value, revision: kv.mod_revision }),
-            Err(error) => MapChange::Unreadable(key, error),
+            Ok(value) => {
+                self.unreadable.remove(&self.map, &kv.key);
+                MapChange::Put(MapEntry { key, value, revision: kv.mod_revision })
+            }
+            Err(error) => {
+                self.unreadable.insert(&self.map, &kv.key);
+                MapChange::Unreadable(key, error)
+            }
         }
     }
+
+    fn delete(&mut self, key: &[u8]) -> MapChange<T> {
+        self.unreadable.remove(&self.map, key);
+        MapChange::Delete(self.map.name_of(key))
+    }
+}
+
+impl UnreadableKeys {
+    /// The keys that were unreadable for the consumer that has stored `cursor`. Returns `None` if
+    /// the watch has to begin afresh: `T` fails on a different set of keys, or there is no way to
+    /// tell.
+    async fn of_cursor<T: DeserializeOwned>(
+        map: &Map<T>,
+        group: u128,
+        cursor: MapCursor,
+    ) -> Result<Option<Self>> {
+        let digest = match u64::try_from(cursor.fingerprint ^ group) {
+            Ok(DIGEST_OF_NONE) => return Ok(Some(Self::default())),
+            // The cursor is of 0.2.0, or of another group, whose revisions can look valid.
+            Ok(0) | Err(_) => return Ok(None),
+            Ok(digest) => digest,
+        };
+        match Self::at(map, (cursor.next - 1).into()).await {
+            Ok(keys) => Ok((keys.digest() == digest).then_some(keys)),
+            Err(error) if error.kind() == ErrorKind::Compacted => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The keys whose values at `revision` are no `T`.
+    async fn at<T: DeserializeOwned>(map: &Map<T>, revision: Revision) -> Result<Self> {
+        let (client, prefix, codec) = map.parts();
+        let entries = client.range(KeyRange::prefix(prefix)).at(revision).stream();
+        let mut parts = entries.try_chunks(PART_ENTRIES);
+        let mut keys = Self::default();
+        while let Some(part) = parts.try_next().await.map_err(|failed| failed.1)? {
+            for kv in part {
+                if codec.decode::<T>(&kv.key, &kv.value).is_err() {
+                    keys.insert(map, &kv.key);
+                }
+            }
+            // A page can have many parts, and the other tasks of this thread must not wait for all.
+            yield_now().await;
+        }
+        Ok(keys)
+    }
+
+    fn insert<T>(&mut self, map: &Map<T>, key: &[u8]) {
+        let hash = hash_of(map, key);
+        if self.hashes.insert(hash) {
+            self.combined ^= hash;
+        }
+    }
+
+    fn remove<T>(&mut self, map: &Map<T>, key: &[u8]) {
+        // This runs for each change, and most maps have no unreadable entry.
+        if self.hashes.is_empty() {
+            return;
+        }
+        let hash = hash_of(map, key);
+        if self.hashes.remove(&hash) {
+            self.combined ^= hash;
+        }
+    }
+
+    fn digest(&self) -> u64 {
+        DIGEST_OF_NONE ^ self.combined
+    }
+}
+
+/// Hashes a key without the prefix of its map, which depends on the namespace of the client.
+///
+/// Stored cursors need the same hash in each process, which the standard library does not promise.
+/// A CRC would not do either: it is linear, so `a1`, `a2`, `b1` and `b2` would cancel out.
+fn hash_of<T>(map: &Map<T>, key: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| SeededRandom::new(hash ^ u64::from(*byte)).next();
+    // With a start of 0, the empty key would leave no trace in a digest.
+    key.iter().skip(map.parts().1.len()).fold(1, mix)
 }
 
 impl ExistingEntries {
@@ -306,7 +423,7 @@ async fn group_of(client: &Client) -> Result<u128> {
 
 impl fmt::Display for MapCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}-{:08x}-{:016x}", self.group, self.map, self.next)
+        write!(f, "{:032x}-{:08x}-{:016x}", self.fingerprint, self.map, self.next)
     }
 }
 
@@ -315,15 +432,15 @@ impl FromStr for MapCursor {
 
     fn from_str(text: &str) -> Result<Self> {
         let parse = || {
-            let [group, map, next] = text.trim().split('-').collect::<Vec<_>>()[..] else {
+            let [fingerprint, map, next] = text.trim().split('-').collect::<Vec<_>>()[..] else {
                 return None;
             };
             // A text that was cut off must not stand for an earlier revision.
-            if [group.len(), map.len(), next.len()] != [32, 8, 16] {
+            if [fingerprint.len(), map.len(), next.len()] != [32, 8, 16] {
                 return None;
             }
             Some(Self {
-                group: u128::from_str_radix(group, 16).ok()?,
+                fingerprint: u128::from_str_radix(fingerprint, 16).ok()?,
                 map: u32::from_str_radix(map, 16).ok()?,
                 next: u64::from_str_radix(next, 16).ok()?,
             })

@@ -11,8 +11,8 @@
 //! - The copy always has the state of one revision, and never goes back to an older one.
 //! - During an outage the copy stays as it is, because stale entries serve an application better than no entries.
 //! - After a transient failure the mirror resumes its watch.
-//! - An entry that cannot be decoded is absent, and is listed as unreadable. So two mirrors of one
-//!   type agree at each revision.
+//! - An entry that cannot be decoded keeps its key, and has an error in place of its value. It never
+//!   keeps its earlier value, so two mirrors of one type agree at each revision.
 //!
 //! A copy may be stale. If a write depends on current data, use a transaction that compares the revisions of the keys.
 
@@ -61,7 +61,7 @@ const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(250);
 ///
 /// client.put("workers/7", r#"{"address":"10.0.0.7:80"}"#).await?;
 /// let mut workers = client.mirror::<Worker>("workers/").await?;
-/// assert_eq!(workers.get("7").expect("it is there").address, "10.0.0.7:80");
+/// assert_eq!(workers.get("7")?.expect("it is there").address, "10.0.0.7:80");
 ///
 /// client.put("workers/8", r#"{"address":"10.0.0.8:80"}"#).await?;
 /// workers.changed().await?;
@@ -118,8 +118,8 @@ impl Client {
     /// Keeps a local copy of all keys that begin with `prefix`, whose values are a `T` in JSON. For another
     /// [codec](crate::Codec) use [`Map::mirror`].
     ///
-    /// Returns when the copy is complete. Entries that do not decode as a `T` are left out, and
-    /// [`Snapshot::unreadable`] lists them.
+    /// Returns when the copy is complete. An entry that is no `T` does not fail this call, only the
+    /// [reads](Mirror::get) of that entry.
     ///
     /// # Errors
     ///
@@ -139,8 +139,8 @@ impl Client {
 impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// Keeps a local copy of all keys of the map.
     ///
-    /// Returns when the copy is complete. Entries that do not decode as a `T` are left out, and
-    /// [`Snapshot::unreadable`] lists them.
+    /// Returns when the copy is complete. An entry that is no `T` does not fail this call, only the
+    /// [reads](Mirror::get) of that entry.
     ///
     /// # Errors
     ///
@@ -158,7 +158,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// # let client = node.client();
     /// let ports = client.map::<u16>("ports/").codec(quorate::Codec::Bincode);
     /// ports.put("http", &80).await?;
-    /// assert_eq!(ports.mirror().await?.get("http").as_deref(), Some(&80));
+    /// assert_eq!(ports.mirror().await?.get("http")?.as_deref(), Some(&80));
     /// # Ok(()) }
     /// ```
     pub async fn mirror(&self) -> Result<Mirror<T>> {
@@ -215,15 +215,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Mirror<T> {
 }
 
 impl<T> Mirror<T> {
-    /// The value of a key. The key is given without the prefix of the mirror.
-    #[must_use]
-    pub fn get(&self, key: &str) -> Option<Arc<T>> {
-        self.state.borrow().snapshot.get(key).cloned()
+    /// The value of a key, or `None` if the key does not exist. The key is given without the prefix
+    /// of the mirror.
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) if the stored value is no `T`, as for [`Map::get`]. An
+    /// outage causes no error.
+    pub fn get(&self, key: &str) -> Result<Option<Arc<T>>> {
+        Ok(self.state.borrow().snapshot.get(key)?.cloned())
     }
 
     /// Like [`get`](Self::get), with the revision of the entry.
-    #[must_use]
-    pub fn entry(&self, key: &str) -> Option<MapEntry<Arc<T>>> {
+    ///
+    /// # Errors
+    ///
+    /// As for `get`.
+    pub fn entry(&self, key: &str) -> Result<Option<MapEntry<Arc<T>>>> {
         self.state.borrow().snapshot.entry(key)
     }
 
@@ -266,7 +274,8 @@ impl<T> Mirror<T> {
         let mut differences = Vec::new();
         seen.compare(&earlier, |key, old, new| {
             let key = String::clone(&key.0);
-            differences.push(Difference { key, old: old.cloned(), new: new.cloned() });
+            let [old, new] = [old, new].map(|value| Ok(value?.cloned()));
+            differences.push(Difference { key, old, new });
         });
         differences
     }

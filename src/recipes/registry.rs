@@ -75,7 +75,7 @@ use tokio::sync::{Notify, watch};
 /// let registration = session.register("billing", &"10.0.0.7:80".to_owned()).await?;
 ///
 /// let instances = client.discover::<String>("billing").await?;
-/// assert_eq!(*instances.get(registration.id()).expect("it is there"), "10.0.0.7:80");
+/// assert_eq!(*instances.get(registration.id())?.expect("it is there"), "10.0.0.7:80");
 /// # Ok(()) }
 /// ```
 #[must_use = "the instance is taken out when this is dropped"]
@@ -158,7 +158,7 @@ impl Session {
     ///
     /// health.send_replace(true); // the cache is full
     /// instances.changed().await?;
-    /// assert!(instances.get(registration.id()).is_some());
+    /// assert!(instances.get(registration.id())?.is_some());
     /// # Ok(()) }
     /// ```
     ///
@@ -439,7 +439,7 @@ impl Client {
     /// let sick = session.register_with_health("billing", &"10.0.0.7:80", signal).await?;
     ///
     /// let mut instances = client.discover_or_all::<String>("billing").await?;
-    /// assert!(instances.get(sick.id()).is_some(), "no instance serves, so all are listed");
+    /// assert!(instances.get(sick.id())?.is_some(), "no instance serves, so all are listed");
     ///
     /// let healthy = session.register("billing", &"10.0.0.8:80").await?;
     /// instances.changed().await?;
@@ -454,8 +454,8 @@ impl Client {
     /// - If an instance stays in the list when its health changes, the mirror reports no change of it. So a load
     ///   balancer that uses `Mirror::changes` keeps its connection.
     ///
-    /// An instance whose description does not decode as a `T` is left out, as in every mirror. If it serves, it still
-    /// prevents the fallback. [`Mirror::last_error`] reports it.
+    /// An instance whose description does not decode as a `T` is
+    /// [unreadable](super::Snapshot::unreadable), as in every mirror. If it serves, it prevents the fallback.
     ///
     /// # Errors
     ///

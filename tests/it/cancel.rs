@@ -252,7 +252,7 @@ async fn dropping_the_changed_future_of_a_mirror_or_config_loses_no_change() {
             .await;
             eventually("the mirror has changed", async || {
                 let _ = until_point(mirror.changed(), value as usize % 3).await;
-                mirror.get("0").as_deref() == Some(&value)
+                mirror.get("0").unwrap().as_deref() == Some(&value)
             })
             .await;
         }

@@ -39,5 +39,6 @@ mod sessions;
 mod slow_connections;
 mod taken_away;
 mod takeover;
+mod unreadable_entries;
 mod waiting;
 mod work;

@@ -73,11 +73,11 @@ impl View {
 
     fn assert_equals(&mut self, stored: &Entries) {
         for entry in self.mirror.changes_since(&mut self.seen) {
-            let replaced = match entry.new {
+            let replaced = match entry.new.unwrap_or_default() {
                 Some(value) => self.copy.insert(entry.key, *value),
                 None => self.copy.remove(&entry.key),
             };
-            assert_eq!(replaced, entry.old.map(|old| *old));
+            assert_eq!(replaced, entry.old.unwrap_or_default().map(|old| *old));
         }
         assert_eq!(self.copy, *stored);
         let scan = |matches: &dyn Fn(&u32) -> bool| {

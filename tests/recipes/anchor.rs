@@ -142,7 +142,7 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
     anchor.set_fault(None);
     started.lock().unwrap().clear();
     group.run_until(have_started).await;
-    group.run_until(|| *config.get() == 1 && mirror.get("a").is_some_and(|it| *it == 1)).await;
+    group.run_until(|| *config.get() == 1 && mirror.get("a").unwrap() == Some(1.into())).await;
     let check = group.on(0, async |client| {
         while !matches!(events.recv().await.unwrap(), GroupEvent::WritesLost { .. }) {}
         while client.discover::<u32>("api").await.unwrap().snapshot().is_empty() {
@@ -167,7 +167,7 @@ async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_
     let group = start(3, &anchor).await.unwrap();
     let outside = group.add_client().await.unwrap();
     let mirror = group.on(outside, async |it| it.map::<u32>("").mirror().await).await.unwrap();
-    let mirrored = || mirror.get("limit").map(|it| *it);
+    let mirrored = || mirror.get("limit").unwrap().map(|limit| *limit);
     group.run_for(SECOND * 5).await;
     // The successor would otherwise begin with a backup of the next leader.
     anchor.set_fault(Some(AnchorFault::Away));

@@ -75,7 +75,10 @@ async fn an_instance_is_listed_only_while_it_serves_and_keeps_its_updates() {
         assert_eq!(names(&serving), NONE);
         health.send_replace(true);
         sleep(Duration::from_millis(200)).await;
-        assert_eq!(*serving.get(registration.id()).expect("a change is written at once"), "b");
+        assert_eq!(
+            *serving.get(registration.id()).unwrap().expect("a change is written at once"),
+            "b"
+        );
         registration.update(&"c").await.unwrap();
         // The same state again needs no write.
         health.send_replace(true);

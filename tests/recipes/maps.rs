@@ -184,7 +184,7 @@ async fn a_mirror_waits_for_any_revision_and_its_indexes_have_that_write() {
         let by_half = view.index(|value| 100 / value / 2);
         for (key, value) in [("a", 50), ("b", 50), ("c", 10), ("panics", 0), ("d", 100)] {
             view.wait_for(map.put(key, &value).await?).await?;
-            assert_eq!(*view.entry(key).unwrap().value, value);
+            assert_eq!(*view.entry(key)?.unwrap().value, value);
         }
         assert_eq!((keys(&by_half.get(&1)), by_half.count(&1)), ("a b".to_owned(), 2));
         assert_eq!(keys(&by_half.page(&1, Some("a"), 5)), "b");
@@ -215,14 +215,14 @@ async fn a_mirror_opens_from_its_own_member_without_a_majority() {
     let open =
         async |client: Client| client.map::<u32>("m/").mirror_with(Consistency::Serializable).await;
     let view = group.on(0, open).await.unwrap();
-    assert!(group.on(0, async |_| view.is_stale()).await && view.get("a").is_some());
+    assert!(group.on(0, async |_| view.is_stale()).await && view.get("a").unwrap().is_some());
 
     group.restart(1).await.unwrap();
     group.leader().await;
     let write = async |client: Client| view.wait_for(client.put("m/b", "2").await?).await;
     group.on(0, write).await.unwrap();
     group.run_for(3 * SECOND).await;
-    assert!(!group.on(0, async |_| view.is_stale()).await && view.get("b").is_some());
+    assert!(!group.on(0, async |_| view.is_stale()).await && view.get("b").unwrap().is_some());
 }
 
 #[tokio::test]

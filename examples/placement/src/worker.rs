@@ -36,7 +36,11 @@ pub(crate) async fn run(app: App) -> anyhow::Result<()> {
                     saved.tenants.insert(entry.key, entry.value.name);
                 }
                 MapChange::Put(entry) => drop(saved.tenants.remove(&entry.key)),
-                MapChange::Delete(id) | MapChange::Unreadable(id, _) => {
+                MapChange::Delete(id) => drop(saved.tenants.remove(&id)),
+                // The tenant may have moved, so the worker stops serving it. A release that can read
+                // the entry gets it when it resumes from this cursor.
+                MapChange::Unreadable(id, error) => {
+                    eprintln!("the tenant {id} is not served: {error}");
                     saved.tenants.remove(&id);
                 }
             }

@@ -136,10 +136,10 @@ async fn a_float_is_read_back_without_loss() {
     config.set(&0.9073038322028689).await.unwrap();
     assert_eq!(*config.changed().await.unwrap(), 0.9073038322028689);
     let mut values = fake.client().mirror::<f64>("threshold").await.unwrap();
-    assert_eq!(values.get("").as_deref(), Some(&0.9073038322028689));
+    assert_eq!(values.get("").unwrap().as_deref(), Some(&0.9073038322028689));
     fake.put("threshold", "985.6906946328695");
     values.changed().await.unwrap();
-    assert_eq!(values.get("").as_deref(), Some(&985.6906946328695));
+    assert_eq!(values.get("").unwrap().as_deref(), Some(&985.6906946328695));
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,7 +219,7 @@ async fn configs_and_mirrors_report_a_panic_in_decoding_and_keep_updating() {
     fake.put("k", "5");
     assert_eq!(config.changed().await.unwrap().0, 5);
     fake.settle().await;
-    assert_eq!(mirror.get("").unwrap().0, 5);
+    assert_eq!(mirror.get("").unwrap().unwrap().0, 5);
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, Weak};
 ///
 /// Reads never wait, and are at least as new as those of the mirror. Entries come in the order of
 /// their index values, and then of their keys. Clones share the index, and keep the mirror open.
+/// An entry whose value is no `T` has no index value. [`Snapshot::unreadable`] lists those entries.
 ///
 /// ```
 /// # #[tokio::main]
@@ -117,7 +118,7 @@ impl<K: Ord, T> Index<K, T> {
     ) -> Vec<MapEntry<Arc<T>>> {
         let version = self.current();
         let keys = version.keys_of(value.to_owned(), after);
-        keys.filter_map(|key| version.snapshot.entry(&key.0)).take(limit).collect()
+        keys.filter_map(|key| version.snapshot.entry(&key.0).ok()?).take(limit).collect()
     }
 
     /// The number of entries that have this value. It visits each of them.
@@ -142,7 +143,7 @@ impl<K: Ord, T> Index<K, T> {
         let pairs = version.pairs.range((start, Bound::Unbounded)).map(|(pair, ())| pair);
         let pairs = pairs.skip_while(|(value, _)| values.start_bound() == Bound::Excluded(value));
         let pairs = pairs.take_while(|(value, _)| values.contains(&**value));
-        pairs.filter_map(|(_, key)| version.snapshot.entry(&key.0)).collect()
+        pairs.filter_map(|(_, key)| version.snapshot.entry(&key.0).ok()?).collect()
     }
 
     /// The mirror's task is normally ahead. It only misses a change while the index is being made.
@@ -160,7 +161,8 @@ impl<K: Ord, T> SharedIndex<K, T> {
         }
         let earlier = std::mem::replace(&mut version.snapshot, snapshot.clone());
         snapshot.compare(&earlier, |key, old, new| {
-            let (old, new) = (self.values_of(key, old), self.values_of(key, new));
+            // An unreadable entry has no index values.
+            let [old, new] = [old, new].map(|entry| self.values_of(key, entry.unwrap_or_default()));
             if old != new {
                 old.into_iter().for_each(|value| version.remove(value, key));
                 new.into_iter().for_each(|value| version.insert(value, key));

@@ -4,7 +4,7 @@
 //! with the earlier snapshots. So a comparison skips each subtree that two snapshots share.
 
 use crate::client::MapEntry;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::types::Revision;
 use immutable_chunkmap::map::NodeRef;
 use serde::{Serialize, Serializer};
@@ -30,22 +30,36 @@ impl Borrow<str> for SharedKey {
 }
 
 pub(super) struct MirroredValue<T> {
-    pub(super) value: Arc<T>,
+    /// `None` if the value is no `T`. A `Result` would make each entry of the mirror larger.
+    pub(super) value: Option<Arc<T>>,
     pub(super) revision: Revision,
 }
 
 impl<T> Clone for MirroredValue<T> {
     fn clone(&self) -> Self {
-        Self { value: Arc::clone(&self.value), revision: self.revision }
+        Self { value: self.value.clone(), revision: self.revision }
+    }
+}
+
+impl<T> MirroredValue<T> {
+    fn is_same_write(&self, other: &Self) -> bool {
+        match (&self.value, &other.value) {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (None, None) => self.revision == other.revision,
+            _ => false,
+        }
     }
 }
 
 /// The entries of a [`Mirror`](super::Mirror) at one revision, in the order of their keys.
 ///
-/// It never changes. Taking, cloning or holding it copies no entry, and delays nothing. serde
-/// writes it as a map.
+/// It never changes. Taking, cloning or holding it copies no entry, and delays nothing.
+///
+/// A read of one key fails if its value is no `T`. The iterators and serde, which writes a map, have
+/// only the readable entries, and [`unreadable`](Self::unreadable) has the others.
 pub struct Snapshot<T> {
     pub(super) entries: PersistentMap<SharedKey, MirroredValue<T>>,
+    /// The error of each key that has no value in `entries`.
     pub(super) unreadable: PersistentMap<SharedKey, Error>,
     pub(super) revision: Revision,
     /// Counts the changes of the mirror. Unlike the revision, it also rises through a restore.
@@ -59,36 +73,43 @@ pub struct Snapshot<T> {
 pub struct Difference<T> {
     /// The key, without the prefix of the mirror.
     pub key: String,
-    /// The earlier value, or `None` if the entry is new.
-    pub old: Option<Arc<T>>,
-    /// The present value, or `None` if the entry is gone or no longer readable.
-    pub new: Option<Arc<T>>,
+    /// The earlier value, `None` if the entry is new, or the error if it was no `T`.
+    pub old: Result<Option<Arc<T>>>,
+    /// The present value, `None` if the entry is gone, or the error if it is no `T`.
+    pub new: Result<Option<Arc<T>>>,
 }
 
 impl<T> Snapshot<T> {
-    /// The value of a key.
-    #[must_use]
-    pub fn get(&self, key: &str) -> Option<&Arc<T>> {
-        self.entries.get(key).map(|stored| &stored.value)
+    /// The value of a key, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](crate::Reason::WrongType) if the value is no `T`.
+    pub fn get(&self, key: &str) -> Result<Option<&Arc<T>>> {
+        self.entries.get(key).map(|stored| self.value_of(key, stored)).transpose()
     }
 
     /// Like [`get`](Self::get), with the revision of the entry.
-    #[must_use]
-    pub fn entry(&self, key: &str) -> Option<MapEntry<Arc<T>>> {
-        let MirroredValue { value, revision } = self.entries.get(key)?.clone();
-        Some(MapEntry { key: key.to_owned(), value, revision })
+    ///
+    /// # Errors
+    ///
+    /// As for `get`.
+    pub fn entry(&self, key: &str) -> Result<Option<MapEntry<Arc<T>>>> {
+        let Some(stored) = self.entries.get(key) else { return Ok(None) };
+        let value = Arc::clone(self.value_of(key, stored)?);
+        Ok(Some(MapEntry { key: key.to_owned(), value, revision: stored.revision }))
     }
 
-    /// Whether the key has a readable value.
+    /// Whether the key exists, also with a value that is no `T`.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
-        self.get(key).is_some()
+        self.entries.get(key).is_some()
     }
 
     /// The number of readable entries.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() - self.unreadable.len()
     }
 
     /// Whether there is no readable entry.
@@ -103,41 +124,51 @@ impl<T> Snapshot<T> {
         self.revision
     }
 
-    /// The keys and values.
+    /// The readable keys and values.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&String, &Arc<T>)> {
         self.range(..)
     }
 
-    /// The keys.
+    /// The keys of the readable entries.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &String> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// The values.
+    /// The readable values.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &Arc<T>> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The keys and values of a range, such as `"a".."m"`.
+    /// The readable keys and values of a range, such as `"a".."m"`.
     pub fn range<'a>(
         &'a self,
         keys: impl RangeBounds<&'a str>,
     ) -> impl DoubleEndedIterator<Item = (&'a String, &'a Arc<T>)> {
         let bounds: (Bound<&str>, Bound<&str>) =
             (keys.start_bound().cloned(), keys.end_bound().cloned());
-        self.entries.range::<str, _>(bounds).map(|(key, stored)| (&*key.0, &stored.value))
+        let entries = self.entries.range::<str, _>(bounds);
+        entries.filter_map(|(key, stored)| Some((&*key.0, stored.value.as_ref()?)))
     }
 
-    /// The keys whose values are no `T`, each with the reason. All other methods leave them out.
+    /// The keys whose values are no `T`, each with the error. This visits no other entry.
     pub fn unreadable(&self) -> impl Iterator<Item = (&String, &Error)> {
         self.unreadable.into_iter().map(|(key, error)| (&*key.0, error))
+    }
+
+    fn value_of<'a>(&'a self, key: &str, stored: &'a MirroredValue<T>) -> Result<&'a Arc<T>> {
+        stored.value.as_ref().ok_or_else(|| self.error_of(key))
+    }
+
+    #[cold]
+    fn error_of(&self, key: &str) -> Error {
+        self.unreadable.get(key).expect("an entry without a value is stored with its error").clone()
     }
 
     /// Calls `visit` with the old and the new value of each key that differs, in key order.
     pub(super) fn compare(
         &self,
         earlier: &Self,
-        mut visit: impl FnMut(&SharedKey, Option<&Arc<T>>, Option<&Arc<T>>),
+        mut visit: impl FnMut(&SharedKey, Result<Option<&Arc<T>>>, Result<Option<&Arc<T>>>),
     ) {
         use Unvisited::{Entry, Subtree};
         let mut old = Vec::from_iter(earlier.entries.root().map(Subtree));
@@ -165,13 +196,18 @@ impl<T> Snapshot<T> {
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
             };
-            match (old.pop_if(|_| order.is_le()), new.pop_if(|_| order.is_ge())) {
-                (Some(Entry(_, old)), Some(Entry(_, new))) if Arc::ptr_eq(old, new) => {}
-                (Some(Entry(_, old)), Some(Entry(key, new))) => visit(key, Some(old), Some(new)),
-                (Some(Entry(key, old)), _) => visit(key, Some(old), None),
-                (_, Some(Entry(key, new))) => visit(key, None, Some(new)),
-                _ => {}
-            }
+            let (key, old, new) =
+                match (old.pop_if(|_| order.is_le()), new.pop_if(|_| order.is_ge())) {
+                    (Some(Entry(_, old)), Some(Entry(_, new))) if old.is_same_write(new) => {
+                        continue;
+                    }
+                    (Some(Entry(_, old)), Some(Entry(key, new))) => (key, Some(old), Some(new)),
+                    (Some(Entry(key, old)), _) => (key, Some(old), None),
+                    (_, Some(Entry(key, new))) => (key, None, Some(new)),
+                    _ => continue,
+                };
+            let old = old.map(|stored| earlier.value_of(&key.0, stored)).transpose();
+            visit(key, old, new.map(|stored| self.value_of(&key.0, stored)).transpose());
         }
     }
 }
@@ -179,7 +215,7 @@ impl<T> Snapshot<T> {
 /// An item of the stack of a traversal in key order. The lowest keys are on top.
 enum Unvisited<'a, T> {
     Subtree(NodeRef<'a, SharedKey, MirroredValue<T>, NODE_ENTRIES>),
-    Entry(&'a SharedKey, &'a Arc<T>),
+    Entry(&'a SharedKey, &'a MirroredValue<T>),
 }
 
 /// If a subtree is on top, replaces it by its parts.
@@ -188,7 +224,7 @@ fn open_subtree<T>(stack: &mut Vec<Unvisited<'_, T>>) {
     let Some(Unvisited::Subtree(node)) = top else { return };
     stack.extend(node.right().map(Unvisited::Subtree));
     let first = stack.len();
-    stack.extend(node.pairs().map(|(key, stored)| Unvisited::Entry(key, &stored.value)));
+    stack.extend(node.pairs().map(|(key, stored)| Unvisited::Entry(key, stored)));
     stack[first..].reverse();
     stack.extend(node.left().map(Unvisited::Subtree));
 }
@@ -211,20 +247,21 @@ impl<T> std::ops::Index<&str> for Snapshot<T> {
     type Output = Arc<T>;
 
     fn index(&self, key: &str) -> &Arc<T> {
-        self.get(key).expect("the snapshot lacks the key")
+        self.get(key).expect("the entry is unreadable").expect("the snapshot lacks the key")
     }
 }
 
-/// Compares the readable keys and values.
+/// Compares the readable keys and values, and the unreadable keys.
 impl<T: PartialEq> PartialEq for Snapshot<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
+            && self.unreadable().map(|(key, _)| key).eq(other.unreadable().map(|(key, _)| key))
     }
 }
 
 impl<T: fmt::Debug> fmt::Debug for Snapshot<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter()).finish()
+        f.debug_map().entries(self.iter()).entries(self.unreadable()).finish()
     }
 }
 

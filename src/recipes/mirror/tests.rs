@@ -34,7 +34,7 @@ async fn a_mirror_applies_puts_and_deletes_and_leaves_earlier_snapshots_unchange
     fake.commit(vec![Op::put("n/a", "2"), Op::put("n/b", "3")]);
     mirror.changed().await.unwrap();
     assert_eq!(shown(&mirror), entries(&[("a", 2), ("b", 3)]));
-    assert_eq!(mirror.get("b").as_deref(), Some(&3));
+    assert_eq!(mirror.get("b").unwrap().as_deref(), Some(&3));
     assert_eq!(*held["a"], 1, "a snapshot stays as it is");
     assert!(held.revision() < mirror.revision());
     let last = fake.delete("n/a");
@@ -43,7 +43,7 @@ async fn a_mirror_applies_puts_and_deletes_and_leaves_earlier_snapshots_unchange
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalid_entry_is_absent_and_listed_until_it_is_repaired_or_deleted() {
+async fn an_invalid_entry_fails_its_reads_and_is_listed_until_it_is_repaired_or_deleted() {
     let fake = Fake::new();
     fake.put("n/a", "1");
     fake.put("n/bad", "one");
@@ -57,6 +57,7 @@ async fn an_invalid_entry_is_absent_and_listed_until_it_is_repaired_or_deleted()
     assert_eq!(shown(&mirror), entries(&[("b", 2)]));
     assert!(mirror.snapshot().unreadable().map(|(key, _)| key).eq(["a", "bad"]));
     assert!(mirror.last_error().unwrap().to_string().contains("n/a"));
+    assert!(mirror.get("bad").unwrap_err().to_string().contains("n/bad"));
     assert_eq!(mirror.snapshot(), fake.client().mirror("n/").await.unwrap().snapshot());
     fake.put("n/a", "3");
     mirror.wait_for(fake.delete("n/bad")).await.unwrap();
@@ -87,7 +88,7 @@ async fn a_mirror_keeps_its_entries_in_an_outage_and_reads_again_after_a_compact
     assert_eq!((shown(&mirror), mirror.revision()), (entries(&expected), now));
     fake.put("n/b", "6");
     mirror.changed().await.unwrap();
-    assert_eq!(mirror.get("b").as_deref(), Some(&6));
+    assert_eq!(mirror.get("b").unwrap().as_deref(), Some(&6));
 }
 
 #[tokio::test(start_paused = true)]

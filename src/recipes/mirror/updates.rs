@@ -154,16 +154,18 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
         let key = self.map.name_of(&kv.key);
         snapshot.generation += 1;
         let value = match codec.decode(&kv.key, &kv.value) {
-            Ok(value) => MirroredValue { value: Arc::new(value), revision: kv.mod_revision },
+            Ok(value) => {
+                snapshot.unreadable.remove_cow(key.as_str());
+                Some(Arc::new(value))
+            }
             // A mirror that opens later cannot know the earlier value, so no mirror may keep it.
             Err(error) => {
-                client.warn("a mirror lacks an entry that cannot be read", &error);
-                snapshot.entries.remove_cow(key.as_str());
-                snapshot.unreadable.insert_cow(SharedKey(Arc::new(key)), error);
-                return;
+                client.warn("a mirror has an entry that cannot be read", &error);
+                snapshot.unreadable.insert_cow(SharedKey(Arc::new(key.clone())), error);
+                None
             }
         };
-        snapshot.unreadable.remove_cow(key.as_str());
+        let value = MirroredValue { value, revision: kv.mod_revision };
         // An existing entry keeps its key, which the indexes share.
         match snapshot.entries.get_mut_cow(key.as_str()) {
             Some(stored) => *stored = value,
@@ -173,7 +175,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
 }
 
 fn remove<T>(snapshot: &mut Snapshot<T>, key: &str) {
-    if snapshot.entries.remove_cow(key).is_some() | snapshot.unreadable.remove_cow(key).is_some() {
+    if snapshot.entries.remove_cow(key).is_some() {
+        snapshot.unreadable.remove_cow(key);
         snapshot.generation += 1;
     }
 }

@@ -42,7 +42,7 @@ async fn discover_reflects_the_registration_update_and_removal_of_instances() {
     let two = register(&second, "b").await;
     found.changed().await.unwrap();
     assert_eq!(shown(&found), ["a", "b"]);
-    assert_eq!(found.get(two.id()).as_deref().map(String::as_str), Some("b"));
+    assert_eq!(found.get(two.id()).unwrap().as_deref().map(String::as_str), Some("b"));
     assert!(client.discover::<String>("bill").await.unwrap().snapshot().is_empty());
     one.update(&"c".to_owned()).await.unwrap();
     found.changed().await.unwrap();
@@ -91,7 +91,7 @@ async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest
         assert!(shown(&found).is_empty());
         holder.lost().await;
         found.changed().await.unwrap();
-        assert_eq!(found.get(&id).as_deref().map(String::as_str), Some(content));
+        assert_eq!(found.get(&id).unwrap().as_deref().map(String::as_str), Some(content));
         assert!(!session.is_alive(), "a lost session stays lost");
         registration.update(&"c".to_owned()).await.unwrap();
         found.changed().await.unwrap();

@@ -99,7 +99,7 @@ impl ShardOwners {
     /// The number of shards, or `None` before the first process has joined.
     #[must_use]
     pub fn count(&self) -> Option<u32> {
-        match *self.mirror.get(COUNT)? {
+        match *self.mirror.get(COUNT).ok()?? {
             OwnerValue::Count(count) => Some(count),
             OwnerValue::Name(_) => None,
         }

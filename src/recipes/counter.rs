@@ -43,8 +43,8 @@ pub struct Counter {
 /// What one addition of a round learns.
 struct Addition {
     before: i64,
-    /// `None` if the round has written nothing.
-    written: Option<Revision>,
+    /// The revision of the counter's last write.
+    written: Revision,
 }
 
 impl Client {
@@ -85,7 +85,7 @@ impl Counter {
         let added = client.in_round(&self.prefix, amount, |amounts| add_all(map, amounts).boxed());
         let Addition { before, written } = added.await?;
         // Another client of the same node may have made the write.
-        written.into_iter().for_each(|revision| client.sender().observe_revision(revision));
+        client.sender().observe_revision(written);
         before.checked_add(amount).ok_or_else(|| {
             let name = &self.name;
             let detail = format!(
@@ -99,24 +99,16 @@ impl Counter {
 /// Applies the additions in one write, except those that would overflow.
 async fn add_all(map: Map<i64>, amounts: Vec<i64>) -> Result<Vec<Addition>> {
     let mut values = Vec::new();
-    let update = map.try_update(KEY, |stored| {
+    let update = map.update(KEY, |stored| {
         let mut value = stored.unwrap_or(0);
         values.clear();
         for amount in &amounts {
             values.push(value);
             value = value.checked_add(*amount).unwrap_or(value);
         }
-        // An error is the only way to end an update without a write.
-        if stored == Some(value) {
-            Err(Error::from(Reason::ConditionFailed))
-        } else {
-            Ok(Some(value))
-        }
+        Some(value)
     });
-    let written = match update.with_revision().await {
-        Err(error) if *error.reason() != Reason::ConditionFailed => return Err(error),
-        updated => updated.ok().map(|(_, revision)| revision),
-    };
+    let (_, written) = update.with_revision().await?;
     Ok(values.into_iter().map(|before| Addition { before, written }).collect())
 }
 

@@ -42,7 +42,7 @@ impl<'a> RecipeKey<'a> {
 
     fn task_id(&self) -> Option<u64> {
         let id = match self.rest.split_once('/')? {
-            ("task" | "dead", id) => id,
+            ("task" | "dead", id) => id.trim_end_matches('/'),
             ("retry", rest) => rest.split('/').nth(1)?,
             _ => return None,
         };

@@ -29,6 +29,15 @@ impl Client {
         self.find_state(key.as_bytes(), Some(self.sender().request_rules()))
     }
 
+    /// The one `T` of this node or connection, whatever the client's namespace, user and options.
+    pub(crate) fn process_state<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        // A thread of the parent may have held the mutex during the fork.
+        if self.is_forked() {
+            return Arc::default();
+        }
+        self.sender().local_states().find(Bytes::new(), None)
+    }
+
     fn find_state<T: Default + Send + Sync + 'static>(
         &self,
         key: &[u8],

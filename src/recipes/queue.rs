@@ -1,4 +1,5 @@
-//! A task has to be done by one of several workers, even if the worker that has begun it dies.
+//! A distributed work queue with at-least-once delivery: a task is done by one of several workers,
+//! even if the worker that has begun it dies.
 //!
 //! ```
 //! # #[tokio::main]
@@ -21,10 +22,12 @@
 //!
 //! - A task stays in the group until a worker acknowledges it, so it is delivered **at least
 //!   once**. No timeout takes it from a worker that is only slow.
+//! - A delivery begins when [`take`](WorkQueue::take) returns the task. A call that is dropped
+//!   earlier, as in a `select!`, leaves the task at its place with its count of deliveries.
 //! - A task that its worker drops returns after a pause, which doubles from one second to five
 //!   minutes. It is never given up, so it outlasts an outage of the system that the worker calls.
-//! - A task whose worker dies or loses its session returns at once. After five such deliveries it
-//!   is kept as [dead](WorkQueue::dead), because it may be the cause. That is logged and counted.
+//! - A task whose worker dies or loses its session returns at once. If it keeps
+//!   [crashing its workers](#a-task-that-crashes-its-process), it is kept as [dead](WorkQueue::dead).
 //! - A worker passes over a task that it cannot decode, and logs a warning. The task stays for a
 //!   worker of another release.
 //! - A single worker gets the tasks in the order of the pushes. Several workers get them in roughly that order.
@@ -32,12 +35,39 @@
 //!   [`QueueTask::id`] as an idempotency key, or [`QueueTask::token`] as a fencing token. Writes to this group happen
 //!   exactly once with [`QueueTask::ack_with`].
 //!
+//! # A task that crashes its process
+//!
+//! A crash ends all deliveries of a process, and makes each of these tasks a *suspect*. A process
+//! holds one suspect at a time, of all its queues, beside any number of other tasks. A suspect is
+//! given up after four more deaths in such deliveries. So if one of eight images takes all memory,
+//! that one is dead after five crashes, and the other seven are done. That is logged and counted.
+//! A *process* is a node or a connection here, with all clients that are made from it.
+//!
+//! A worker that fills a batch with `take` would wait for ever if only suspects are left. So once a
+//! process has held a suspect for a minute, a worker that finds no other task gets further ones.
+//! A death then counts for none of them, and doubles that time for their next delivery. To avoid
+//! the wait, `take` the first task of a batch, and add others with [`try_take`](WorkQueue::try_take).
+//!
+//! The group cannot tell a dead worker from one that it does not hear from until its session has
+//! ended. So a delivery counts as a death if such a worker has dropped the task, or has not seen it.
+//!
+//! # A full anchor
+//!
+//! A queue adds no data to the part of an [anchor](crate::_docs::anchor) that is left to settings.
+//! If the rest is full, `push` fails, and workers go on taking and acknowledging tasks. A drop that
+//! finds no room does not count as a delivery, and pauses the task only for the dropping process.
+//!
+//! # Costs and keys
+//!
 //! A task costs four writes, and each push wakes all idle workers. Use a message broker for more than a small queue.
 //! The keys are below `quorate/queue/<name>/`, in `task/`, `retry/`, `claim/` and `dead/`.
 
 mod delivery;
 mod keys;
+mod pauses;
 mod search;
+mod stored;
+mod suspects;
 
 use super::bad_option;
 use super::guard::guard_methods;
@@ -46,17 +76,23 @@ use super::retry::{report_retry, until_answered};
 use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
-use crate::types::{Compare, FencingToken, KeyRange, Op, OpResult, limits, recipe_prefix};
-use delivery::{Delivery, StoredTask};
+use crate::types::{
+    Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, limits, recipe_prefix,
+};
+use delivery::Delivery;
 use futures::{FutureExt, select_biased};
-use keys::QueueKeys;
+use keys::{QueueKeys, TaskState};
+use pauses::LocalPauses;
 use search::{CHOICE_MAX, Found, Idle, TaskSearch, Undecodable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
+use std::future::pending;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
+use stored::StoredTask;
+use suspects::SuspectTurns;
 
 /// Each search reads the keys of the tasks that the worker cannot decode. So an idle worker pauses
 /// between two searches: a millisecond for each of these tasks, and at most this time.
@@ -68,6 +104,7 @@ pub struct WorkQueue<T> {
     client: Client,
     deliveries_max: Option<u32>,
     undecodable: Arc<Undecodable>,
+    pauses: Arc<LocalPauses>,
     _task: PhantomData<fn(T) -> T>,
 }
 
@@ -87,6 +124,7 @@ impl Client {
     pub fn queue<T>(&self, name: impl AsRef<str>) -> WorkQueue<T> {
         let keys = QueueKeys { prefix: recipe_prefix("queue", name.as_ref()) };
         WorkQueue {
+            pauses: self.local_state(&keys.prefix),
             keys,
             client: self.clone(),
             deliveries_max: None,
@@ -98,7 +136,8 @@ impl Client {
 
 impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     /// Lets this worker give a task up as dead after this many deliveries, however they have ended.
-    /// By default only the deliveries count whose worker has died, up to five.
+    /// By default only a task that [crashes its process](self#a-task-that-crashes-its-process) is
+    /// given up. A crash ends a delivery of each task in the process, so with 1 all of them are dead.
     #[must_use]
     pub fn deliveries_max(self, deliveries_max: u32) -> Self {
         Self { deliveries_max: Some(deliveries_max), ..self }
@@ -154,13 +193,15 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     /// # Errors
     ///
     /// - [`SessionLost`](Reason::SessionLost) if the session was lost during the wait.
-    /// - [`NoSpace`](Reason::NoSpace) if the group is full, because taking a task is a write. Raise the quota then, or
-    ///   delete other keys. Producers can check [`count`](Self::count) to keep the queue from filling the group.
+    /// - [`NoSpace`](Reason::NoSpace) if the group's disks or its quota are full, because taking a task is a write. Raise
+    ///   the quota then, or delete other keys. Producers can check [`count`](Self::count) to keep the queue from filling
+    ///   the group. A full anchor does not stop this call.
     /// - [`BadOption`](Reason::BadOption) if `deliveries_max` is 0, or the namespaces differ.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped just after it has taken a task, that counts as a drop of the task.
+    /// If the future is dropped, no task is delivered. One that it has claimed returns to its place
+    /// in the background, which takes two more writes.
     pub async fn take(&self, session: &Session) -> Result<QueueTask<T>> {
         loop {
             let idle = match self.take_free(session).await? {
@@ -175,7 +216,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         }
     }
 
-    /// Takes a task that no other worker has. Returns `None` if there is none.
+    /// Takes the task that [`take`](Self::take) would return. Returns `None` if that call would wait.
     ///
     /// # Errors
     ///
@@ -185,46 +226,80 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     ///
     /// As for `take`.
     pub async fn try_take(&self, session: &Session) -> Result<Option<QueueTask<T>>> {
-        session.wait_for_deletions(&self.keys.prefix).await?;
         Ok(self.take_free(session).await?.ok())
     }
 
     async fn take_free(&self, session: &Session) -> Result<Result<QueueTask<T>, Idle>> {
         self.check_worker(session)?;
-        let search = TaskSearch {
+        // Otherwise the search would pass over the task of a call that was just dropped.
+        session.wait_for_deletions(&self.keys.prefix).await?;
+        let mut search = TaskSearch {
             client: session.client().clone(),
             keys: self.keys.clone(),
             undecodable: Arc::clone(&self.undecodable),
             decode: |entry| from_json::<T>(entry).map(drop),
+            pauses: Arc::clone(&self.pauses),
+            turns: session.client().process_state(),
+            may_share: false,
         };
         let mut choice = 1;
         loop {
             let found = until_answered(session, || search.join_round(choice)).await?;
             let (entry, state, _offer) = match found {
                 Found::Task(entry, state, offer) => (entry, state, offer),
+                Found::Nothing(idle) if idle.has_suspects && search.turns.is_available() => {
+                    search.may_share = true;
+                    continue;
+                }
                 Found::Nothing(idle) => return Ok(Err(idle)),
             };
-            let (keys, deliveries_max) = (self.keys.clone(), self.deliveries_max);
-            let task = StoredTask { keys, entry: entry.clone(), state, deliveries_max };
-            if let Some(cause) = task.cause_of_death() {
-                task.move_to_dead(session, &cause).await?;
+            let task = self.stored(session, entry.clone(), state);
+            if let Some(cause) = task.cause_of_death(state) {
+                session.run(task.move_to_dead(&cause)).await??;
                 continue;
             }
-            if let Some(claim) = task.claim(session).await? {
+            let mut turn = None;
+            if state.is_suspect() {
+                turn = search.turns.enter(state.shared, search.may_share);
+                // Another worker of this process has begun a turn since the search.
+                if turn.is_none() {
+                    search.may_share = false;
+                    continue;
+                }
+            }
+            if let Some(claim) = Delivery::begin(task, turn).await? {
                 let value = from_json(&entry)?;
                 let delivery = state.deliveries + 1;
-                return Ok(Ok(QueueTask { claim, id: state.id, delivery, value }));
+                return Ok(Ok(QueueTask { claim: claim.seen(), id: state.id, delivery, value }));
             }
             choice = (choice * 8).min(CHOICE_MAX);
         }
     }
 
-    /// Waits for a change of the queue, or the end of a pause. May return without either.
+    fn stored(&self, session: &Session, entry: KeyValue, state: TaskState) -> StoredTask {
+        StoredTask {
+            session: session.clone(),
+            keys: self.keys.clone(),
+            entry,
+            state,
+            deliveries_max: self.deliveries_max,
+            pauses: Arc::clone(&self.pauses),
+        }
+    }
+
+    /// Waits for a change of the queue, the end of a pause, or a suspect's turn. May return earlier.
     async fn until_changed(&self, session: &Session, idle: Idle) -> Result<()> {
         let client = session.client();
         let watch = client.watch(KeyRange::prefix(&self.keys.prefix)).from(idle.revision.next());
+        let turn = async {
+            match idle.has_suspects {
+                true => client.process_state::<SuspectTurns>().until_available(client).await,
+                false => pending().await,
+            }
+        };
         let changed = async {
             select_biased! {
+                () = turn.fuse() => Ok(()),
                 changed = async { watch.await?.recv().await }.fuse() => changed.map(drop),
                 () = client.sleep(idle.next_due.unwrap_or(Duration::MAX)).fuse() => Ok(()),
             }
@@ -350,11 +425,12 @@ impl<T> QueueTask<T> {
     }
 
     /// Like [`ack`](Self::ack), and runs `writes` in the same transaction. They happen if and only if this call removes the
-    /// task.
+    /// task. There can be up to 124 of them.
     ///
     /// # Errors
     ///
-    /// As for `ack`, and the errors of `writes`.
+    /// As for `ack`, and the errors of `writes`. If the anchor is full, [`NoSpace`](ErrorKind::NoSpace) unless the task
+    /// frees as much room as `writes` take. The task then returns as after a drop.
     ///
     /// # Cancel safety
     ///
@@ -368,6 +444,7 @@ impl<T> QueueTask<T> {
     /// # Errors
     ///
     /// [`SessionLost`](Reason::SessionLost) if another worker has taken the task meanwhile.
+    /// [`NoSpace`](Reason::NoSpace) if the group refuses all puts: the release then continues in the background.
     ///
     /// # Cancel safety
     ///
@@ -385,6 +462,7 @@ impl<T> Clone for WorkQueue<T> {
             keys: self.keys.clone(),
             client: self.client.clone(),
             undecodable: self.undecodable.clone(),
+            pauses: self.pauses.clone(),
             ..*self
         }
     }

@@ -128,7 +128,7 @@ impl RwLock {
         self.session.wait_for_deletions(&self.prefix).await?;
         let is_empty = [Compare::absent(KeyRange::prefix(&self.prefix))];
         let entry = (&self.prefix[..], value(WRITE));
-        let key = SessionKey::create(&self.session, entry, &is_empty, Vec::new()).await?;
+        let key = SessionKey::create(&self.session, entry, &is_empty).await?;
         key.map(|key| Ok(WriteGuard { key: key.watched()? })).transpose()
     }
 

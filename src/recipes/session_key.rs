@@ -47,6 +47,7 @@ pub(super) struct SessionKey {
     /// The task that watches the key, and sets `taken`.
     key_watch: Option<Task>,
     is_unsaved: bool,
+    awaits_answers: bool,
 }
 
 impl SessionKey {
@@ -68,12 +69,20 @@ impl SessionKey {
             taken,
             key_watch: None,
             is_unsaved: false,
+            awaits_answers: false,
         }
     }
 
     /// Makes no transaction of this key wait for an anchor. The caller waits where it has to.
     pub(super) fn unsaved(mut self) -> Self {
         self.is_unsaved = true;
+        self
+    }
+
+    /// Makes [`insert`](Self::insert) wait for the answer to an attempt even if the session is lost
+    /// meanwhile. That is for a caller that has to undo the other writes of the transaction.
+    pub(super) fn awaiting_answers(mut self) -> Self {
+        self.awaits_answers = true;
         self
     }
 
@@ -85,17 +94,15 @@ impl SessionKey {
         &self.key
     }
 
-    /// If the conditions hold, creates a key below `prefix`, and runs `also` in the same transaction. Otherwise returns
-    /// `None`. Retries for as long as the session is alive.
+    /// If the conditions hold, creates a key below `prefix`. Otherwise returns `None`. Retries for as long as the session
+    /// is alive.
     pub(super) async fn create(
         session: &Session,
         (prefix, value): (&str, Bytes),
         conditions: &[Compare],
-        mut also: Vec<Op>,
     ) -> Result<Option<Self>> {
         let mut key = Self::new(session, prefix);
-        also.push(key.put(value));
-        _ = key.insert(conditions, also).await?;
+        _ = key.insert(conditions, vec![key.put(value)]).await?;
         Ok(key.created.is_some().then_some(key))
     }
 
@@ -153,6 +160,11 @@ impl SessionKey {
     /// Starts the watch that tells the holder if another client takes the key away. Fails if the session has expired by
     /// the local clock, because the process may have been paused since its last answer from the group.
     pub(super) fn watched(mut self) -> Result<Self> {
+        self.watch().map(|()| self)
+    }
+
+    /// Like [`watched`](Self::watched), for a caller that needs the key after a failure.
+    pub(super) fn watch(&mut self) -> Result<()> {
         if !self.session.is_alive() {
             return Err(loss_of(&self.session));
         }
@@ -160,7 +172,7 @@ impl SessionKey {
         let taken = self.taken.clone();
         let task = async move { drop(taken.send_replace(Some(key_lost.await))) };
         self.key_watch = Some(self.session.client().spawn(task));
-        Ok(self)
+        Ok(())
     }
 
     /// Completes when the session is lost, or another client has taken the key away, for example by deleting it.
@@ -211,8 +223,8 @@ impl SessionKey {
         Compare::create_revision(&self.key).equals(self.created())
     }
 
-    /// The client for a transaction that has `ops` beside the key's own. It waits for an anchor
-    /// only if they write something that outlives the session.
+    /// The client for a transaction that has `ops` beside the key's own. If they write something that
+    /// outlives the session, it waits for an anchor, and leaves the anchor's reserve alone.
     fn client_for(&self, ops: &[Op]) -> Client {
         let is_of_session = |op: &Op| match &op.0 {
             OpKind::Put(put) => put.lease == Some(self.session.lease_id()),
@@ -223,7 +235,7 @@ impl SessionKey {
         if self.is_unsaved || ops.iter().all(is_of_session) {
             client.for_sessions()
         } else {
-            client.with_reserve()
+            client.clone()
         }
     }
 
@@ -298,7 +310,9 @@ impl SessionKey {
         conditions: &[Compare],
         then: Vec<Op>,
     ) -> Result<TxnOutcome> {
-        let client = self.client_for(&then);
+        // A full anchor must not keep a session from its key. No caller adds data in `then` that
+        // grows with the number of calls.
+        let client = self.client_for(&then).with_reserve();
         let mut pauses = Backoff::outage();
         let mut in_doubt = false;
         // Read the key without its value. The answer then has a known small size, so the client can batch the write.
@@ -309,7 +323,9 @@ impl SessionKey {
             for op in &then {
                 txn = txn.then(op.clone());
             }
-            let outcome = self.session.run(txn.otherwise(own_key.clone()).into_future()).await?;
+            let attempt = txn.otherwise(own_key.clone()).into_future();
+            let outcome =
+                if self.awaits_answers { attempt.await } else { self.session.run(attempt).await? };
             match outcome {
                 Ok(outcome) => {
                     // If the key exists already, an earlier attempt was applied, and its answer was lost.

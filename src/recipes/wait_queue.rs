@@ -157,8 +157,7 @@ impl WaitQueue {
     ) -> Result<Option<SessionKey>> {
         session.wait_for_deletions(&self.prefix).await?;
         let is_empty = [Compare::absent(self.keys())];
-        let entry =
-            SessionKey::create(session, (&self.prefix, value), &is_empty, Vec::new()).await?;
+        let entry = SessionKey::create(session, (&self.prefix, value), &is_empty).await?;
         entry.map(SessionKey::watched).transpose()
     }
 

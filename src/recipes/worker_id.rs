@@ -141,7 +141,7 @@ impl WorkerId {
             };
             let own = format!("{prefix}{number}/");
             let is_free = [Compare::absent(KeyRange::prefix(&own))];
-            match SessionKey::create(session, (&own, process_name()), &is_free, Vec::new()).await? {
+            match SessionKey::create(session, (&own, process_name()), &is_free).await? {
                 Some(key) => return Ok(Some(Self { key: key.watched()?, number })),
                 // Without a random pause, all processes that start together would race for each further number.
                 None => session.client().sleep(pauses.next()).await,

@@ -2,7 +2,9 @@
 
 use quorate::testing::Group;
 use quorate::{Client, Error, ErrorKind, KeyRange, Revision, Session};
+use std::pin::pin;
 use std::sync::{Mutex, Once};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tracing::level_filters::LevelFilter;
@@ -73,6 +75,41 @@ pub(crate) async fn fill(client: &Client) {
             key += 1;
         }
     }
+}
+
+/// Fills the anchor up to the last byte that `client` may use, with keys below `fill/`.
+pub(crate) async fn fill_anchor(client: &Client) {
+    let client = client.unsaved();
+    let mut key = client.range(KeyRange::prefix("fill/")).count_only().await.unwrap().count;
+    // This key takes the rest, which is too small for another key.
+    let last = format!("fill/{key}");
+    if client.put(&last, "").await.is_err() {
+        return;
+    }
+    key += 1;
+    for size in [100_000, 10_000, 1000, 0] {
+        while client.put(format!("fill/{key}"), vec![0; size]).await.is_ok() {
+            key += 1;
+        }
+    }
+    let mut size = 0;
+    for step in [32, 16, 8, 4, 2, 1] {
+        if client.put(&last, vec![0; size + step]).await.is_ok() {
+            size += step;
+        }
+    }
+}
+
+/// Drops `work` after it has been polled `polls` times. `Group::on` polls at each step of the time.
+pub(crate) async fn cancel_after<F: Future>(polls: u64, work: F) -> Option<F::Output> {
+    let mut work = pin!(work);
+    for _ in 0..polls {
+        if let Poll::Ready(output) = futures::poll!(&mut work) {
+            return Some(output);
+        }
+        futures::pending!();
+    }
+    None
 }
 
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());

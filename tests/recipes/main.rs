@@ -32,6 +32,8 @@ mod numbers;
 mod permissions;
 mod plain_calls;
 mod queue;
+mod queue_failures;
+mod queue_model;
 mod roles;
 mod saves;
 mod service;

@@ -77,6 +77,14 @@ impl Session {
         }
     }
 
+    /// Makes [`wait_for_deletions`](Self::wait_for_deletions) wait until the result is dropped. That
+    /// is for a destructor whose own background work deletes `key`.
+    pub(crate) fn announce_deletion(&self, key: &[u8]) -> impl Send + use<> {
+        let client = self.client();
+        let whole = client.sender().namespace().key(Bytes::copy_from_slice(key));
+        client.keep_alive().deletions.open(whole)
+    }
+
     /// Waits until the group has answered this client's earlier
     /// [background deletions](Self::delete_in_background) below `prefix`. A recipe that does not
     /// wait for its turn calls this first, or a guard that was just dropped would make it fail.

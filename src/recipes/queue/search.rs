@@ -1,10 +1,11 @@
 //! Finds tasks that are due, that no worker has claimed, and that the workers can decode.
 //!
 //! The workers of one process share a search, which gives each of them another task. Its cost does
-//! not grow with the number of tasks behind these, or of those that are paused.
+//! not grow with the number of tasks behind these, or of those whose pause is in their key.
 
-use super::delivery::PAUSE_MAX;
 use super::keys::{QueueKeys, TaskState};
+use super::pauses::{LocalPauses, PAUSE_MAX};
+use super::suspects::SuspectTurns;
 use crate::backoff::random;
 use crate::client::{Client, first_after};
 use crate::erased::join_all;
@@ -43,6 +44,10 @@ pub(super) struct TaskSearch {
     pub(super) keys: QueueKeys,
     pub(super) undecodable: Arc<Undecodable>,
     pub(super) decode: fn(&KeyValue) -> Result<()>,
+    pub(super) pauses: Arc<LocalPauses>,
+    pub(super) turns: Arc<SuspectTurns>,
+    /// Whether the search offers suspects even while this process holds one.
+    pub(super) may_share: bool,
 }
 
 pub(super) enum Found {
@@ -58,6 +63,8 @@ pub(super) struct Idle {
     pub(super) next_due: Option<Duration>,
     /// The tasks that the worker cannot decode.
     pub(super) passed_over: u64,
+    /// Whether a suspect waits for its turn.
+    pub(super) has_suspects: bool,
 }
 
 /// The choice after the last lost race of this process, and the time of that loss.
@@ -80,8 +87,10 @@ impl LastLoss {
 /// The progress of one search.
 struct Selection {
     revision: Revision,
-    /// The ids of the tasks that are claimed or offered.
+    /// The ids of the tasks that are claimed, offered, or paused in this process.
     taken: BTreeSet<u64>,
+    skips_suspects: bool,
+    has_skipped_suspects: bool,
     wanted: usize,
     /// The search chooses at random among this many of the oldest tasks.
     among: usize,
@@ -91,6 +100,15 @@ struct Selection {
 impl Selection {
     fn missing(&self) -> usize {
         self.wanted - self.tasks.len()
+    }
+
+    fn admits(&mut self, task: &TaskState) -> bool {
+        if self.taken.contains(&task.id) {
+            return false;
+        }
+        let is_skipped = self.skips_suspects && task.is_suspect();
+        self.has_skipped_suspects |= is_skipped;
+        !is_skipped
     }
 
     /// Removes as many tasks from `free` as are missing.
@@ -108,7 +126,7 @@ impl TaskSearch {
     /// The search looks at `choice` times as many tasks as it needs.
     pub(super) async fn join_round(&self, choice: usize) -> Result<Found> {
         // Workers of different types can decode different tasks.
-        let round = format!("{}{:p}", self.keys.prefix, self.decode);
+        let round = format!("{}{:p}/{}", self.keys.prefix, self.decode, self.may_share);
         let search = self.clone();
         let run = |choices: Vec<usize>| async move { search.run(&choices).await }.boxed();
         self.client.in_round(&round, choice, run).await
@@ -157,16 +175,27 @@ impl TaskSearch {
         let has_open_offers = !offered.is_subset(&taken);
         taken.extend(offered);
         let next_paused = next_page()?.entries.first().and_then(|kv| keys.state(kv));
-        let mut selection = Selection { revision, taken, wanted, among, tasks: Vec::new() };
+        // A local pause begins before its claim is deleted, so it has to be read after the claims.
+        let local_pause_end = self.pauses.list(&mut taken);
+        let mut selection = Selection {
+            revision,
+            taken,
+            skips_suspects: !self.may_share && self.turns.is_taken(),
+            has_skipped_suspects: false,
+            wanted,
+            among,
+            tasks: Vec::new(),
+        };
         for range in ranges {
             self.select_from(range, next_page()?, &mut selection).await?;
         }
         let pause_end =
             next_paused.map(|task| Duration::from_millis(task.due_ms.saturating_sub(now)));
         let offer_check = (has_open_offers || !selection.tasks.is_empty()).then_some(OFFER_CHECK);
-        let next_due = pause_end.into_iter().chain(offer_check).min();
+        let next_due = [pause_end, local_pause_end, offer_check].into_iter().flatten().min();
         let passed_over = self.undecodable.lock().ignore_poison().len() as u64;
-        let idle = Idle { revision, next_due, passed_over };
+        let has_suspects = selection.has_skipped_suspects;
+        let idle = Idle { revision, next_due, passed_over, has_suspects };
         let offer = |(task, state): (_, TaskState)| Found::Task(task, state, offers.make(state.id));
         let mut found = Vec::from_iter(selection.tasks.into_iter().map(offer));
         found.resize_with(wanted, || Found::Nothing(idle));
@@ -189,7 +218,7 @@ impl TaskSearch {
             let end = next.clone().or_else(|| range.end.clone());
             let listed = KeyRange { start: range.start.clone(), end };
             let decodable = self.without_undecodable(&page.entries, &listed).into_iter();
-            free.extend(decodable.filter(|(_, state)| !selection.taken.contains(&state.id)));
+            free.extend(decodable.filter(|(_, state)| selection.admits(state)));
             let enough = if next.is_some() { selection.among } else { 1 };
             while free.len() >= enough && selection.missing() > 0 {
                 let chosen = selection.choose(&mut free);

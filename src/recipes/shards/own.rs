@@ -378,8 +378,7 @@ impl Shards {
         ];
         let value =
             Codec::Json.encode(&ProcessValue { name: name.to_owned(), weight: self.weight })?;
-        let own = SessionKey::create(session, (&keys.processes, value), &is_unchanged, Vec::new())
-            .await?;
+        let own = SessionKey::create(session, (&keys.processes, value), &is_unchanged).await?;
         // If an operator has deleted the count meanwhile, this error makes the caller join again.
         own.ok_or(Reason::SessionLost)?.watched()
     }

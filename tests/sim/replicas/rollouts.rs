@@ -244,7 +244,7 @@ impl Run {
                 self.fleet.book.violation(format!("job: the slot {slot:?} has left no trace"));
             }
         }
-        for id in pushed.iter().map(|id| format!("/{id:020}")) {
+        for id in pushed.iter().map(|id| format!("{id:018}")) {
             if !kept.iter().any(|key| key.contains(&id)) {
                 self.fleet.book.violation(format!("queue: the task {id} is dead or lost"));
             }

@@ -50,6 +50,11 @@ impl Client {
         self.flagged(|flags| flags.may_use_reserve = true)
     }
 
+    /// Undoes [`with_reserve`](Self::with_reserve), for writes whose number has no bound.
+    pub(crate) fn without_reserve(&self) -> Self {
+        self.flagged(|flags| flags.may_use_reserve = false)
+    }
+
     /// Returns a client for the bookkeeping of recipes, which a recovery may lose. Neither an
     /// outage of the anchor's store nor a full anchor stops its writes.
     pub(crate) fn for_sessions(&self) -> Self {

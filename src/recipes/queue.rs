@@ -48,8 +48,8 @@
 //! A death then counts for none of them, and doubles that time for their next delivery. To avoid
 //! the wait, `take` the first task of a batch, and add others with [`try_take`](WorkQueue::try_take).
 //!
-//! The group cannot tell a dead worker from one that it does not hear from until its session has
-//! ended. So a delivery counts as a death if such a worker has dropped the task, or has not seen it.
+//! Only the worker can tell the group that it has dropped a task, or has not seen it. If it exits
+//! first, or cannot write until another worker has the task, that delivery counts as a death.
 //!
 //! # A full anchor
 //!

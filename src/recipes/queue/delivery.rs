@@ -107,7 +107,10 @@ impl Delivery {
         let Some(held) = self.held.take() else { return result };
         let session = held.claim.session().clone();
         if session.client().is_forked() {
-            // A thread of the parent may have held a lock that the destructors take.
+            #[expect(
+                clippy::mem_forget,
+                reason = "a thread of the parent may have held its locks"
+            )]
             std::mem::forget(held);
             return result;
         }
@@ -165,7 +168,12 @@ impl Drop for OpenClaim {
     fn drop(&mut self) {
         let Some(claiming) = self.claiming.take() else { return };
         if self.session.client().is_forked() {
-            return std::mem::forget(claiming);
+            #[expect(
+                clippy::mem_forget,
+                reason = "a thread of the parent may have held its locks"
+            )]
+            std::mem::forget(claiming);
+            return;
         }
         let announced = self.session.announce_deletion(self.prefix.as_bytes());
         self.session.client().clean_up_in_background(async move {

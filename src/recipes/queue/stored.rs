@@ -147,7 +147,7 @@ impl StoredTask {
         };
         writes.extend(claim.map(|claim| Op::delete(claim.key())));
         // A recovery that loses the write leaves the task where it was.
-        let client = self.client().unsaved();
+        let client = self.client().unsaved().without_reserve();
         let mut backoff = Backoff::outage();
         // The worker lives, and the condition does not need its session. So the loss of the session
         // prevents no first attempt, and only ends the retries.

@@ -287,7 +287,7 @@ impl Run {
     }
 }
 
-/// `SEEDS` sets the number of seeds.
+/// `SEEDS` sets the number of seeds. A seed fixes the steps, but not which free task a worker gets.
 #[tokio::test]
 async fn results_and_counts_of_deliveries_agree_with_what_the_workers_did() {
     for seed in 0..std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap()) {

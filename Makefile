@@ -3,8 +3,8 @@
 # CONTRIBUTING.md says what each target needs, and how long it takes.
 
 SHELL := bash
-# The commit of the newest release: 0.1.5.
-RELEASED ?= ed280927
+# The commit of the newest release: 0.2.0.
+RELEASED ?= 7a7f9811
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 

@@ -42,7 +42,7 @@ use std::fmt;
 pub(crate) struct Level(u16);
 
 impl Level {
-    /// The lowest level that this version accepts on a connection: that of the release before.
+    /// The lowest level that this version accepts on a connection: that of 0.1.4 and 0.1.5.
     pub(crate) const SERVED_MIN: Self = Self(5);
     /// The newest level that this version supports.
     pub(crate) const NEWEST: Self = Self(6);

@@ -12,9 +12,12 @@
 //! | `anchor-with-notes` | 0.1.4 | a closed anchor with a permit of 36 s, whose record has notes |
 //! | `recovered.backup` | 0.1.4 | format 2, from a leader whose last write no follower had |
 //! | `log-dir/*` | 0.1.5 | a killed group of one, with its log in a folder of its own |
-//! | `held/*` | 0.1.5 | a group of three at level 1. The third member lacks the last lease |
-//! | `raised/*` | 0.1.5 | the same, but only the third member stopped before the rise to level 5 |
-//! | `anchor-created` | 0.1.5 | an anchor at level 1, as `quorate config set --create` leaves it |
+//! | `held/*` | only 0.1.5 | a group of three at level 1. The third member lacks the last lease |
+//! | `raised/*` | 0.1.5 | the same, but only the third member stopped before the level rose |
+//! | `anchor-created` | 0.1.5 | an anchor as `quorate config set --create` leaves it |
+//! | `anchor-with-changes` | 0.2.0 | like `anchor-crashed`, with a timeline, and its data in changes |
+//! | `anchor-sealed` | 0.2.0 | the same, encrypted |
+//! | `typed` | 0.2.0 | a group of one, with values that an older type has edited, and a paused task |
 //!
 //! A grant counts only from level 3 on, and the count is in the hash of the state. So the members of
 //! `held` and `raised` differ if one applies a grant at another level than the others did.
@@ -30,11 +33,12 @@ mod groups;
 #[path = "../released/member/src/replica_data.rs"]
 mod replica_data;
 mod stored;
+mod typed;
 
 use crate::kit::{PATIENCE, free_address, wait_for};
 use anchor_data::{
-    AnchorNotes, CLOSED, CRASHED, CREATED, FIRST_VALUE, PERMIT, WITH_NOTES, next_token,
-    start_anchored, start_on_anchor,
+    AnchorNotes, CLOSED, CRASHED, CREATED, FIRST_VALUE, PERMIT, SEALED, WITH_CHANGES, WITH_NOTES,
+    next_token, start_anchored, start_on_anchor,
 };
 use data::{ADDRESSES, AFTER, Contents, read_keys, read_leases, start_solo, start_with_log_dir};
 use groups::{assert_equal_states, join};
@@ -54,15 +58,18 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 /// The archives in `tests/released`: one for each release.
-const VERSIONS: [&str; 6] = ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7", "ed280927"];
+const VERSIONS: [&str; 7] =
+    ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a group of replicas, with users and the records of recipes.
-const WITH_REPLICAS: [&str; 4] = ["1a65871d", "159d9de4", "9b011ff7", "ed280927"];
+const WITH_REPLICAS: [&str; 5] = ["1a65871d", "159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have the records and backups of anchors.
-const WITH_ANCHORS: [&str; 3] = ["159d9de4", "9b011ff7", "ed280927"];
+const WITH_ANCHORS: [&str; 4] = ["159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a backup of format 2, and a record with notes.
-const SINCE_LEVEL_5: [&str; 2] = ["9b011ff7", "ed280927"];
+const SINCE_LEVEL_5: [&str; 3] = ["9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a log folder, and an anchor that a tool has created.
-const WITH_LOG_DIR: [&str; 1] = ["ed280927"];
+const WITH_LOG_DIR: [&str; 2] = ["ed280927", "7a7f9811"];
+/// The archives that also have anchors with changes and encryption, and the group `typed`.
+const SINCE_LEVEL_6: [&str; 1] = ["7a7f9811"];
 /// A restart may add one tick of 10 s to the stored lease. Starting its time again would add 90 s.
 const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
@@ -204,6 +211,30 @@ async fn an_anchor_of_an_earlier_release_keeps_the_saved_writes_of_a_lost_replic
         let store = folder.path().join(CRASHED);
         fs::remove_dir_all(store.join("replica")).unwrap();
         check_anchor(&store, UnsavedWrite::Lost).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_plain_or_encrypted_changes_of_an_earlier_release_give_all_saved_writes() {
+    let _ports = reserve_ports().await;
+    for folder in SINCE_LEVEL_6.map(unpack) {
+        for (name, format) in [(WITH_CHANGES, 1), (SEALED, 2)] {
+            let store = folder.path().join(name);
+            let read = |object: &str| fs::read(store.join(object)).unwrap();
+            assert_eq!(read("Backup")[..5], [b'Q', b'A', b'N', b'C', format], "{name}");
+            assert_eq!(read("changes/1")[..5], [b'Q', b'C', b'H', b'G', format], "{name}");
+            assert!(String::from_utf8(read("Record")).unwrap().contains(r#""timeline":"#));
+            fs::remove_dir_all(store.join("replica")).unwrap();
+            check_anchor(&store, UnsavedWrite::Lost).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_replica_of_an_earlier_release_restarts_on_its_encrypted_anchor() {
+    let _ports = reserve_ports().await;
+    for folder in SINCE_LEVEL_6.map(unpack) {
+        check_anchor(&folder.path().join(SEALED), UnsavedWrite::Kept).await;
     }
 }
 

@@ -463,7 +463,7 @@ impl Gateway {
     }
 
     /// Whether this leader may append, as far as the format level decides. A follower does not wait
-    /// for the level: a leader of the release before may hold a lower one for ever.
+    /// for the level: a leader of an older release may hold a lower one for ever.
     async fn has_served_level(&self, deadline: Instant) -> bool {
         // After a fault the append fails, and gives the caller the cause.
         if self.context.level.is_served() || self.context.fault().is_some() {

@@ -124,7 +124,7 @@ impl Gateway {
                 }
                 _ => {}
             }
-            // A simulated leader of the release before waits only for changes of the policy.
+            // A simulated leader of 0.1.5 waits only for changes of the policy.
             if self.context.level.highest() < Level::SAVED_WRITES {
                 let waits = matches!(command, Ok(Command::Policy(_)));
                 return Ok(SaveNeed { waits, ..SaveNeed::default() });

@@ -319,7 +319,7 @@ impl Takeover {
                 run_blocking(move || restore(&file, &folder, options, map_bytes, &|| true))
                     .await??;
             }
-            // Replicas of the release before could not restore a backup of a higher level.
+            // Replicas of an older release could not restore a backup of a higher level.
             let builder = Node::builder(folder).hold_format_level();
             // A restored state has the revision of the claim already.
             let builder =

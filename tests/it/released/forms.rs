@@ -13,6 +13,7 @@ const THIRD: &str = include_str!("../../released/1a65871d.forms");
 const FOURTH: &str = include_str!("../../released/159d9de4.forms");
 const FIFTH: &str = include_str!("../../released/9b011ff7.forms");
 const SIXTH: &str = include_str!("../../released/ed280927.forms");
+const SEVENTH: &str = include_str!("../../released/7a7f9811.forms");
 
 /// One value, as a released version has written it.
 struct Sample {
@@ -60,7 +61,7 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
-    for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+    for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH] {
         let is_final = file != FIRST;
         for sample in samples(file) {
             macro_rules! check_as_one_of {
@@ -76,7 +77,7 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
                 LeaseStatus, Member, Status, Vec<Status>, (Status, Vec<u8>, Vec<u8>), Vec<Role>, Vec<SessionOwner>,
                 Vec<LeaderLoss>, RecentEvent, Vec<GroupEvent>, Vec<Alarm>, Vec<Problem>,
                 AutopilotStatus, auth::AuthStatus, auth::Policy, Vec<auth::Permission>,
-                Vec<AnchorStatus>
+                Vec<AnchorStatus>, anchor::StoreTimeline
             }
             panic!("{} is not in the list", sample.kind);
         }

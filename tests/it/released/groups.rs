@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use tokio::time::timeout;
 
-/// The archive with the groups `held` and `raised`.
-const WITH_LOW_LEVELS: &str = "ed280927";
+/// The archive with the group `held`.
+const WITH_FIRST_LEVEL: &str = "ed280927";
+/// The archives with the group `raised`, and its levels before and after the rise.
+const RISES: [(&str, u16, u16); 2] = [("ed280927", 1, 5), ("7a7f9811", 5, 6)];
 /// The lowest format level at which a group serves.
 const SERVED_LEVEL_MIN: u16 = 5;
 
@@ -35,32 +37,45 @@ async fn a_killed_group_of_an_earlier_release_and_its_joiners_have_all_data_and_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_was_held_at_level_1_rises_with_equal_states() {
     let _ports = reserve_ports().await;
-    check_group(WITH_LOW_LEVELS, "held").await;
+    check_group(WITH_FIRST_LEVEL, "held").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_stopped_on_both_sides_of_a_rise_of_the_level_reach_equal_states() {
     let _ports = reserve_ports().await;
-    check_group(WITH_LOW_LEVELS, "raised").await;
+    for (version, ..) in RISES {
+        check_group(version, "raised").await;
+    }
 }
 
 /// Only the log may raise the level. Otherwise members would apply one entry at different levels.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_leader_keeps_the_level_at_which_it_stopped() {
     let _ports = reserve_ports().await;
-    let folder = unpack(WITH_LOW_LEVELS);
-    for (name, position, level) in [("held", 0, 1), ("raised", 0, 5), ("raised", 2, 1)] {
-        let member = member_of(&folder.path().join(name), position);
-        let node = timeout(PATIENCE, member.form(ADDRESSES)).await.unwrap().unwrap();
-        assert_eq!(node.status().format_level, level, "position {position} of {name}");
-        node.shutdown().await.unwrap();
+    assert_eq!(level_without_leader(WITH_FIRST_LEVEL, "held", 0).await, 1);
+    for (version, before, after) in RISES {
+        assert_eq!(level_without_leader(version, "raised", 0).await, after, "{version}");
+        assert_eq!(level_without_leader(version, "raised", 2).await, before, "{version}");
     }
+}
+
+/// Starts only the member at `position` of the group `name`, and returns its format level.
+async fn level_without_leader(version: &str, name: &str, position: usize) -> u16 {
+    let folder = unpack(version);
+    let member = member_of(&folder.path().join(name), position);
+    let node = timeout(PATIENCE, member.form(ADDRESSES)).await.unwrap().unwrap();
+    let level = node.status().format_level;
+    node.shutdown().await.unwrap();
+    level
 }
 
 async fn check_group(version: &str, name: &str) {
     let folder = unpack(version);
     let group = folder.path().join(name);
     let expected = noted(&group.with_extension("json"));
+    // The first state of a group that begins at the clock is not in its log.
+    let (first_write, ..) = expected.events[0];
+    let begins_at_clock = first_write > 2;
     // The second start also opens what this version has made of the folders.
     for (source, snapshot_every) in [(Source::Log, 20_000), (Source::Snapshot, 10)] {
         println!("{version}/{name}, with a joiner from the {source:?}");
@@ -78,7 +93,7 @@ async fn check_group(version: &str, name: &str) {
             check(&node.client(), &expected).await;
         }
         let joiner = nodes.remove(3);
-        assert_eq!(has_received_a_snapshot(&joiner), source == Source::Snapshot);
+        assert_eq!(has_received_a_snapshot(&joiner), source == Source::Snapshot || begins_at_clock);
         let id = joiner.id();
         joiner.shutdown().await.unwrap();
         client.remove_member(id).await.unwrap();

@@ -1,12 +1,18 @@
-//! An anchor in a folder that the processes of a test share.
+//! Anchors in a directory that the processes of a test share.
 
-use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
+use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoreTimeline, StoredObject, SwapOutcome};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::path::PathBuf;
 
+/// Takes the whole state at each save, as Kubernetes does.
 pub(crate) struct FolderAnchor(pub(crate) PathBuf);
+
+/// Also has changes and a timeline, as PostgreSQL does. Each change is a file in `changes`.
+///
+/// An append is atomic only for readers. So a process that uses it must not be killed in a save.
+pub(crate) struct AppendingAnchor(pub(crate) FolderAnchor);
 
 impl FolderAnchor {
     fn path(&self, slot: AnchorSlot) -> PathBuf {
@@ -23,6 +29,13 @@ impl FolderAnchor {
             StoredObject { bytes, version: hasher.finish().to_string() }
         });
         Ok((lock, object))
+    }
+
+    fn store(&self, slot: AnchorSlot, bytes: &[u8]) -> io::Result<SwapOutcome> {
+        // The rename keeps a crash from leaving half of an object.
+        let draft = self.0.join("anchor.new");
+        fs::write(&draft, bytes)?;
+        fs::rename(draft, self.path(slot)).map(|()| SwapOutcome::Written(None))
     }
 }
 
@@ -42,10 +55,65 @@ impl Anchor for FolderAnchor {
             if found.map(|it| it.version) != old {
                 return Ok(SwapOutcome::Refused);
             }
-            // The rename keeps a crash from leaving half of an object.
-            let draft = self.0.join("anchor.new");
-            fs::write(&draft, new)?;
-            fs::rename(draft, self.path(slot)).map(|()| SwapOutcome::Written(None))
+            self.store(slot, &new)
         })
+    }
+}
+
+impl AppendingAnchor {
+    fn changes(&self) -> io::Result<PathBuf> {
+        let directory = self.0.0.join("changes");
+        fs::create_dir_all(&directory)?;
+        Ok(directory)
+    }
+}
+
+impl Anchor for AppendingAnchor {
+    fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
+        self.0.read(slot)
+    }
+
+    fn swap(
+        &self,
+        slot: AnchorSlot,
+        old: Option<String>,
+        new: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        self.0.swap(slot, old, new)
+    }
+
+    fn changes_bytes_max(&self) -> usize {
+        1 << 20
+    }
+
+    fn append(
+        &self,
+        old: String,
+        record: Vec<u8>,
+        number: u32,
+        change: Vec<u8>,
+    ) -> AnchorFuture<'_, SwapOutcome> {
+        Box::pin(async move {
+            let (_lock, found) = self.0.load(AnchorSlot::Record)?;
+            if found.map(|object| object.version) != Some(old) {
+                return Ok(SwapOutcome::Refused);
+            }
+            if number == 0 {
+                fs::remove_dir_all(self.changes()?)?;
+            }
+            fs::write(self.changes()?.join(number.to_string()), change)?;
+            self.0.store(AnchorSlot::Record, &record)
+        })
+    }
+
+    fn read_changes(&self) -> AnchorFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(async move {
+            let (_lock, _) = self.0.load(AnchorSlot::Record)?;
+            fs::read_dir(self.changes()?)?.map(|entry| fs::read(entry?.path())).collect()
+        })
+    }
+
+    fn timeline(&self, _version: &str) -> Option<StoreTimeline> {
+        Some(StoreTimeline { system: 7, number: 1 })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The program that makes the data and the test that opens it share this file.
 
-use super::anchor::FolderAnchor;
+use super::anchor::{AppendingAnchor, FolderAnchor};
 use super::data::ADDRESSES;
 use super::replica_data::ReplicaNotes;
 use quorate::{Autopilot, Client, FencingToken, Node, NodeBuilder, Replica, Result, Revision};
@@ -16,6 +16,12 @@ pub(crate) const CLOSED: &str = "anchor-closed";
 pub(crate) const CRASHED: &str = "anchor-crashed";
 /// The store of a replica with a long permit that was shut down. Its record has notes.
 pub(crate) const WITH_NOTES: &str = "anchor-with-notes";
+/// The store of a replica that was killed. Most of its data is in the changes after the saved state.
+pub(crate) const WITH_CHANGES: &str = "anchor-with-changes";
+/// The same, encrypted with [`KEY`].
+pub(crate) const SEALED: &str = "anchor-sealed";
+/// A group's secret with this text gives the same encryption.
+const KEY: &str = "3b8e51c07d9a46f2e1045c7ab9d3f860";
 /// The store of a service that has never run. A tool has written [`FIRST_VALUE`] into it.
 pub(crate) const CREATED: &str = "anchor-created";
 /// A key and its value.
@@ -45,7 +51,13 @@ pub(crate) async fn start_on_anchor(
     permit: Duration,
     builder: NodeBuilder,
 ) -> Result<Replica> {
-    let autopilot = Autopilot::anchor(FolderAnchor(store.to_owned())).permit(permit);
+    let anchor = FolderAnchor(store.to_owned());
+    let autopilot = match store.file_name().and_then(|name| name.to_str()) {
+        Some(WITH_CHANGES) => Autopilot::anchor(AppendingAnchor(anchor)),
+        Some(SEALED) => Autopilot::anchor(AppendingAnchor(anchor)).anchor_key(KEY),
+        _ => Autopilot::anchor(anchor),
+    };
+    let autopilot = autopilot.permit(permit);
     let replica = builder.group_name(GROUP_NAME).plaintext().autopilot(autopilot).await?;
     replica.ready().await?;
     Ok(replica)

@@ -89,5 +89,6 @@ pub(crate) fn print_forms() {
             {"permit":$TIME,"permit_left":$TIME,"backup_age":null,"lost":null,"error":null}]"#;
         Vec<Alarm> = r#"["anchor_nearly_full","no_copy","replica_lost","stores_differ"]"#;
         Vec<Problem> = r#"["cut_off"]"#;
+        anchor::StoreTimeline = r#"{"system":300,"number":2}"#;
     }
 }

@@ -8,7 +8,11 @@
 //! write FOLDER                              makes the data that later versions have to open
 //! write-replicas FOLDER                     adds the data of replicas, users and recipes
 //! write-anchors FOLDER                      adds the records and backups of anchors
+//! write-changes FOLDER                      adds an anchor with changes
+//! write-sealed FOLDER                       adds an encrypted anchor with changes
+//! write-raised FOLDER                       adds a group that has stopped during a rise of its level
 //! write-recovered FOLDER                    adds a backup of format 2
+//! write-typed FOLDER                        adds edited values and a paused task
 //! forms                                     prints the serialized forms of the public types
 //! level FOLDER                              prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
@@ -41,8 +45,10 @@ mod rollout;
 mod work;
 mod write;
 mod write_anchors;
+mod write_raised;
 mod write_recovered;
 mod write_replicas;
+mod write_typed;
 
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
 use std::error::Error;
@@ -84,7 +90,15 @@ async fn main() {
         }
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
         ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
+        ["write-changes", folder] => {
+            write_anchors::write_killed(&Path::new(folder).join(anchor_data::WITH_CHANGES)).await
+        }
+        ["write-sealed", folder] => {
+            write_anchors::write_killed(&Path::new(folder).join(anchor_data::SEALED)).await
+        }
+        ["write-raised", folder] => write_raised::write(Path::new(folder)).await,
         ["write-recovered", folder] => write_recovered::write(Path::new(folder)).await,
+        ["write-typed", folder] => write_typed::write(Path::new(folder)).await,
         ["forms"] => return forms::print_forms(),
         ["app", shared, name] => app::run(Path::new(shared), name).await,
         ["level", folder] => level::say_newest(folder).await,

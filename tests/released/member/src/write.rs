@@ -36,7 +36,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     std::process::abort()
 }
 
-async fn note(client: &Client, file: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn note(client: &Client, file: &Path) -> Result<(), Box<dyn Error>> {
     Ok(fs::write(file, serde_json::to_string(&Contents::read(client).await?)?)?)
 }
 

@@ -31,7 +31,13 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
 
     create(&folder.join(CREATED)).await?;
 
-    let _replica = start_filled(&folder.join(CRASHED), PERMIT).await?;
+    write_killed(&folder.join(CRASHED)).await
+}
+
+/// Leaves the anchor and the directory of a replica that was killed. The name of `store` selects
+/// the kind of anchor.
+pub(crate) async fn write_killed(store: &Path) -> Result<(), Box<dyn Error>> {
+    let _replica = start_filled(store, PERMIT).await?;
     std::process::abort()
 }
 
@@ -56,7 +62,7 @@ async fn start_filled(store: &Path, permit: Duration) -> Result<Replica, Box<dyn
     let client = replica.client();
     let saved = fill(slice::from_ref(&replica), Duration::ZERO).await?;
     client.saved(client.status().await?.revision).await?;
-    let unsaved = client.put(AFTER, "the last save").await?;
+    let unsaved = client.unsaved().put(AFTER, "the last save").await?;
     let notes = AnchorNotes { saved, unsaved, last_token: next_token(&client).await? };
     fs::write(store.join("notes.json"), serde_json::to_string(&notes)?)?;
     Ok(replica)

@@ -100,7 +100,8 @@ async fn fill_recipes(client: &Client) -> Result<()> {
     // The first task returns to the queue, so the second call counts it as dead and takes the next.
     for _ in 0..2 {
         let session = client.session(Duration::from_secs(30)).await?;
-        let _task = mails.take(&session).await?;
+        // A drop would tell the group that the worker lives.
+        std::mem::forget(mails.take(&session).await?);
         session.close().await?;
     }
     Ok(())

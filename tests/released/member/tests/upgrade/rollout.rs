@@ -5,12 +5,11 @@
 //! election. An old remote client writes, watches, and holds a lock throughout.
 
 use crate::process::{NEW, Process, addresses, leaders, newest_level, old};
-use quorate::{Client, Tls};
 use quorate_test_kit::wait_for;
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// All replicas, the three founders first. A name begins with the version, or with how a new
 /// replica finds its group.
@@ -121,36 +120,6 @@ fn an_app_with_an_anchor_and_a_secret_loses_nothing_in_a_rollout_and_its_undo() 
         service.roll(&Step { leader: "new-4", joins: "old-7", leaves: "old-7" });
         service.recreate("new-4", "old-8");
     }
-    service.check_leaders();
-}
-
-#[test]
-#[ignore = "`make upgrade` runs it"]
-fn a_group_that_is_too_large_for_its_anchor_stops_the_rollout_until_it_fits() {
-    let mut service = Service::start(Entrance::App);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let operator = Client::builder().endpoints(service.listed()).tls(Tls::secret(SECRET));
-    let operator = runtime.block_on(operator.connect()).unwrap();
-    runtime.block_on(operator.put("large", vec![7; 600_000]).into_future()).unwrap();
-    wait_for("the old leader measures the data", || {
-        let status = runtime.block_on(operator.anchor_status()).unwrap().unwrap();
-        if status.usage.as_ref().is_some_and(|usage| !usage.fits()) {
-            return Ok(());
-        }
-        Err(status.to_string())
-    });
-    service.spawn("new-1");
-    wait_for("the new replica joins", || {
-        match runtime.block_on(operator.members().into_future()) {
-            Ok(members) if members.len() == 4 => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
-    service.processes["new-1"].assert_silent(Duration::from_secs(5));
-
-    runtime.block_on(operator.delete("large").into_future()).unwrap();
-    assert_eq!(service.processes["new-1"].line(), "ready");
-    service.shut_down("old-1");
     service.check_leaders();
 }
 

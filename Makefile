@@ -183,6 +183,9 @@ fuzz:
 stress:
 	$(call parts,thorough crash power stalls losses promotions)
 
+# A part must not pass because its tests were ignored for a missing program.
+stress: export REQUIRE_TOOLS = 1
+
 # The library's tests, with more cases for the expensive ones. Property tests get a new seed, or SEED.
 stress.thorough.run = THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
 

@@ -7,7 +7,7 @@
 use quorate::anchor::Anchor;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::anchor::SwapOutcome;
-use quorate_test_kit::free_port;
+use quorate_test_kit::{free_port, needs};
 use serde_json::json;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -126,6 +126,7 @@ impl ApiServer {
     }
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn retry_after_pauses_all_requests_but_a_renewal_near_the_end_of_the_permit() {
     let Some(server) = enter_pod() else { return };
@@ -152,6 +153,7 @@ async fn retry_after_pauses_all_requests_but_a_renewal_near_the_end_of_the_permi
     assert_eq!(server.take_requests(), 1);
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn neither_an_outage_nor_a_throttled_secret_pauses_the_requests_for_the_lease() {
     let Some(server) = enter_pod() else { return };
@@ -167,6 +169,7 @@ async fn neither_an_outage_nor_a_throttled_secret_pauses_the_requests_for_the_le
     assert_eq!(server.take_requests(), 7);
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn a_token_is_refused_at_its_second_failure_and_then_sent_less_often() {
     let Some(server) = enter_pod() else { return };
@@ -182,11 +185,13 @@ async fn a_token_is_refused_at_its_second_failure_and_then_sent_less_often() {
     assert!(server.take_requests() <= 4 + began.elapsed().as_secs() as usize);
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn a_kubeconfig_wins_for_a_tool_if_the_build_reads_one_and_never_for_a_replica() {
     prefers_kubeconfig(KUBECONFIG).await;
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn a_tool_reads_the_kubeconfig_in_the_home_directory_as_kubectl_does() {
     prefers_kubeconfig("/var/run/home/.kube/config").await;
@@ -223,6 +228,7 @@ async fn prefers_kubeconfig(file: &str) {
     assert_eq!(of_tool().read(Record).await.unwrap_err().kind(), ErrorKind::InvalidInput);
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn a_write_tells_the_version_so_that_the_next_one_needs_no_read() {
     let Some(server) = enter_pod() else { return };
@@ -234,6 +240,7 @@ async fn a_write_tells_the_version_so_that_the_next_one_needs_no_read() {
     assert_eq!(server.take_requests(), 1);
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn an_interruption_returns_the_record_also_if_the_role_lacks_patch() {
     let Some(server) = enter_pod() else { return };
@@ -246,6 +253,7 @@ async fn an_interruption_returns_the_record_also_if_the_role_lacks_patch() {
     assert!(outcome.is_written());
 }
 
+#[needs(mount_namespaces, openssl)]
 #[tokio::test]
 async fn saves_in_a_row_take_two_requests_each_and_no_pause() {
     let Some(server) = enter_pod() else { return };

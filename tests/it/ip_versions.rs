@@ -2,12 +2,12 @@
 //!
 //! Each test runs in a network namespace of its own, whose only link leads back into it.
 
-use crate::kit::alone::{is_alone_by, is_started_alone};
+use crate::kit::alone::is_alone_by;
 use quorate::testing::MemoryAnchor;
 use quorate::{Autopilot, Client, Error, Node, NodeBuilder, Reason};
+use quorate_test_kit::needs;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 
 const LINK: &str = "ip link set lo up; ip link add v0 type veth peer name v1; \
                     ip link set v0 up; ip link set v1 up";
@@ -18,21 +18,8 @@ const NAME: &str = "hosts=$(mktemp); echo '2001:db8::2 pod' > $hosts; \
 
 /// Returns true in the namespace, after `steps` have set it up.
 fn enter(test: &str, steps: &[&str]) -> bool {
-    if is_started_alone() {
-        return true;
-    }
     let script = format!(r#"{LINK}; {}; exec "$@""#, steps.join("; "));
     let arguments = ["--map-root-user", "--net", "--mount", "sh", "-ec", &script, "sh"];
-    let tried = Command::new("unshare").args(arguments).arg("true").output();
-    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        let note = format!("{test} needs user namespaces and iproute2. {tried:?}");
-        assert!(
-            ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|name| std::env::var_os(name).is_none()),
-            "{note}"
-        );
-        println!("skipped: {note}");
-        return false;
-    }
     is_alone_by("unshare", &arguments, &format!("ip_versions::{test}"))
 }
 
@@ -50,6 +37,7 @@ fn assert_advises(error: &Error, listen: &str) {
     assert!(error.to_string().contains(&format!("(QUORATE_LISTEN) to {listen}")), "{error}");
 }
 
+#[needs(network_namespaces)]
 #[tokio::test]
 async fn with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on() {
     if !enter("with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on", &[IPV6, NAME]) {
@@ -72,6 +60,7 @@ async fn with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on() {
     client.put("key", "value").await.unwrap();
 }
 
+#[needs(network_namespaces)]
 #[tokio::test]
 async fn an_ipv6_address_that_may_be_forwarded_to_ipv4_is_accepted() {
     if !enter("an_ipv6_address_that_may_be_forwarded_to_ipv4_is_accepted", &[IPV4, IPV6]) {
@@ -85,6 +74,7 @@ async fn an_ipv6_address_that_may_be_forwarded_to_ipv4_is_accepted() {
     }
 }
 
+#[needs(network_namespaces)]
 #[tokio::test]
 async fn ipv4_is_announced_only_if_the_ipv6_wildcard_includes_it() {
     if !enter("ipv4_is_announced_only_if_the_ipv6_wildcard_includes_it", &[IPV4]) {

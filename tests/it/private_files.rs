@@ -75,12 +75,10 @@ async fn a_start_tightens_its_older_files_and_the_folder_only_if_that_has_no_oth
 }
 
 #[cfg(target_os = "linux")]
+#[quorate_test_kit::needs(mount_namespaces)]
 #[tokio::test]
 async fn a_start_leaves_the_mode_of_a_mount_point_alone() {
     let flags = ["--user", "--map-root-user", "--mount"];
-    if !Command::new("unshare").args(flags).arg("true").status().is_ok_and(|it| it.success()) {
-        return println!("skipped: the system allows no namespace for mounts");
-    }
     let name = "private_files::a_start_leaves_the_mode_of_a_mount_point_alone";
     if !is_alone_by("unshare", &flags, name) {
         return;

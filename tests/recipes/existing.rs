@@ -4,7 +4,7 @@ use crate::kit::{assert_refused, warnings};
 use futures::FutureExt;
 use quorate::testing::{self, Group, MemoryAnchor};
 use quorate::{App, AppBuilder, Client, ErrorKind, NodeOptions, Result};
-use quorate_test_kit::{ChildProcess, Signal, free_address, until};
+use quorate_test_kit::{ChildProcess, Signal, free_address, needs, until};
 use std::future::pending;
 use std::path::Path;
 use std::process::Command;
@@ -155,6 +155,7 @@ async fn variables_override_the_times_of_the_program() {
     timeout(60 * SECOND, app.shutdown()).await.unwrap().unwrap();
 }
 
+#[needs(promtool)]
 #[tokio::test]
 async fn each_service_has_its_own_metrics_as_text_without_a_recorder() {
     let (app, other) = tokio::try_join!(testing::app(), testing::app()).unwrap();
@@ -173,11 +174,9 @@ async fn each_service_has_its_own_metrics_as_text_without_a_recorder() {
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
-    match Command::new("promtool").args(["check", "metrics"]).stdin(file.reopen().unwrap()).output()
-    {
-        Ok(output) => assert!(output.status.success(), "{output:?}"),
-        Err(error) => assert!(std::env::var_os("REQUIRE_TOOLS").is_none(), "promtool: {error}"),
-    }
+    let mut promtool = Command::new("promtool");
+    let checked = promtool.args(["check", "metrics"]).stdin(file.reopen().unwrap()).output();
+    assert!(checked.as_ref().is_ok_and(|output| output.status.success()), "{checked:?}");
 }
 
 #[tokio::test]

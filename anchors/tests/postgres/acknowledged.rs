@@ -6,7 +6,9 @@ use futures::future::join_all;
 use quorate::admin::StoredGroup;
 use quorate::{Autopilot, Client, KeyRange, KeyValue, Node, Replica};
 use quorate_anchors::open;
-use quorate_test_kit::{ChildProcess, Postgres, SECRET, Signal, eventually, free_address, until};
+use quorate_test_kit::{
+    ChildProcess, Postgres, SECRET, Signal, eventually, free_address, needs, until,
+};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
@@ -104,6 +106,7 @@ async fn writes_in_a_process_of_its_own() {
 }
 
 /// `LOSSES` is the number of rounds.
+#[needs(postgres)]
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_folders() {
     let losses = std::env::var("LOSSES").map_or(3, |text| text.parse().unwrap());
@@ -164,6 +167,7 @@ async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_fold
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_distant_tool_takes_the_anchor_over_beside_a_busy_writer_and_keeps_its_writes() {
     let mut server = Postgres::new().await;

@@ -3,7 +3,7 @@
 use crate::{create, read};
 use quorate::anchor::AnchorSlot::Record;
 use quorate_anchors::open;
-use quorate_test_kit::{PATIENCE, Postgres};
+use quorate_test_kit::{PATIENCE, Postgres, needs};
 use std::process::Command;
 
 /// Each case has variables, an address, and a part of the outcome. `DIR` and `PORT` are replaced.
@@ -59,6 +59,7 @@ async fn server_with_passwords() -> Postgres {
     server
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn each_form_connects_or_is_refused_by_name() {
     let mut server = server_with_passwords().await;
@@ -105,6 +106,7 @@ async fn each_form_connects_or_is_refused_by_name() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn each_connection_reads_the_password_from_its_file() {
     let mut server = server_with_passwords().await;
@@ -122,6 +124,7 @@ async fn each_connection_reads_the_password_from_its_file() {
     server.stop().await;
 }
 
+#[needs(postgres, openssl)]
 #[tokio::test]
 async fn the_certificates_of_the_postgresql_manual_work() {
     let mut server = server_with_passwords().await;
@@ -173,6 +176,7 @@ async fn the_certificates_of_the_postgresql_manual_work() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn the_primary_is_found_behind_a_silent_host_and_a_standby() {
     let (mut primary, mut standby) = tokio::join!(Postgres::new(), Postgres::new());

@@ -5,7 +5,7 @@ use futures::future::{join, try_join_all};
 use quorate::anchor::AnchorSlot::Record;
 use quorate::anchor::{Anchor, SwapOutcome};
 use quorate_anchors::open;
-use quorate_test_kit::{Postgres, until};
+use quorate_test_kit::{Postgres, needs, until};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -45,6 +45,7 @@ async fn lock_record<T>(server: &Postgres, statements: &str, call: impl Future<O
     join(call, commit).await.0
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn the_adapter_conforms_with_the_table_and_the_grants_of_the_manual() {
     let mut server = Postgres::new().await;
@@ -63,6 +64,7 @@ async fn the_adapter_conforms_with_the_table_and_the_grants_of_the_manual() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn an_append_to_a_copied_table_names_the_missing_key() {
     let mut server = Postgres::new().await;
@@ -76,6 +78,7 @@ async fn an_append_to_a_copied_table_names_the_missing_key() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_drop_that_has_waited_for_the_record_drops_all_changes_or_none() {
     let mut server = start().await;
@@ -101,6 +104,7 @@ async fn a_drop_that_has_waited_for_the_record_drops_all_changes_or_none() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn an_interruption_that_has_waited_for_an_append_returns_the_record_of_that_append() {
     let mut server = start().await;
@@ -115,6 +119,7 @@ async fn an_interruption_that_has_waited_for_an_append_returns_the_record_of_tha
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn serializable_groups_in_one_table_neither_refuse_nor_drop_the_changes_of_each_other() {
     let mut server = Postgres::new().await;

@@ -5,7 +5,7 @@ use crate::tables::{SCHEMAS, url_of};
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::anchor::{Anchor, SEALED_PREFIXES};
 use quorate_anchors::open;
-use quorate_test_kit::Postgres;
+use quorate_test_kit::{Postgres, needs};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -36,6 +36,7 @@ fn run(server: &Postgres, program: &str, user: &str, flags: &[&str]) {
     assert!(ran.as_ref().is_ok_and(|ran| ran.status.success()), "{ran:?}");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_new_anchor_has_its_own_schema_and_dumps_and_clean_restores_work() {
     let mut server = shop().await;
@@ -51,6 +52,7 @@ async fn a_new_anchor_has_its_own_schema_and_dumps_and_clean_restores_work() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_table_that_all_may_read_refuses_plain_data_and_groups_without_a_key() {
     let mut server = shop().await;
@@ -68,6 +70,7 @@ async fn a_table_that_all_may_read_refuses_plain_data_and_groups_without_a_key()
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn an_existing_table_keeps_its_place_and_its_grants() {
     let mut server = shop().await;
@@ -78,6 +81,7 @@ async fn an_existing_table_keeps_its_place_and_its_grants() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn services_with_different_users_get_a_schema_each_and_a_user_without_create_the_remedy() {
     let mut server = shop().await;

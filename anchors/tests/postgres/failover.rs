@@ -5,7 +5,7 @@ use quorate::Replica;
 use quorate::anchor::AnchorSlot::Record;
 use quorate::anchor::SwapOutcome;
 use quorate_anchors::open;
-use quorate_test_kit::{ChildProcess, Postgres, Signal, eventually, free_address, until};
+use quorate_test_kit::{ChildProcess, Postgres, Signal, eventually, free_address, needs, until};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -127,6 +127,7 @@ impl Holders {
 }
 
 /// `PROMOTIONS` is the number of rounds, and `SEED` chooses their moments.
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_has_one_holder_and_rising_tokens_through_promotions() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
@@ -194,6 +195,7 @@ async fn until_permit_ends(replica: &Replica) {
     until("the permit ends", || !replica.health().is_ready).await;
 }
 
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_keeps_the_group_and_a_synchronous_failover_keeps_the_data() {
     let mut first = Postgres::new().await;
@@ -226,6 +228,7 @@ async fn a_restart_keeps_the_group_and_a_synchronous_failover_keeps_the_data() {
     third.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_promotion_raises_the_timeline_and_refuses_a_swap_of_the_old_one() {
     let mut primary = Postgres::new().await;
@@ -245,6 +248,7 @@ async fn a_promotion_raises_the_timeline_and_refuses_a_swap_of_the_old_one() {
     standby.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_failed_over() {
     let mut primary = Postgres::new().await;
@@ -271,6 +275,7 @@ async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_
     standby.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tool_does_not_take_the_other_primary_for_a_copy() {
     let mut primary = Postgres::new().await;
@@ -290,6 +295,7 @@ async fn a_tool_does_not_take_the_other_primary_for_a_copy() {
     standby.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_role_or_a_server_without_the_timeline_works_and_asks_for_it_only_once() {
     let mut server = Postgres::new().await;

@@ -14,7 +14,7 @@ mod tables;
 
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate_anchors::{check, open};
-use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port};
+use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port, needs};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ async fn create(url: &str, record: &str) -> io::Result<bool> {
     Ok(open(url, "billing")?.swap(AnchorSlot::Record, None, record.into()).await?.is_written())
 }
 
+#[needs(postgres, pgbouncer)]
 #[tokio::test]
 async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
     let mut server = Postgres::new().await;
@@ -55,7 +56,7 @@ async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
     );
     std::fs::write(server.folder().join("pooler.ini"), settings).unwrap();
     let log = server.folder().join("pooler.log");
-    let _pooler = ChildProcess::with_log(server.as_owner("pgbouncer").arg("pooler.ini"), &log);
+    let _pooler = ChildProcess::with_log(server.pgbouncer().arg("pooler.ini"), &log);
     server.execute("DROP TABLE quorate_anchor");
     let url = format!("postgres://postgres@127.0.0.1:{port}");
     eventually("the pooler answers", async || read(&url).await).await;
@@ -66,6 +67,7 @@ async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_large_configuration_outlives_its_replica_with_more_than_512_kib_of_history() {
     let mut server = Postgres::new().await;
@@ -93,6 +95,7 @@ impl Anchor for CreatesAtUpdate {
     }
 }
 
+#[needs(postgres, openssl)]
 #[tokio::test]
 async fn tls_is_verified_as_the_url_demands_and_a_denial_is_not_a_missing_record() {
     let mut server = Postgres::new().await;

@@ -5,7 +5,7 @@ use crate::{create, read};
 use quorate::anchor::Anchor;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate_anchors::open;
-use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port, until};
+use quorate_test_kit::{ChildProcess, Postgres, eventually, free_port, needs, until};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,6 +30,7 @@ async fn await_backends(server: &Postgres, count: usize) {
     until(&format!("the user has {count} backends"), has_count).await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn after_refused_connections_only_the_renewals_of_the_leader_go_on_at_once() {
     let mut server = server_with_user().await;
@@ -66,6 +67,7 @@ async fn after_refused_connections_only_the_renewals_of_the_leader_go_on_at_once
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_restart_of_the_database_causes_no_pause() {
     let mut server = server_with_user().await;
@@ -79,6 +81,7 @@ async fn a_restart_of_the_database_causes_no_pause() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn only_a_replica_that_writes_keeps_one_of_the_last_connections() {
     let mut server = server_with_user().await;
@@ -108,6 +111,7 @@ async fn only_a_replica_that_writes_keeps_one_of_the_last_connections() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_server_without_random_uuids_is_refused_with_the_oldest_version() {
     let mut server = Postgres::new().await;
@@ -118,6 +122,7 @@ async fn a_server_without_random_uuids_is_refused_with_the_oldest_version() {
     server.stop().await;
 }
 
+#[needs(postgres, pgbouncer)]
 #[tokio::test]
 async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_an_outage() {
     let mut server = server_with_user().await;
@@ -131,7 +136,7 @@ async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_a
     std::fs::write(server.folder().join("pooler.ini"), settings).unwrap();
     std::fs::write(server.folder().join("users"), "\"shop\" \"right\"\n").unwrap();
     let log = server.folder().join("pooler.log");
-    let _pooler = ChildProcess::with_log(server.as_owner("pgbouncer").arg("pooler.ini"), &log);
+    let _pooler = ChildProcess::with_log(server.pgbouncer().arg("pooler.ini"), &log);
     let url = |login, database| format!("postgres://{login}@127.0.0.1:{port}/{database}");
     eventually("the pooler answers", async || read(&url("shop:right", "shop")).await).await;
     for login in ["shop:wrong", "unknown:right"] {
@@ -146,21 +151,15 @@ async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_a
 }
 
 #[cfg(target_os = "linux")]
+#[needs(network_namespaces)]
 #[test]
-#[expect(clippy::print_stdout, reason = "the test says that it is skipped")]
 fn a_server_beyond_loopback_needs_tls_unless_a_mode_is_set() {
-    let in_namespace = |script: &str| {
-        let mut command = std::process::Command::new("unshare");
-        let script = format!("PATH=$PATH:/usr/sbin; ip link set lo up && {script}");
-        command.args(["--user", "--map-root-user", "--net", "sh", "-c", &script]);
-        command.arg(std::env::current_exe().unwrap()).env_remove("PGSSLMODE").output()
-    };
-    if !in_namespace("true").is_ok_and(|ran| ran.status.success()) {
-        return println!("skipped: the system allows no network namespace");
-    }
-    let script =
-        r#"ip address add 192.0.2.1 dev lo && SERVER=192.0.2.1 "$0" --ignored in_a_namesp"#;
-    let ran = in_namespace(script).unwrap();
+    let script = r#"ip link set lo up && ip address add 192.0.2.1 dev lo &&
+        SERVER=192.0.2.1 "$0" --ignored in_a_namesp"#;
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--user", "--map-root-user", "--net", "sh", "-c", script]);
+    let ran =
+        command.arg(std::env::current_exe().unwrap()).env_remove("PGSSLMODE").output().unwrap();
     assert!(String::from_utf8_lossy(&ran.stdout).contains("1 passed"), "{ran:?}");
 }
 

@@ -6,7 +6,7 @@ use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::{Autopilot, Node};
 use quorate_anchors::open;
-use quorate_test_kit::{Postgres, SECRET, free_address};
+use quorate_test_kit::{Postgres, SECRET, free_address, needs};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -52,6 +52,7 @@ fn relay(mut client: &TcpStream, port: u16, delay: Duration) -> io::Result<()> {
     server.shutdown(Shutdown::Both)
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_replica_starts_and_saves_although_its_first_call_outlasts_the_limit_of_a_step() {
     let mut server = Postgres::new().await;
@@ -68,6 +69,7 @@ async fn a_replica_starts_and_saves_although_its_first_call_outlasts_the_limit_o
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn calls_that_keep_overlapping_open_only_two_connections() {
     let mut server = Postgres::new().await;
@@ -80,6 +82,7 @@ async fn calls_that_keep_overlapping_open_only_two_connections() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn slow_statements_of_other_replicas_do_not_count_as_a_stall() {
     let mut server = Postgres::new().await;

@@ -6,7 +6,7 @@ use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::Record;
 use quorate::{Autopilot, Node};
 use quorate_anchors::open;
-use quorate_test_kit::{Postgres, eventually, free_address, until};
+use quorate_test_kit::{Postgres, eventually, free_address, needs, until};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -57,6 +57,7 @@ async fn three_replicas_outlast(begin: fn(&Postgres), end: fn(&Postgres)) {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn three_replicas_have_at_most_eight_backends_under_a_table_lock() {
     three_replicas_outlast(
@@ -66,11 +67,13 @@ async fn three_replicas_have_at_most_eight_backends_under_a_table_lock() {
     .await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn three_replicas_have_at_most_eight_backends_without_the_standby() {
     three_replicas_outlast(|it| set_standby(it, "away"), |it| set_standby(it, "")).await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn neither_a_swap_nor_a_read_confirms_a_commit_whose_wait_was_cancelled() {
     let mut server = Postgres::new().await;
@@ -93,6 +96,7 @@ async fn neither_a_swap_nor_a_read_confirms_a_commit_whose_wait_was_cancelled() 
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_refused_second_attempt_does_not_confirm_an_append_whose_wait_was_cancelled() {
     let mut server = Postgres::new().await;

@@ -4,7 +4,7 @@ use crate::{create, read};
 use futures::future::try_join_all;
 use quorate::anchor::AnchorSlot::Record;
 use quorate_anchors::open;
-use quorate_test_kit::Postgres;
+use quorate_test_kit::{Postgres, needs};
 use std::io::ErrorKind;
 use std::process::Command;
 
@@ -20,6 +20,7 @@ async fn content(url: &str) -> String {
     String::from_utf8(read(url).await.unwrap().unwrap().bytes).unwrap()
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn another_search_path_finds_the_same_table_and_separate_services_stay_apart() {
     let mut server = Postgres::new().await;
@@ -49,6 +50,7 @@ async fn another_search_path_finds_the_same_table_and_separate_services_stay_apa
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn replicas_with_different_search_paths_create_one_record() {
     let mut server = Postgres::new().await;
@@ -67,6 +69,7 @@ async fn replicas_with_different_search_paths_create_one_record() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_new_table_joins_no_publication_and_gets_no_default_grants() {
     let mut server = Postgres::new().await;
@@ -90,6 +93,7 @@ async fn a_new_table_joins_no_publication_and_gets_no_default_grants() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn replicas_that_start_at_once_create_a_missing_schema_and_one_record() {
     let mut server = Postgres::new().await;
@@ -106,6 +110,7 @@ async fn replicas_that_start_at_once_create_a_missing_schema_and_one_record() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn the_statements_in_an_error_make_a_missing_schema_usable() {
     let mut server = Postgres::new().await;
@@ -124,6 +129,7 @@ async fn the_statements_in_an_error_make_a_missing_schema_usable() {
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_new_schema_in_the_address_of_an_existing_service_makes_no_second_anchor() {
     let mut server = Postgres::new().await;
@@ -151,6 +157,7 @@ async fn a_new_schema_in_the_address_of_an_existing_service_makes_no_second_anch
     server.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn without_a_key_the_log_names_each_role_whose_dump_fails_with_two_remedies_that_work() {
     let mut server = Postgres::new().await;
@@ -167,7 +174,7 @@ async fn without_a_key_the_log_names_each_role_whose_dump_fails_with_two_remedie
     assert_eq!(log.matches("WARN").count(), 2, "{log}");
     for role in ["nightly", "weekly"] {
         let dumps = |flags: &[&str]| {
-            let dump = server.as_owner("pg_dump").args(flags).arg(url_of(&server, role)).output();
+            let dump = server.program("pg_dump").args(flags).arg(url_of(&server, role)).output();
             String::from_utf8_lossy(&dump.unwrap().stdout).contains("COPY public.invoices")
         };
         let line = log.lines().find(|line| line.contains(role)).expect(&log);
@@ -188,6 +195,7 @@ async fn creates_in_a_process_of_its_own() {
     create(&address, "record").await.unwrap();
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_write_tells_its_version() {
     use quorate::anchor::{AnchorSlot::Backup, SwapOutcome};

@@ -1,14 +1,13 @@
 //! Tests all operations of the adapter with a real etcd.
 //!
-//! Each test starts a member in a temporary folder. Without an etcd binary the tests print a note and pass, so install
-//! one before you change this adapter; see `server::find`.
+//! Each test starts a member in a temporary folder. `server::find` says which etcd that is.
 
 use super::server::{self, Start, Status};
 use super::{Etcd, Session, Watch};
 use crate::store::{Change, Fresh, Held, Session as _, Store, Watch as _};
 use bytes::Bytes;
 use futures::future::{FutureExt, join_all, try_join_all};
-use quorate_test_kit::ChildProcess;
+use quorate_test_kit::{ChildProcess, needs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -27,9 +26,8 @@ struct Member {
 }
 
 impl Member {
-    /// Returns `None` if there is no etcd binary.
-    async fn start() -> Option<Self> {
-        let binary = server::find().inspect_err(|why| eprintln!("not tested: {why}")).ok()?;
+    async fn start() -> Self {
+        let binary = server::find().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let ports = free_ports();
         let process = spawn(&binary, folder.path(), ports);
@@ -40,7 +38,7 @@ impl Member {
         assert!(
             server::version(&member.binary).unwrap().starts_with(|it: char| it.is_ascii_digit())
         );
-        Some(member)
+        member
     }
 
     fn kill(&mut self) {
@@ -98,9 +96,10 @@ async fn changes(watch: &mut Watch, count: usize) -> Vec<Change> {
     seen
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn keys_are_put_and_read() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let value = Bytes::from(vec![7; 256]);
     etcd.put(&bytes("a/1"), &value).await.unwrap();
@@ -118,9 +117,10 @@ async fn keys_are_put_and_read() {
     assert_eq!(etcd.range(&bytes("a/")).await.unwrap(), 3);
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn a_range_returns_ten_thousand_keys_in_one_reply() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let value = Bytes::from(vec![7; 512]);
     for hundred in 0..100 {
@@ -131,9 +131,10 @@ async fn a_range_returns_ten_thousand_keys_in_one_reply() {
     assert_eq!(etcd.range(&bytes("many/")).await.unwrap(), 10_000);
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn watches_deliver_all_matching_changes_after_their_creation() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let prefixes = (0..50).map(|each| bytes(&format!("w/{each:02}/"))).collect::<Vec<_>>();
     let watches = prefixes.iter().map(|prefix| etcd.watch(prefix));
@@ -157,9 +158,10 @@ async fn watches_deliver_all_matching_changes_after_their_creation() {
     assert_eq!(changes(&mut all, 51).await.last().unwrap().value, None);
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn dropping_a_watch_does_not_affect_others() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let prefix = bytes("w/");
     let dropped = etcd.watch(&prefix).await.unwrap();
@@ -196,9 +198,10 @@ async fn watchers(member: &Member) -> u64 {
     text.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn watches_and_renewals_fail_with_their_member_and_work_after_its_restart() {
-    let Some(mut member) = Member::start().await else { return };
+    let mut member = Member::start().await;
     let etcd = member.connect().await;
     let mut watch = etcd.watch(&bytes("w/")).await.unwrap();
     let lease = etcd.grant(TTL).await.unwrap();
@@ -215,9 +218,10 @@ async fn watches_and_renewals_fail_with_their_member_and_work_after_its_restart(
     assert_eq!(changes(&mut watch, 1).await[0].key, bytes("w/1"));
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn leases_are_granted_renewed_and_revoked() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let leases = try_join_all((0..50).map(|_| etcd.grant(TTL))).await.unwrap();
     for lease in &leases {
@@ -238,9 +242,10 @@ async fn leases_are_granted_renewed_and_revoked() {
     etcd.keep_alive(kept[0]).await.unwrap();
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn a_session_outlives_its_ttl_until_it_is_closed_or_dropped() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     // The shortest TTL that etcd grants with its default election timeout.
     let ttl = Duration::from_secs(2);
@@ -263,9 +268,10 @@ async fn a_session_outlives_its_ttl_until_it_is_closed_or_dropped() {
     .expect("the lease does not expire");
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn a_lock_has_one_holder_and_passes_to_the_next() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let [first, second] = sessions(&etcd).await;
     let held = first.lock("lock").await.unwrap();
@@ -280,9 +286,10 @@ async fn a_lock_has_one_holder_and_passes_to_the_next() {
     assert_eq!(etcd.count(&bytes("lock/")).await.unwrap(), 0);
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn an_election_has_one_leader_and_passes_to_the_next() {
-    let Some(member) = Member::start().await else { return };
+    let member = Member::start().await;
     let etcd = member.connect().await;
     let [first, second] = sessions(&etcd).await;
     let lead = first.campaign("lead", "first").await.unwrap();

@@ -5,6 +5,7 @@ use crate::auth::{ask, ask_as, command_as};
 use crate::kit::{Group, Ran, Running, run_with_input, wait_for};
 use crate::ui::Ui;
 use quorate::recipes::Schedule;
+use quorate_test_kit::needs;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -53,6 +54,7 @@ fn add_advice(path: &Path, advice: &mut BTreeSet<String>) {
     advice.extend(quoted.map(str::to_owned));
 }
 
+#[needs(postgres)]
 #[tokio::test(flavor = "multi_thread")]
 async fn each_advised_command_works() {
     let mut advice = Unfollowed::of_source();

@@ -1,7 +1,7 @@
 //! The commands through an anchor in PostgreSQL, with and without a running replica.
 
-use crate::kit::{Ran, Running, default_port, quorate, run, run_with_input, wait_for};
-use quorate_test_kit::{Postgres, SECRET, free_address};
+use crate::kit::{Ran, Running, quorate, reserve_default_port, run, run_with_input, wait_for};
+use quorate_test_kit::{Postgres, SECRET, free_address, needs};
 use rustix::process::Signal;
 use std::process::Command;
 use tempfile::TempDir;
@@ -65,6 +65,7 @@ pub fn stop(replica: Running) {
     replica.finish().ok();
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_lock_gives_up_in_time_without_members_and_without_the_store() {
     let mut service = Service::new().await;
@@ -73,6 +74,7 @@ async fn a_lock_gives_up_in_time_without_members_and_without_the_store() {
     service.run("elect sweeper --wait 2s -- true").exits(124, "is not reached");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let mut service = Service::new().await;
@@ -120,6 +122,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     service.run(&direct).exits(12, "in force, but not saved");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs_a_record() {
     let mut service = Service::new().await;
@@ -146,6 +149,7 @@ async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
     let mut service = Service::new().await;
@@ -159,6 +163,7 @@ async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     let mut service = Service::new().await;
@@ -200,6 +205,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_store() {
     let mut service = Service::new().await;
@@ -220,6 +226,7 @@ async fn a_command_does_not_replace_the_data_of_a_member_that_runs_without_its_s
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
     let mut service = Service::new().await;
@@ -246,12 +253,13 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn without_its_store_a_command_uses_a_local_replica_only_of_that_store() {
     // The commands of the other tests ask at this port too, and must not find their group there.
     let address = "127.0.0.1:7401".to_owned();
     let service = Service { name: "local", address, ..Service::new().await };
-    let Some(_port) = default_port() else { return };
+    let _port = reserve_default_port();
     let _replica = service.start();
     service.run("config set mode 1 --no-wait").ok();
 
@@ -273,6 +281,7 @@ fn assert_harmless(ran: &Ran) {
     assert!(!said.contains("recover") && !said.contains("refound"), "{said}");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn health_and_status_say_why_replicas_wait_and_for_how_long() {
     let mut service = Service::new().await;
@@ -308,6 +317,7 @@ async fn health_and_status_say_why_replicas_wait_and_for_how_long() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn no_advice_names_recover_or_refound_if_only_the_members_know_the_anchor() {
     let mut service = Service::new().await;
@@ -330,6 +340,7 @@ async fn no_advice_names_recover_or_refound_if_only_the_members_know_the_anchor(
     direct("health").exits(4, "by themselves");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn health_stays_available_while_replicas_join_and_leave() {
     let mut service = Service::new().await;
@@ -363,6 +374,7 @@ async fn health_stays_available_while_replicas_join_and_leave() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_replica_that_receives_its_first_snapshot_is_no_fault_of_the_group() {
     let mut service = Service::new().await;
@@ -393,6 +405,7 @@ async fn a_replica_that_receives_its_first_snapshot_is_no_fault_of_the_group() {
     service.store.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_new_service_starts_with_the_values_that_were_created_before() {
     let service = Service::new().await;
@@ -407,6 +420,7 @@ async fn a_new_service_starts_with_the_values_that_were_created_before() {
     assert_eq!(service.run("config get other").ok().stdout, "2");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_value_is_created_while_a_replica_waits_for_its_first_permit() {
     let service = Service::new().await;
@@ -417,6 +431,7 @@ async fn a_value_is_created_while_a_replica_waits_for_its_first_permit() {
     assert_eq!(service.mode(), "1");
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_command_does_not_take_a_living_group_over_and_does_not_advise_that() {
     let service = Service::new().await;
@@ -433,6 +448,7 @@ async fn a_command_does_not_take_a_living_group_over_and_does_not_advise_that() 
     }
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn only_the_secret_or_an_operator_that_has_lost_it_replaces_an_encrypted_anchor() {
     let service = Service::new().await;
@@ -461,6 +477,7 @@ async fn only_the_secret_or_an_operator_that_has_lost_it_replaces_an_encrypted_a
     service.run("config get mode").exits(2, locked);
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn after_a_dropped_table_a_replica_with_its_directory_waits_for_the_operator() {
     let service = Service::new().await;

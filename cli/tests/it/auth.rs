@@ -3,6 +3,7 @@
 use crate::kit::{self, Group, Ran, Running, run, run_with_input, tls_file};
 use crate::terminal::on_terminal;
 use crate::ui::Ui;
+use quorate_test_kit::needs;
 use serde_json::json;
 use std::fs;
 use std::process::Command;
@@ -166,6 +167,7 @@ fn secrets_come_from_files_and_appear_in_no_message() {
     .ok();
 }
 
+#[needs(script)]
 #[test]
 fn a_terminal_asks_for_passwords() {
     let group = Group::start(1);

@@ -9,7 +9,7 @@ pub use quorate_test_kit::{PATIENCE, wait_for};
 use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -410,14 +410,16 @@ async fn member_process() {
     eprintln!("{}", node.failed().await);
 }
 
-/// Reserves the default endpoint for one test at a time. `None` if another program listens there.
-pub(crate) fn default_port() -> Option<impl Sized> {
-    static IN_USE: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let reserved = IN_USE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    if let Err(error) = std::net::TcpListener::bind("127.0.0.1:7401") {
-        // The test harness would hide the output of `eprintln`.
-        let _ = writeln!(std::io::stderr(), "skipped: the default port is not free: {error}");
-        return None;
+/// Reserves the default endpoint for one test at a time, also if several test runs share this
+/// machine. Members use TCP, so a UDP port of the same number can serve as the lock.
+pub(crate) fn reserve_default_port() -> impl Sized {
+    const ADDRESS: &str = "127.0.0.1:7401";
+    // The tests of this run wait here, so that their turns do not count against `PATIENCE`.
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let lock = wait_for("another test run uses the default port", || UdpSocket::bind(ADDRESS).ok());
+    if let Err(error) = TcpListener::bind(ADDRESS) {
+        panic!("{ADDRESS}: {error}. The test needs this port: end the program that listens there");
     }
-    Some(reserved)
+    (lock, turn)
 }

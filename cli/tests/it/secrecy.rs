@@ -2,7 +2,7 @@
 //! be.
 
 use crate::kit::{self, Running, copy_environment, quorate, run, run_with_input};
-use quorate_test_kit::{Postgres, SECRET, free_address};
+use quorate_test_kit::{Postgres, SECRET, free_address, needs};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs;
@@ -109,6 +109,7 @@ async fn leaks(program: &str) -> Vec<&'static str> {
     texts.into_keys().chain(is_in_files.then_some("the files")).collect()
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn no_file_dump_log_metric_or_command_shows_a_value_or_a_password() {
     assert_eq!(leaks(env!("CARGO_BIN_EXE_quorate")).await, [""; 0]);

@@ -146,7 +146,7 @@ fn replicas_found_a_group_and_one_leaves_it_at_sigterm() {
 /// Commands run without an endpoint only while this test's member has the port, so they reach no other group.
 #[test]
 fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
-    let Some(_port) = crate::kit::default_port() else { return };
+    let _port = crate::kit::reserve_default_port();
     let folder = tempdir().unwrap();
     let member = Running::start(&mut serve(&folder, "--solo --data-dir data"));
     member.stderr_line("at 127.0.0.1:7401 serves requests");

@@ -6,6 +6,7 @@ use crate::ui::Ui;
 use crate::ui::browser::Browser;
 use quorate::App;
 use quorate::recipes::{Leadership, Schedule};
+use quorate_test_kit::needs;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -59,12 +60,6 @@ fn all_tools_name_failing_work_until_it_runs_again() {
     assert!(work["work"][0]["failures"].as_u64() >= Some(4), "{work}");
     assert!(ask(&group, "work relay").exits(7, "").stdout.contains("\nsouth    election  failing"));
     ask(&group, "work relai").exits(3, "with the name \"relai\"");
-    if let Some(mut browser) = Browser::start() {
-        let ui = Ui::start(&group);
-        browser.open(&ui.url());
-        browser.wait_for_text("#verdict.bad", "\"relay\" is failing");
-        browser.wait_for_text("main > :first-child #work", "connection refused");
-    }
 
     is_broken.store(false, Relaxed);
     wait_for("work that runs", || ask(&group, "work").stdout.contains("relay  election  running"));
@@ -72,6 +67,18 @@ fn all_tools_name_failing_work_until_it_runs_again() {
     Ui::start(&group).state_with("the age of the leadership", |state| {
         state["queues"]["last"]["listed"][0]["held"]["ms"].as_u64() >= Some(2000)
     });
+}
+
+#[needs(chromium)]
+#[test]
+fn the_page_names_failing_work_and_its_error() {
+    let group = Group::start(1);
+    let is_broken = Arc::new(AtomicBool::new(true));
+    let _service = service(&group, "north", |app| app.spawn_leader("relay", is_broken, relay));
+    let (mut browser, ui) = (Browser::start(), Ui::start(&group));
+    browser.open(&ui.url());
+    browser.wait_for_text("#verdict.bad", "\"relay\" is failing");
+    browser.wait_for_text("main > :first-child #work", "connection refused");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::auth::ask;
 use crate::kit::{Group, quorate, run, run_with_input};
+use quorate_test_kit::needs;
 use std::process::Command;
 
 #[test]
@@ -32,6 +33,7 @@ fn spellings_of_etcdctl_run_the_same_commands() {
     ask(&group, "get a -w protobuf").exits(2, "json, table");
 }
 
+#[needs(bash)]
 #[test]
 fn completions_know_commands_and_flags() {
     let script = |shell| run(&mut quorate(&["completions", shell])).ok().stdout;

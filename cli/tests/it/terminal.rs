@@ -1,6 +1,7 @@
 //! Tests of what differs on a terminal. `script`, of util-linux, provides one.
 
 use crate::kit::{Group, Running, copy_environment, run_with_input};
+use quorate_test_kit::needs;
 use std::process::Command;
 
 /// Runs the built command on a terminal. A shell splits `arguments`.
@@ -14,6 +15,7 @@ pub fn on_terminal(group: &Group, arguments: &str) -> Running {
     Running::start(copy_environment(&group.command(&[]), &mut script))
 }
 
+#[needs(script)]
 #[test]
 fn terminal_gets_progress_and_escaped_values_and_a_pipe_does_not() {
     let group = Group::start(1);
@@ -25,6 +27,7 @@ fn terminal_gets_progress_and_escaped_values_and_a_pipe_does_not() {
     assert_eq!(group.run(&check.split(' ').collect::<Vec<_>>()).ok().stderr, "");
 }
 
+#[needs(script)]
 #[test]
 fn command_under_a_lock_reads_the_terminal_and_ends_with_ctrl_c() {
     let group = Group::start(1);

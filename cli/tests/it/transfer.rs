@@ -3,6 +3,7 @@
 use crate::auth::{ask, ask_as, command, protect};
 use crate::kit::{Group, Ran, run_with_input};
 use crate::terminal::on_terminal;
+use quorate_test_kit::needs;
 use serde_json::json;
 
 fn line(key: &str, value: &str) -> String {
@@ -17,6 +18,7 @@ fn import(group: &Group, input: impl AsRef<[u8]>) -> Ran {
     run_with_input(&mut command(group, "import"), input.as_ref())
 }
 
+#[needs(script)]
 #[test]
 fn an_export_of_imported_keys_equals_the_file_and_leaves_out_leased_keys() {
     let group = Group::start(1);

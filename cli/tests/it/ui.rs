@@ -7,6 +7,7 @@ use crate::kit::{self, Group, PATIENCE, Running, wait_for};
 use browser::Browser;
 use quorate::recipes::Schedule;
 use quorate::{Node, Op};
+use quorate_test_kit::needs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -303,9 +304,10 @@ fn long_lists_are_cut_and_read_less_often_and_have_the_right_holder() {
     );
 }
 
+#[needs(chromium)]
 #[test]
 fn an_open_page_shows_a_killed_leader_and_says_when_its_data_is_old() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let mut group = Group::start(3);
     // No other test can take this port while the command is down.
     let (endpoints, listen) = (group.addresses().join(","), group.free_address());
@@ -340,11 +342,12 @@ fn an_open_page_shows_a_killed_leader_and_says_when_its_data_is_old() {
     assert_eq!(browser.events("Runtime.exceptionThrown"), [] as [&Value; 0]);
 }
 
+#[needs(chromium)]
 #[test]
 fn markup_of_users_stays_text_and_nothing_is_loaded_from_elsewhere() {
     const NAME: &str = "<img src=x onerror='window.hasRun=1'></td>";
     const VALUE: &str = "<script>window.hasRun=1</script><a href=y>&amp;";
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let (runtime, group) = (Runtime::new().unwrap(), Group::start(1));
     let (lock, _leadership) = runtime.block_on(async {
         let client = group.client().await;
@@ -395,9 +398,10 @@ fn markup_of_users_stays_text_and_nothing_is_loaded_from_elsewhere() {
     assert!(log.is_empty(), "{log:?}");
 }
 
+#[needs(chromium)]
 #[test]
 fn the_page_shows_the_names_of_the_group_and_its_members() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let (runtime, group) = (Runtime::new().unwrap(), Group::start(0));
     let address = group.free_address();
     let node = Node::builder(group.path("data")).listen(&address).group_name("billing");
@@ -423,9 +427,10 @@ fn a_configuration_shows_whether_a_process_has_accepted_its_value() {
     }
 }
 
+#[needs(chromium)]
 #[test]
 fn the_page_names_a_process_that_refuses_a_configuration() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let group = Group::start(1);
     group.run(&["put", "limit", "50"]).ok();
     let _services =
@@ -441,7 +446,7 @@ fn the_page_names_a_process_that_refuses_a_configuration() {
 #[test]
 #[ignore = "not a test: it makes the picture in the documentation"]
 fn picture() {
-    let mut browser = Browser::start().expect("the picture needs Chromium");
+    let mut browser = Browser::start();
     let (runtime, group) = (Runtime::new().unwrap(), Group::start(3));
     let ui = Ui::start(&group);
     browser.open(&ui.url());

@@ -6,6 +6,7 @@ use crate::kit::{Group, Running, wait_for};
 use crate::service_work::{await_health, relay, service, service_with};
 use crate::ui::{Ui, events};
 use quorate::{App, Op};
+use quorate_test_kit::needs;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,6 +168,7 @@ async fn a_thousand_elections_jobs_and_settings_need_few_requests() {
     tokio::task::block_in_place(|| Ui::start(&group).verdict("\"tenant-999\" is failing"));
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_replica_that_was_replaced_is_no_fault_and_the_page_waits_for_a_first_group() {
     let mut service = Service::new().await;

@@ -6,6 +6,7 @@ use crate::ui::Ui;
 use crate::ui::browser::Browser;
 use quorate::recipes::{Schedule, shards::shard_of};
 use quorate::{Client, Op};
+use quorate_test_kit::needs;
 use serde_json::json;
 use std::io;
 use std::time::Duration;
@@ -54,8 +55,26 @@ async fn run_job(client: Client) {
     job.run("sender", work).await.unwrap();
 }
 
+#[needs(chromium)]
 #[tokio::test(flavor = "multi_thread")]
-async fn shards_and_jobs_of_running_processes_are_listed_and_in_the_page() {
+async fn the_page_lists_the_shards_and_jobs_of_running_processes() {
+    let group = Group::start(1);
+    let (client, mut tasks) = (group.client().await, JoinSet::new());
+    let _owners = ["a", "b"].map(|it| own_shards(client.clone(), "orders/eu", 8, it.to_owned()));
+    tasks.spawn(run_job(client.clone()));
+    client.put("quorate/job/broken/state", "?").await.unwrap();
+
+    let (mut browser, ui) = (Browser::start(), Ui::start(&group));
+    browser.open(&ui.url());
+    browser.wait_for_text("#shards", "orders/eu");
+    browser.wait_for_text("#shards tr:nth-child(2) td:nth-child(2)", "b");
+    for words in ["mail/ü", "running", "sender", "broken"] {
+        browser.wait_for_text("#jobs", words);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_and_jobs_of_running_processes_are_listed() {
     let group = Group::start(1);
     let (client, mut tasks) = (group.client().await, JoinSet::new());
     let owners = ["a", "b"].map(|it| own_shards(client.clone(), "orders/eu", 8, it.to_owned()));
@@ -82,16 +101,6 @@ async fn shards_and_jobs_of_running_processes_are_listed_and_in_the_page() {
     let table = ask(&group, "jobs").exits(0, "\"broken\" is left out").stdout;
     assert!(table.contains("\nmail/ü") && table.contains("running  sender"), "{table}");
     ask(&group, "jobs mail").exits(3, "`quorate jobs` lists");
-
-    if let Some(mut browser) = Browser::start() {
-        let ui = Ui::start(&group);
-        browser.open(&ui.url());
-        browser.wait_for_text("#shards", "orders/eu");
-        browser.wait_for_text("#shards tr:nth-child(2) td:nth-child(2)", "b");
-        for words in ["mail/ü", "running", "sender", "broken"] {
-            browser.wait_for_text("#jobs", words);
-        }
-    }
 
     drop(owners);
     tasks.shutdown().await;

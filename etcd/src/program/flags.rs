@@ -403,9 +403,10 @@ mod tests {
         assert_eq!(["1.5e0", "-1e3", "1e30", "inf", "1.000"].map(number), [None; 5]);
     }
 
+    #[quorate_test_kit::needs(etcd)]
     #[test]
     fn each_flag_in_the_help_of_the_installed_etcd_is_known() {
-        let program = std::env::var("ETCD_BIN").unwrap_or_else(|_| "etcd".to_owned());
+        let program = quorate_test_kit::programs::etcd().expect("install etcd, or set ETCD_BIN");
         let help = std::process::Command::new(program).arg("--help").output().unwrap();
         let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
         let mut names: Vec<_> = help

@@ -12,6 +12,7 @@ use quorate_etcd::messages::*;
 use quorate_etcd::rustls::pki_types::PrivateKeyDer;
 use quorate_etcd::rustls::server::WebPkiClientVerifier;
 use quorate_etcd::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use quorate_test_kit::needs;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
@@ -285,6 +286,7 @@ async fn protect_with_etcdctl(url: &str) {
     }
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
     let (folder, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
@@ -336,6 +338,7 @@ async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
     fails(app.put(put("k")).await, DENIED);
 }
 
+#[needs(etcd, etcdctl)]
 #[tokio::test]
 async fn the_copy_of_a_protected_etcd_is_protected_and_has_its_users_and_roles() {
     let folder = tempfile::tempdir().unwrap();

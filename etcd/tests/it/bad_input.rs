@@ -5,6 +5,7 @@ use futures::{StreamExt, stream};
 use quorate_etcd::ServeError;
 use quorate_etcd::messages::watch_request::RequestUnion;
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Code;
@@ -157,6 +158,7 @@ async fn a_client_that_vanishes_leaves_no_watch_and_no_place_in_a_queue() {
     eventually("it has left", async || held().await == (1, 0)).await;
 }
 
+#[needs(etcd, etcdctl)]
 #[tokio::test]
 async fn a_snapshot_of_etcd_is_refused_with_the_way_to_move_its_keys() {
     let folder = tempfile::tempdir().unwrap();

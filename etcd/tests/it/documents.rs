@@ -4,6 +4,7 @@
 //! order, and `…` stands for any text. The first block starts the group.
 
 use crate::kit::{PROGRAM, free_port};
+use quorate_test_kit::needs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -88,6 +89,7 @@ fn run(steps: &[Step]) {
     }
 }
 
+#[needs(bash, curl, etcdctl)]
 #[test]
 fn the_commands_of_the_page_work() {
     let steps: Vec<Step> =
@@ -103,6 +105,7 @@ fn the_commands_of_the_page_work() {
 }
 
 /// The verdict of the command depends on the machine. The test only demands that no request fails.
+#[needs(bash, etcdctl)]
 #[test]
 fn check_perf_runs_to_its_end() {
     let mut blocks = blocks().into_iter();

@@ -1,6 +1,7 @@
 //! Tests of the JSON gateway and the probes.
 
 use crate::kit::*;
+use quorate_test_kit::needs;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -20,11 +21,11 @@ async fn post(port: u16, path: &str, body: &str) -> (u16, Value) {
     (status, answer)
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn the_gateway_answers_as_that_of_etcd() {
     let folder = tempfile::tempdir().unwrap();
-    let (etcd, ours) =
-        tokio::join!(Process::alone("etcd", folder.path(), "etcd"), Embedded::start());
+    let (etcd, ours) = tokio::join!(Process::etcd(folder.path()), Embedded::start());
     let txn = r#"{"compare": [{"key": "YQ==", "target": "CREATE", "createRevision": "2", "result": 0}],
         "success": [{"requestPut": {"key": "Yg==", "value": "/w==", "lease": 7}}, {"request_range": {"key": "Yg=="}}]}"#;
     for (path, body) in [
@@ -101,11 +102,13 @@ async fn a_bad_request_gets_its_cause_and_changes_nothing() {
     );
 }
 
+#[needs(etcd, promtool)]
 #[tokio::test]
 async fn the_metrics_have_etcds_names_and_prometheus_reads_them() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--metrics=extensive".to_owned()];
-    let etcd = Process::start("etcd", folder.path(), "etcd", (free_port(), free_port()), &flags);
+    let etcd =
+        Process::start(&etcd_program(), folder.path(), "etcd", (free_port(), free_port()), &flags);
     let ((), ours) = tokio::join!(etcd.ready(), Embedded::start());
     Etcd::connect(etcd.port).await.set("k", "v").await;
     ours.client().await.set("k", "v").await;

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
 
-use quorate_test_kit::{ChildProcess, PATIENCE, Signal};
+use quorate_test_kit::{ChildProcess, PATIENCE, Signal, programs};
 pub(crate) use quorate_test_kit::{eventually, free_port};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-etcd");
@@ -127,11 +127,11 @@ impl Process {
         process
     }
 
-    /// Starts the etcd that `ETCD_BIN` names, or else the one in `PATH`. It hashes passwords at the lowest cost.
+    /// Starts etcd. It hashes passwords at the lowest cost.
     pub async fn etcd(folder: &Path) -> Self {
-        let program = std::env::var("ETCD_BIN").unwrap_or_else(|_| "etcd".to_owned());
         let flags = ["--bcrypt-cost=4".to_owned()];
-        let process = Self::start(&program, folder, "etcd", (free_port(), free_port()), &flags);
+        let process =
+            Self::start(&etcd_program(), folder, "etcd", (free_port(), free_port()), &flags);
         process.ready().await;
         process
     }
@@ -163,6 +163,11 @@ impl Process {
     pub async fn ended(&mut self) -> ExitStatus {
         self.child.ended().await
     }
+}
+
+/// The etcd that `ETCD_BIN` names, or else the one on `PATH`.
+pub fn etcd_program() -> String {
+    programs::etcd().expect("install etcd, or set ETCD_BIN").display().to_string()
 }
 
 /// Runs `etcdctl` with one endpoint.

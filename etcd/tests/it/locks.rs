@@ -3,6 +3,7 @@
 use crate::kit::*;
 use futures::StreamExt;
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 fn lock(lease: i64) -> LockRequest {
@@ -64,6 +65,7 @@ async fn a_waiter_that_gives_up_or_loses_its_lease_leaves_the_queue_and_frees_no
 }
 
 /// `etcdctl lock` does not call the service. It uses keys, transactions and watches itself.
+#[needs(etcdctl)]
 #[tokio::test]
 async fn the_service_and_etcdctl_exclude_each_other() {
     let server = Embedded::start().await;

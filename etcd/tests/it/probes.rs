@@ -3,10 +3,12 @@
 use crate::kit::*;
 use futures::{StreamExt, stream};
 use quorate::Node;
+use quorate_test_kit::needs;
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
 
+#[needs(etcd)]
 #[tokio::test]
 async fn the_health_service_answers_as_that_of_etcd_and_needs_no_login() {
     let folder = tempfile::tempdir().unwrap();

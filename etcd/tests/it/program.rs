@@ -8,6 +8,7 @@ use crate::kit::*;
 use quorate::KeyRange;
 use quorate::admin::Backup;
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use std::path::Path;
 use tokio::process::Command;
@@ -151,6 +152,7 @@ fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
     }
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_be_replaced() {
     let folder = tempfile::tempdir().unwrap();
@@ -215,6 +217,7 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
     succeeded(copy("2", &identity("other", "client")).await);
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn a_snapshot_of_etcdctl_is_a_backup_of_quorate() {
     let (server, folder) = (Embedded::start().await, tempfile::tempdir().unwrap());
@@ -246,10 +249,11 @@ async fn a_snapshot_of_etcdctl_is_a_backup_of_quorate() {
     ));
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     let folder = tempfile::tempdir().unwrap();
-    let source = Process::alone("etcd", folder.path(), "etcd").await;
+    let source = Process::etcd(folder.path()).await;
     let etcd = Etcd::connect(source.port).await;
     futures::future::join_all(
         (0..300).map(|index| etcd.set(format!("k/{index}"), [index as u8, 0xff])),

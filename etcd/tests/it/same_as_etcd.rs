@@ -13,6 +13,7 @@ use quorate_etcd::messages::request_op::Request;
 use quorate_etcd::messages::response_op::Response;
 use quorate_etcd::messages::watch_request::RequestUnion;
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use std::any::type_name;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -341,6 +342,7 @@ async fn start_pair(folder: &std::path::Path, seed: u64) -> (Pair, [Process; 2])
     (Pair { clients, seed, outcomes: BTreeMap::new() }, [servers.0, servers.1])
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn random_requests_get_the_answers_of_etcd() {
     let (seed, folder) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());
@@ -401,6 +403,7 @@ async fn random_requests_get_the_answers_of_etcd() {
     assert!(errors >= 10 && pair.outcomes["TxnResponse"] > 300, "the requests reach too few cases");
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn requests_at_the_limits_get_the_answers_of_etcd() {
     let folder = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@ use crate::kit::*;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use tokio::net::TcpListener;
 
 const STOPPED: &str = "etcdserver: server stopped";
@@ -56,6 +57,7 @@ async fn a_client_that_never_finishes_its_request_does_not_keep_the_server_runni
     assert!(put.is_err() && served.is_ok());
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn a_replica_serves_from_when_it_is_a_member_and_adds_no_member() {
     let folder = tempfile::tempdir().unwrap();

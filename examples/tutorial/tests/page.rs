@@ -1,7 +1,7 @@
 //! Follows docs/tutorial.md on one machine. .ci/package also runs its `cargo` commands.
 
 use quorate::Client;
-use quorate_test_kit::{ChildProcess, Postgres, Signal, free_addresses, until};
+use quorate_test_kit::{ChildProcess, Postgres, Signal, free_addresses, needs, until};
 use std::fs::{File, read_to_string};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -113,6 +113,7 @@ async fn three_fixed_members_reload_fail_over_and_keep_the_data_in_their_directo
     assert!(processes[0].process.ended().await.success());
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn three_replicas_on_postgres_reload_fail_over_and_keep_the_data_without_directories() {
     let postgres = Postgres::new().await;

@@ -8,6 +8,7 @@ use crate::kit::small_disk::{Disk, enter};
 use futures::future::{Either, join_all, select};
 use quorate::admin::Backup;
 use quorate::{Error, ErrorKind, Node, Reason};
+use quorate_test_kit::needs;
 use std::fs::{self, File};
 use std::path::Path;
 use std::pin::pin;
@@ -58,6 +59,7 @@ async fn read_at_once(node: &Node) {
     join_all(backups).await;
 }
 
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     const NAME: &str = "disk::full::many_readers_on_a_full_disk_do_not_crash_the_process";
@@ -83,6 +85,7 @@ async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     node.shutdown().await.unwrap();
 }
 
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn a_start_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     const NAME: &str = "disk::full::a_start_fails_on_a_full_disk_and_succeeds_when_there_is_space";
@@ -108,6 +111,7 @@ async fn a_start_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     assert!((10..little().count()).contains(&refused), "{refused} starts were refused");
 }
 
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     const NAME: &str =
@@ -147,6 +151,7 @@ async fn a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
 }
 
 /// A member refuses writes before its disk is full. Another process can still fill the disk faster than that.
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn a_member_fails_if_another_process_fills_its_disk() {
     const NAME: &str = "disk::full::a_member_fails_if_another_process_fills_its_disk";
@@ -227,6 +232,7 @@ async fn a_start_is_refused_if_the_file_size_limit_is_below_the_log_size() {
     assert!(!data.exists(), "the data folder was created");
 }
 
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails() {
     let test = "disk::full::a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails";

@@ -6,7 +6,7 @@ use crate::kit::small_disk::enter;
 use quorate::admin::{Alarm, StoredGroup};
 use quorate::testing::MemoryAnchor;
 use quorate::{Autopilot, Replica};
-use quorate_test_kit::free_address;
+use quorate_test_kit::{free_address, needs};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -31,6 +31,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     timeout(PATIENCE, wait).await.expect(what);
 }
 
+#[needs(mount_namespaces)]
 #[tokio::test]
 async fn a_replica_with_a_full_disk_works_as_a_client_until_there_is_space() {
     const NAME: &str =

@@ -6,13 +6,12 @@
 //! ```
 //!
 //! Only that process sees the mount, and it is removed with the process. This needs no rights if the system allows
-//! users to create namespaces. If it does not, the test prints a message and does nothing.
-//! If `CI` or `THOROUGH` is set, the test fails instead.
+//! users to create namespaces. A test that uses it has `#[needs(mount_namespaces)]`.
 
 use super::alone::run;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 const PLACE: &str = "QUORATE_TEST_SMALL_DISK";
@@ -21,13 +20,6 @@ const MOUNT: &str = r#"mount -t tmpfs -o "size=$1" quorate "$2" && shift 2 && ex
 /// The process is killed after so many seconds.
 const SECONDS: &str = "240";
 
-fn on_a_disk(size: &str, place: &Path, program: &[&str]) -> Command {
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--mount", "timeout", "--signal=KILL", SECONDS]);
-    command.args(["sh", "-c", MOUNT, "sh", size]).arg(place).args(program);
-    command
-}
-
 /// Returns the disk if this is the process on the small disk. Otherwise runs the test in such a process, checks that it
 /// has passed, and returns nothing.
 pub(crate) fn enter(test: &str, size: &str) -> Option<Disk> {
@@ -35,18 +27,10 @@ pub(crate) fn enter(test: &str, size: &str) -> Option<Disk> {
         return Some(Disk(place.into()));
     }
     let place = tempfile::tempdir().unwrap();
-    let mounts = on_a_disk(size, place.path(), &["true"]).output();
-    if !mounts.as_ref().is_ok_and(|it| it.status.success()) {
-        let note = format!("{test} cannot mount a file system: allow user namespaces. {mounts:?}");
-        assert!(
-            ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|it| std::env::var_os(it).is_none()),
-            "{note}"
-        );
-        println!("skipped: {note}");
-        return None;
-    }
-    let program = std::env::current_exe().unwrap();
-    let mut command = on_a_disk(size, place.path(), &[program.to_str().unwrap()]);
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "timeout", "--signal=KILL", SECONDS]);
+    command.args(["sh", "-c", MOUNT, "sh", size]).arg(place.path());
+    command.arg(std::env::current_exe().unwrap());
     run(command.env(PLACE, place.path()), test);
     None
 }

@@ -5,11 +5,13 @@
 mod ports;
 mod postgres;
 mod process;
+pub mod programs;
 mod waiting;
 
 pub use ports::{free_address, free_addresses, free_port};
 pub use postgres::Postgres;
 pub use process::{ChildProcess, Signal};
+pub use quorate_test_needs::needs;
 pub use waiting::{Condition, PATIENCE, eventually, until, wait_for};
 
 /// A group's secret, or the key of an anchor.

@@ -18,18 +18,9 @@ pub struct Postgres {
     syncs: bool,
 }
 
-/// The folder in `POSTGRES_BIN`, or else that of Debian's package.
 fn programs() -> PathBuf {
-    let of_debian = || {
-        let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
-        versions
-            .flatten()
-            .map(|it| it.path().join("bin"))
-            .filter(|it| it.join("initdb").exists())
-            .max()
-    };
-    let found = std::env::var_os("POSTGRES_BIN").map(PathBuf::from).or_else(of_debian);
-    found.expect("install PostgreSQL, or set POSTGRES_BIN to the folder of its initdb")
+    let found = crate::programs::postgres();
+    found.expect("install PostgreSQL, or set POSTGRES_BIN to the directory of its initdb")
 }
 
 impl Postgres {
@@ -77,6 +68,11 @@ impl Postgres {
         self.as_owner(programs().join(name))
     }
 
+    /// PgBouncer, which also refuses to run as root.
+    pub fn pgbouncer(&self) -> Command {
+        self.as_owner(crate::programs::pgbouncer().expect("install PgBouncer"))
+    }
+
     fn unstarted(parent: &Path, syncs: bool) -> Self {
         let folder = tempfile::tempdir_in(parent).unwrap();
         if folder.path().metadata().unwrap().uid() == 0 {
@@ -101,8 +97,6 @@ impl Postgres {
     pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         command.uid(self.folder().metadata().unwrap().uid()).current_dir(&self.folder);
-        // Debian installs PgBouncer there.
-        command.env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin");
         command
     }
 

@@ -5,13 +5,12 @@
 
 use crate::kit::{PATIENCE, wait_for};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_test_kit::ChildProcess;
+use quorate_test_kit::{ChildProcess, programs};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
-use std::{env, fs, thread};
+use std::{fs, thread};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -39,18 +38,8 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Returns `None` if Chromium is not installed, unless `CI` or `THOROUGH` is set.
-    pub fn start() -> Option<Self> {
-        let Some(program) = chromium() else {
-            let note = "Chromium is neither on PATH nor named by the variable CHROMIUM";
-            assert!(
-                ["REQUIRE_TOOLS", "THOROUGH"].iter().all(|it| env::var_os(it).is_none()),
-                "{note}"
-            );
-            // The test harness would hide the output of `eprintln`.
-            let _ = writeln!(std::io::stderr(), "skipped: {note}");
-            return None;
-        };
+    pub fn start() -> Self {
+        let program = programs::chromium().expect("install Chromium, or set CHROMIUM to its path");
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >&2"#]).arg(program).args(FLAGS);
@@ -75,7 +64,7 @@ impl Browser {
         for domain in ["Network", "Runtime", "Log"] {
             browser.call(&format!("{domain}.enable"), json!({}));
         }
-        Some(browser)
+        browser
     }
 
     pub fn open(&mut self, url: &str) {
@@ -168,13 +157,4 @@ impl Drop for Browser {
         self.process.stdin = None;
         while self.messages.recv_timeout(PATIENCE).is_ok() {}
     }
-}
-
-fn chromium() -> Option<PathBuf> {
-    if let Some(named) = env::var_os("CHROMIUM").filter(|it| !it.is_empty()) {
-        return Some(named.into());
-    }
-    let path = env::var_os("PATH")?;
-    let programs = |folder: PathBuf| ["chromium", "chromium-browser"].map(|name| folder.join(name));
-    env::split_paths(&path).flat_map(programs).find(|program| program.is_file())
 }

@@ -4,11 +4,13 @@ use super::browser::Browser;
 use super::{Ui, has, items};
 use crate::auth::{ask, ask_as, command, command_as, protect};
 use crate::kit::{Group, run_with_input, wait_for};
+use quorate_test_kit::needs;
 use serde_json::{Value, json};
 
+#[needs(chromium)]
 #[test]
 fn the_page_lists_keys_in_parts_and_shows_a_value_as_text() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let group = Group::start(1);
     let many = (0..150).map(|it| json!({ "key": format!("a/{it:03}"), "value": "" }));
     let odd = [
@@ -40,9 +42,10 @@ fn the_page_lists_keys_in_parts_and_shows_a_value_as_text() {
     assert_eq!(browser.events("Runtime.exceptionThrown"), [] as [&Value; 0]);
 }
 
+#[needs(chromium)]
 #[test]
 fn an_open_value_is_current_as_stored_and_on_the_screen_and_paging_keeps_the_focus() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let group = Group::start(1);
     let keys = ["a ", "a  b"]
         .map(str::to_owned)

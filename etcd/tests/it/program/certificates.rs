@@ -2,6 +2,7 @@
 
 use super::{authority, run};
 use crate::kit::*;
+use quorate_test_kit::needs;
 use std::path::Path;
 use tokio::process::Command;
 
@@ -32,6 +33,7 @@ async fn is_served(folder: &Path, url: &str, options: &str) -> bool {
     curl.args(options.split(' ')).output().await.unwrap().status.success()
 }
 
+#[needs(curl)]
 #[tokio::test]
 async fn clients_get_only_the_chosen_versions_and_ciphers() {
     let folder = tempfile::tempdir().unwrap();
@@ -63,6 +65,7 @@ async fn clients_get_only_the_chosen_versions_and_ciphers() {
     }
 }
 
+#[needs(curl, openssl)]
 #[tokio::test]
 async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
     let folder = tempfile::tempdir().unwrap();
@@ -85,6 +88,7 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
     }
 }
 
+#[needs(curl)]
 #[tokio::test]
 async fn without_client_cert_auth_a_certificate_names_no_user() {
     let folder = tempfile::tempdir().unwrap();

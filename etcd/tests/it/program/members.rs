@@ -5,6 +5,7 @@ use crate::kit::*;
 use quorate::Node;
 use quorate::auth::{AccessRole, Permission, Policy, User};
 use quorate_etcd::messages::*;
+use quorate_test_kit::needs;
 use std::path::Path;
 use tonic::Status;
 
@@ -90,6 +91,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
     assert!(error.message().contains(text), "{error}");
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn added_members_keep_their_ids_and_roles_and_one_moves() {
     let folder = tempfile::tempdir().unwrap();
@@ -170,6 +172,7 @@ async fn an_unstarted_member_is_updated_and_removed_and_bad_requests_change_noth
     assert_eq!(listed(&etcd).await.iter().map(|it| it.id).collect::<Vec<_>>(), [1, id]);
 }
 
+#[needs(etcdctl)]
 #[tokio::test]
 async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile() {
     let folder = tempfile::tempdir().unwrap();

@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::kit::{NO_USER, http};
+use quorate_test_kit::needs;
 
 const USERS: [&str; 3] = ["root", "u1", "u2"];
 const ROLES: [&str; 4] = ["r1", "r2", "r3", "root"];
@@ -70,6 +71,7 @@ async fn log_in(pair: &mut Pair, name: &str, password: &str) -> Option<[Etcd; 2]
     }
 }
 
+#[needs(etcd)]
 #[tokio::test]
 async fn random_requests_with_users_get_the_answers_of_etcd() {
     let (seed, folder) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());

@@ -3,7 +3,7 @@
 use super::{SETTINGS, Service, check_data, number};
 use quorate::Client;
 use quorate::admin::Backup;
-use quorate_test_kit::{Signal, free_address};
+use quorate_test_kit::{Signal, free_address, needs};
 use tokio::time::Instant;
 
 impl Service {
@@ -47,17 +47,20 @@ async fn survives(count: usize) {
     check_data(service, &client).await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn one_process_with_an_anchor_needs_no_operator() {
     survives(1).await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn two_processes_with_an_anchor_need_no_operator() {
     survives(2).await;
 }
 
 /// The relay and the charges work only with tokens above those in the table `fences`.
+#[needs(postgres)]
 #[tokio::test]
 async fn the_fences_accept_a_service_that_is_restored_after_a_restart_and_restored_again() {
     let mut service = Service::start(1, true).await;

@@ -2,7 +2,7 @@
 
 use super::{Pod, Service, number};
 use quorate::Client;
-use quorate_test_kit::{Signal, eventually};
+use quorate_test_kit::{Signal, eventually, needs};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -31,6 +31,7 @@ async fn is_a_write_blocked(db: &tokio_postgres::Client) -> bool {
     number(db, blocked).await > 0
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_payment_keeps_its_lock_and_completes_after_its_client_hangs_up() {
     let mut service = Service::start(1, false).await;
@@ -51,6 +52,7 @@ async fn a_payment_keeps_its_lock_and_completes_after_its_client_hangs_up() {
     service.postgres.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_shutdown_waits_for_a_payment_whose_client_has_hung_up() {
     let mut service = Service::start(1, false).await;
@@ -70,6 +72,7 @@ async fn a_shutdown_waits_for_a_payment_whose_client_has_hung_up() {
     service.postgres.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_process_that_stops_begins_no_further_payment() {
     let mut service = Service::start(1, false).await;
@@ -103,6 +106,7 @@ async fn post_item(pod: &Pod, content_type: &str) -> String {
     answer
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_forwarded_request_keeps_its_method_body_and_type_and_gets_the_owners_status() {
     let mut service = Service::start(3, false).await;

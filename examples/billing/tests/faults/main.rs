@@ -6,7 +6,7 @@ mod old_lock;
 
 use quorate::Client;
 use quorate_test_kit::{
-    ChildProcess, Postgres, Signal, eventually, free_address, free_addresses, until,
+    ChildProcess, Postgres, Signal, eventually, free_address, free_addresses, needs, until,
 };
 use std::io;
 use std::path::PathBuf;
@@ -207,11 +207,13 @@ async fn check_data(mut service: Service, client: &Client) {
     service.postgres.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn three_processes_lose_no_setting_and_relay_no_row_twice() {
     survives(3).await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn six_processes_lose_no_setting_and_relay_no_row_twice() {
     survives(6).await;

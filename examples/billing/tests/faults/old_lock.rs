@@ -2,7 +2,7 @@
 
 use super::{connect, number};
 use quorate::{Client, KeyRange};
-use quorate_test_kit::{ChildProcess, Postgres, Signal, eventually, free_address, until};
+use quorate_test_kit::{ChildProcess, Postgres, Signal, eventually, free_address, needs, until};
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -89,6 +89,7 @@ impl Deployment {
     }
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn one_process_works_at_a_time_through_three_releases_and_back() {
     let mut deployment = Deployment::start().await;
@@ -102,6 +103,7 @@ async fn one_process_works_at_a_time_through_three_releases_and_back() {
     deployment.postgres.stop().await;
 }
 
+#[needs(postgres)]
 #[tokio::test]
 async fn a_jump_from_the_old_lock_to_quorate_alone_has_two_leaders() {
     let mut deployment = Deployment::start().await;

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::eventually;
 use crate::manifest::{self, items, text};
 use crate::pod::http_get;
-use quorate_test_kit::ChildProcess;
+use quorate_test_kit::{ChildProcess, needs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
@@ -82,14 +82,6 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn is_installed() -> bool {
-        let is_installed = Command::new("prometheus").arg("--version").output().is_ok();
-        let is_required =
-            ["REQUIRE_TOOLS", "THOROUGH"].iter().any(|name| std::env::var_os(name).is_some());
-        assert!(is_installed || !is_required, "install Prometheus: apt-get install prometheus");
-        is_installed
-    }
-
     /// Starts Prometheus with `prometheus.yml`, whose targets are replaced by the members of `cluster`.
     fn start(cluster: &Cluster) -> Self {
         let (folder, address) = (cluster.folder.path(), cluster.spare_address);
@@ -141,11 +133,9 @@ impl Prometheus {
     }
 }
 
+#[needs(prometheus)]
 #[tokio::test]
 async fn prometheus_shows_a_killed_leader_and_its_successor() {
-    if !Prometheus::is_installed() {
-        return eprintln!("note: Prometheus is not installed, so this test is left out");
-    }
     let cluster = Cluster::new();
     let prometheus = Prometheus::start(&cluster);
     let mut cluster = cluster.start().await;

@@ -91,7 +91,7 @@ impl<'a> Edit<'a> {
         let known = match &self.known {
             Known::Json(known) => known,
             // The program may have rebuilt a hash map or set, and so changed only its order.
-            Known::Stored if codec == Codec::Json && may_be_reordered(self.stored, &new) => {
+            Known::Stored if codec == Codec::Json && may_be_reordered(self.stored, &new, value) => {
                 rewritten = codec.json_text(self.stored).and_then(|text| rewrite::<T>(&text).ok());
                 let Some(known) = &rewritten else { return Ok(new) };
                 known
@@ -135,10 +135,15 @@ fn refusal<T>(path: &str, why: &str) -> Error {
     Codec::Json.refuse::<T>(path, &format!("{why}. Nothing is written. {WAYS_ON}"))
 }
 
-/// A quick test that passes for all texts with the same bytes in another order.
-fn may_be_reordered(one: &[u8], other: &[u8]) -> bool {
+/// A quick test that passes if `new`, the JSON of `value`, differs from `stored` only in the order of
+/// its hash maps and sets.
+fn may_be_reordered<T: Serialize>(stored: &[u8], new: &[u8], value: &T) -> bool {
     let sum = |text: &[u8]| text.iter().map(|byte| u64::from(*byte).pow(2)).sum::<u64>();
-    one.len() == other.len() && one != other && sum(one) == sum(other)
+    if stored.len() != new.len() || stored == new || sum(stored) != sum(new) {
+        return false;
+    }
+    let forms = Scan::forms_of(value, READ_STACK_MAX).unwrap_or_default();
+    forms.iter().any(|form| form.kind.has_random_order())
 }
 
 fn outlined<T: Serialize>(value: &T, json: Vec<u8>) -> Option<Outlined> {

@@ -15,8 +15,9 @@ pub(super) enum PartKind {
     Scalar,
     /// Items whose order matters, as in a `Vec`.
     List,
-    /// Items that differ from each other, in any order.
-    Set,
+    /// Items that differ from each other, in an order that need not be the stored one.
+    BTreeSet,
+    HashSet,
     /// Items that are told apart by their place, like the fields of a struct.
     Tuple,
     Struct,
@@ -27,6 +28,16 @@ pub(super) enum PartKind {
     HashMap,
     /// The text of a `RawValue`. Its own lists and objects have no form.
     Raw,
+}
+
+impl PartKind {
+    pub(super) fn is_set(self) -> bool {
+        matches!(self, Self::BTreeSet | Self::HashSet)
+    }
+
+    pub(super) fn has_random_order(self) -> bool {
+        matches!(self, Self::HashSet | Self::HashMap)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -47,7 +58,8 @@ pub(super) struct Outlined {
 /// The kind of a collection of the Rust type `name`, or `other` if its order may matter.
 pub(super) fn kind_of_collection(name: &str, other: PartKind) -> PartKind {
     match (other, last_segment(name)) {
-        (PartKind::List, "HashSet" | "BTreeSet") => PartKind::Set,
+        (PartKind::List, "BTreeSet") => PartKind::BTreeSet,
+        (PartKind::List, "HashSet") => PartKind::HashSet,
         (PartKind::Map, "HashMap") => PartKind::HashMap,
         _ => other,
     }

@@ -152,7 +152,7 @@ impl FactSearch<'_> {
     fn collect(&mut self, part: &JsonPart<'_>, path: u64) {
         if part.kind == PartKind::Scalar {
             self.facts.push(self.parser.hash((self.has_paths.then_some(path), part.content)));
-        } else if part.kind == PartKind::Set {
+        } else if part.kind.is_set() {
             self.sets.insert(path);
         }
         let has_indexes = !part.is_object() && !self.sets.contains(&path);

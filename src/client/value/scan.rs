@@ -93,6 +93,7 @@ impl Scan {
     }
 
     /// Records that a list or an object begins, and returns the index of its form.
+    #[inline]
     fn open(&mut self, kind: PartKind, type_name: &'static str) -> usize {
         let Some(forms) = &mut self.forms else { return 0 };
         forms.push(Form { kind, type_name, tags: Vec::new() });
@@ -135,6 +136,7 @@ impl Scan {
         value.serialize(Scanner { scan: self, part_id, role, type_name: type_name::<T>() })
     }
 
+    #[inline]
     fn kind_of(&self, collection: &str, other: PartKind) -> PartKind {
         if self.forms.is_some() { kind_of_collection(collection, other) } else { other }
     }
@@ -192,11 +194,13 @@ struct Parts<'a> {
     form: usize,
 }
 
+#[inline]
 fn mix(one: u64, other: u64) -> u64 {
     let mixed = (one.rotate_left(5) ^ other).wrapping_mul(0x517c_c1b7_2722_0a95);
     mixed ^ (mixed >> 32)
 }
 
+#[inline]
 fn mix_text(one: u64, text: &str) -> u64 {
     text.bytes().fold(mix(one, text.len() as u64), |sum, byte| mix(sum, byte.into()))
 }
@@ -271,6 +275,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The children belong to the form that was opened last.
+    #[inline]
     fn parts(self, shape: u64, depth: usize) -> Result<Parts<'a>, ScanError> {
         let form = self.scan.forms.as_ref().map_or(0, |forms| forms.len().saturating_sub(1));
         self.scan.depth += depth;
@@ -310,12 +315,14 @@ impl Parts<'_> {
         value: &T,
     ) -> Result<(), ScanError> {
         self.note_tag(type_name::<T>());
-        let shape = self.part(PathSegment::Field(name), mix_text(self.part_id, name), value)?;
-        self.shape = mix(mix_text(self.shape, name), shape);
+        let name_hash = mix_text(0, name);
+        let shape = self.part(PathSegment::Field(name), mix(self.part_id, name_hash), value)?;
+        self.shape = mix(mix(self.shape, name_hash), shape);
         Ok(())
     }
 
     /// Marks the next field if it has the Rust type of a tag, and stands where a tag can.
+    #[inline]
     fn note_tag(&mut self, type_name: &str) {
         if let Some(form) = self.scan.forms.as_mut().and_then(|forms| forms.get_mut(self.form))
             && self.depth > 0
@@ -329,11 +336,12 @@ impl Parts<'_> {
     fn skip(&mut self, name: &'static str) {
         if !self.scan.is_json {
             self.scan.path.push(PathSegment::Field(name));
-            self.scan.report(mix_text(self.part_id, name), Loss::LeftOut);
+            self.scan.report(mix(self.part_id, mix_text(0, name)), Loss::LeftOut);
             self.scan.path.pop();
         }
     }
 
+    #[inline]
     fn close(mut self) -> Result<u64, ScanError> {
         self.scan.depth -= self.depth;
         self.keys.sort_unstable();

@@ -24,7 +24,7 @@ pub(super) struct JsonPart<'a> {
     pub(super) content: u64,
     /// Equal for equal values. Only the order of sets and of objects does not count.
     pub(super) value: u64,
-    /// Like `value`, but the order of an object counts, unless it is a `HashMap`.
+    /// Like `value`, but each order counts that is not the random one of a hash map or set.
     pub(super) ordered: u64,
 }
 
@@ -88,7 +88,6 @@ impl TreeParser {
         };
         let Form { kind, type_name, .. } = *form;
         let type_id = self.hash((is_object, type_name.trim_start_matches('&')));
-        let is_set = kind == PartKind::Set;
         JsonPart {
             text,
             name: Box::default(),
@@ -97,8 +96,8 @@ impl TreeParser {
             may_be_tag: false,
             type_id,
             content: sum(self.hash(is_object), false, |child| child.content),
-            value: sum(type_id, !is_object && !is_set, |child| child.value),
-            ordered: sum(type_id, !is_set && kind != PartKind::HashMap, |child| child.ordered),
+            value: sum(type_id, !is_object && !kind.is_set(), |child| child.value),
+            ordered: sum(type_id, !kind.has_random_order(), |child| child.ordered),
             children,
         }
     }

@@ -10,12 +10,14 @@ mod fault;
 mod reason;
 mod text;
 mod work;
+mod work_error;
 
 pub use auth::{LoginRefusal, MissingRight, PolicyRefusal};
 pub(crate) use fault::Fault;
 pub use reason::{ErrorKind, Reason};
-pub(crate) use work::AnyError;
 pub use work::{DefaultsTo, Work};
+pub(crate) use work_error::AnyError;
+pub use work_error::WorkError;
 
 use std::fmt;
 use std::sync::Arc;
@@ -55,9 +57,12 @@ pub struct Error(Arc<Inner>);
 struct Inner {
     reason: Reason,
     may_have_applied: bool,
+    /// Whether the application's work has returned this error. It may have had any effect before, but `Display` does
+    /// not say so: the text is the application's own, and may go to its users.
+    is_of_work: bool,
     /// If set, `Display` shows this text instead of the standard message of `reason`.
     text: Option<String>,
-    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+    source: Option<Arc<WorkError>>,
 }
 
 impl Error {
@@ -65,17 +70,110 @@ impl Error {
     #[cold]
     #[inline(never)]
     pub(crate) fn new(reason: Reason) -> Self {
-        Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
+        let inner =
+            Inner { reason, may_have_applied: false, is_of_work: false, text: None, source: None };
+        Self(Arc::new(inner))
     }
 
-    /// Wraps an error from the application's [closure or future](Work). An `Error` is returned as is. Any other error
-    /// becomes the source of an `Error` with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
-    pub fn of_work(error: impl Into<AnyError>) -> Self {
-        error.into().downcast().map(|own| *own).unwrap_or_else(|other| {
+    /// Wraps the error that the application's [work](Work) has returned. [`Work::new`] has an example.
+    ///
+    /// An `Error` keeps its reason and its text. Any other error becomes the source of an `Error` with
+    /// [`WorkFailed`](Reason::WorkFailed). In both cases [`may_have_applied`](Self::may_have_applied) is true, because
+    /// the work may have had any effect before it failed.
+    pub fn of_work(error: impl Into<WorkError>) -> Self {
+        let mut error = Self::of_closure(error);
+        Arc::make_mut(&mut error.0).is_of_work = true;
+        error
+    }
+
+    /// Like [`of_work`](Self::of_work), for a closure that has no effects of its own, such as that of a transaction.
+    pub(crate) fn of_closure(error: impl Into<WorkError>) -> Self {
+        error.into().into_own().unwrap_or_else(|other| {
             let mut failed = Self::new(Reason::WorkFailed);
-            Arc::make_mut(&mut failed.0).source = Some(Arc::from(other));
+            Arc::make_mut(&mut failed.0).source = Some(Arc::new(other));
             failed
         })
+    }
+
+    /// Finds an error of the type `E` in what the application's [work](Work) has returned, or among the causes of that.
+    /// Returns `None` unless the reason is [`WorkFailed`](Reason::WorkFailed).
+    ///
+    /// ```
+    /// # async fn f(app: quorate::App) {
+    /// use std::num::ParseIntError;
+    ///
+    /// let parsed = app.with_lock("numbers", async |_| anyhow::Ok("seven".parse::<u8>()?)).await;
+    /// assert!(parsed.unwrap_err().downcast_ref::<ParseIntError>().is_some());
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn downcast_ref<E: std::error::Error + Send + Sync + 'static>(&self) -> Option<&E> {
+        if self.0.reason != Reason::WorkFailed {
+            return None;
+        }
+        self.0.source.as_ref()?.find()
+    }
+
+    /// Takes out the error that the application's [work](Work) has returned, if it is an `E` or an `anyhow::Error` that
+    /// holds one. With this conversion, `?` gives a caller its own error back:
+    ///
+    /// ```
+    /// #[derive(Debug)]
+    /// enum PayError {
+    ///     OverTheLimit,
+    ///     Store(quorate::Error),
+    /// }
+    /// # impl std::fmt::Display for PayError {
+    /// #     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result { write!(f, "{self:?}") }
+    /// # }
+    /// # impl std::error::Error for PayError {}
+    ///
+    /// impl From<quorate::Error> for PayError {
+    ///     fn from(error: quorate::Error) -> Self {
+    ///         error.downcast().unwrap_or_else(Self::Store)
+    ///     }
+    /// }
+    /// # let error = quorate::Error::of_work(PayError::OverTheLimit);
+    /// # assert!(matches!(error.into(), PayError::OverTheLimit));
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// `self`, if it holds no such error or shares it with a clone. An `App` keeps a clone of the error that has stopped
+    /// it, so use [`downcast_ref`](Self::downcast_ref) for that one.
+    pub fn downcast<E: std::error::Error + Send + Sync + 'static>(self) -> Result<E> {
+        self.take_work_error(WorkError::downcast)
+    }
+
+    /// Returns the `anyhow::Error` of the application's [work](Work) as it was, with its contexts and its backtrace. Any
+    /// other error, and one that has a clone, is wrapped as by `?`.
+    ///
+    /// After a plain `?`, only the `chain` of the `anyhow::Error` has the work's error. After this call, its `is` and
+    /// `downcast_ref` find it too.
+    ///
+    /// ```
+    /// # async fn f(app: quorate::App) {
+    /// let parsed = app.with_lock("numbers", async |_| anyhow::Ok("seven".parse::<u8>()?)).await;
+    /// assert!(parsed.unwrap_err().into_anyhow().is::<std::num::ParseIntError>());
+    /// # }
+    /// ```
+    pub fn into_anyhow(self) -> anyhow::Error {
+        self.take_work_error(WorkError::into_anyhow).unwrap_or_else(anyhow::Error::new)
+    }
+
+    /// Gives the work's error to `take`, and puts it back if `take` refuses it.
+    fn take_work_error<T>(mut self, take: fn(WorkError) -> Result<T, WorkError>) -> Result<T> {
+        if self.0.reason != Reason::WorkFailed {
+            return Err(self);
+        }
+        let source = &mut Arc::make_mut(&mut self.0).source;
+        *source = match source.take().map(|shared| Arc::try_unwrap(shared).map(take)) {
+            Some(Ok(Ok(taken))) => return Ok(taken),
+            Some(Ok(Err(refused))) => Some(Arc::new(refused)),
+            Some(Err(shared)) => Some(shared),
+            None => None,
+        };
+        Err(self)
     }
 
     /// Marks the outcome of the failed write as unknown: `may_have_applied` then returns true.
@@ -108,13 +206,13 @@ impl Error {
         mut self,
         source: impl std::error::Error + Send + Sync + 'static,
     ) -> Self {
-        Arc::make_mut(&mut self.0).source = Some(Arc::new(source));
+        Arc::make_mut(&mut self.0).source = Some(Arc::new(WorkError::boxed(Box::new(source))));
         self
     }
 
     /// The recorded cause, also if `source()` omits it.
     pub(crate) fn underlying(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source.as_deref().map(|it| it as _)
+        self.0.source.as_deref().map(WorkError::as_error)
     }
 
     /// Replaces the reason of the error.
@@ -177,9 +275,13 @@ impl Error {
     /// - the answer was lost and [not stored](Reason::AnswerNotKept) for a retry; in this case the write was applied;
     /// - the write was applied, but is [not saved](Reason::NotSaved);
     /// - the call was a membership change.
+    ///
+    /// For a call that runs the application's [work](Work) under a lock, a leadership or a session, such as
+    /// `App::with_lock`, this tells whether the work may have begun. It is then true for every error, also for the
+    /// work's own.
     #[must_use]
     pub fn may_have_applied(&self) -> bool {
-        self.0.may_have_applied
+        self.0.may_have_applied || self.0.is_of_work
     }
 }
 
@@ -199,7 +301,7 @@ impl fmt::Debug for Error {
         }
         f.debug_struct("Error")
             .field("reason", &self.0.reason)
-            .field("may_have_applied", &self.0.may_have_applied)
+            .field("may_have_applied", &self.may_have_applied())
             .field("text", &self.0.text)
             .field("source", &self.0.source)
             .finish()
@@ -213,7 +315,7 @@ impl fmt::Display for Error {
             (None, Reason::SessionLost) => &text::SESSION_LOST,
             (None, reason) => reason,
         };
-        match (&self.0.reason, self.0.source.as_ref().map(|it| with_causes(&**it))) {
+        match (&self.0.reason, self.underlying().map(with_causes)) {
             (Reason::Closed, _) if self.0.text.is_some() => message.fmt(f)?,
             // Omit the message of these two reasons, because the source gives the real cause.
             (Reason::Closed | Reason::WorkFailed, Some(source)) => write!(f, "{source}")?,

@@ -160,7 +160,7 @@ mod world;
 #[cfg(any(unix, not(feature = "node")))]
 pub use app::{App, AppBuilder, GroupEvents, Owner, WithLock};
 pub use client::{Client, ClientBuilder, Codec, Map, MapEntry, MapPage, Session, Watch};
-pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
+pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work, WorkError};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use member::peek::Peek;

@@ -122,7 +122,7 @@ pub(super) struct KnownShards {
 }
 
 /// The source of the error with which a wait for the group ends when the service stops.
-/// `run` looks for this source, because a wrapper such as `anyhow` hides the type of the error.
+/// `run` looks for this source, because the application may have wrapped the error.
 #[derive(Debug)]
 pub(super) struct ServiceStops;
 

@@ -2,11 +2,12 @@
 
 use super::handle::{App, stop_error};
 use crate::backoff::Backoff;
+use crate::client::Session;
 use crate::erased::Tasks;
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, with_causes};
+use crate::error::{DefaultsTo, Error, Reason, Result, WorkError, with_causes};
 use crate::recipes::LockGuard;
 use crate::recipes::config::is_in_work;
-use crate::recipes::lock::is_under_lock;
+use crate::recipes::lock::{LentGuard, is_under_lock, refuse_own_lock};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::fmt;
@@ -15,6 +16,8 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tracing::instrument::WithSubscriber;
+use tracing::{Instrument, Span};
 
 /// Work that runs under a lock when this is awaited. Made by [`App::with_lock`].
 #[must_use = "the work does not run until this is awaited"]
@@ -42,12 +45,19 @@ impl App {
     ///
     /// - The wait has the [timeout](WithLock::timeout) of the client. The work has none.
     /// - If the lock is lost, the work is dropped at its current `await`.
+    /// - Work that ends while it holds the lock returns its result, whatever becomes of the release.
+    ///   The call waits at most half a second for that, so in a healthy group the lock is free when
+    ///   the call returns. A slower release goes on in the background.
+    /// - The work runs in the caller's tracing span. It may not see the caller's task-local values.
     /// - A [stop](Self::stop) of the service waits for the work, by default for 15 s.
     ///
     /// # Errors
     ///
-    /// - The error of `work`, or [`SessionLost`](Reason::SessionLost) if the lock was lost. If
-    ///   work has begun, that error and each retryable one [says so](Error::may_have_applied).
+    /// Once the work has begun, each error [says so](Error::may_have_applied). After any other
+    /// error, the work has not run and never will.
+    ///
+    /// - The error of `work`, which [`Error::downcast`] gives back.
+    /// - [`SessionLost`](Reason::SessionLost) if the lock was lost.
     /// - [`DeadlinePassed`](Reason::DeadlinePassed) if the wait ends without the lock.
     /// - [`BadOption`](Reason::BadOption) if the caller itself is work under this lock.
     /// - [`Closed`](Reason::Closed) if the service has stopped, and those of [`lock`](Self::lock).
@@ -67,14 +77,14 @@ impl App {
         work: impl FnOnce(Arc<LockGuard>) -> F + Send + 'static,
     ) -> WithLock<
         impl FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>>
-        + DefaultsTo<AnyError>
+        + DefaultsTo<WorkError>
         + Send
         + 'static,
         E,
     >
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
-        E: Into<AnyError>,
+        E: Into<WorkError>,
     {
         WithLock {
             app: self.clone(),
@@ -115,17 +125,38 @@ impl App {
     }
 
     fn wait_for_lock<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<LockGuard>> {
+        let lock =
+            move |session: Session| async move { session.lock_as(name, self.address()).await };
+        Box::pin(self.in_any_session(lock))
+    }
+
+    /// Like `try_lock`, but goes on after a lost session, and fails if the lock is held.
+    fn take_free_lock<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<LockGuard>> {
         Box::pin(async move {
-            let mut pauses = Backoff::outage();
-            loop {
-                match self.session().await?.lock_as(name, self.address()).await {
-                    Err(error)
-                        if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
-                    locked => return locked,
-                }
-                self.client().sleep(pauses.next()).await;
-            }
+            let take = |session: Session| async move {
+                refuse_own_lock(&session, name)?;
+                session.try_lock_as(name, self.address()).await
+            };
+            self.in_any_session(take).await?.ok_or_else(|| {
+                let text = format!("the lock {name:?} is held: see `quorate locks`");
+                Error::new(Reason::DeadlinePassed { waited: Duration::ZERO }).worded(text)
+            })
         })
+    }
+
+    /// Repeats `attempt` through outages, with a new session after each loss.
+    async fn in_any_session<T, F>(&self, attempt: impl Fn(Session) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut pauses = Backoff::outage();
+        loop {
+            match attempt(self.session().await?).await {
+                Err(error) if error.is_retryable() || *error.reason() == Reason::SessionLost => {}
+                answered => return answered,
+            }
+            self.client().sleep(pauses.next()).await;
+        }
     }
 
     fn lock_within<'a>(
@@ -137,19 +168,23 @@ impl App {
             let sender = self.client().sender();
             // A first start with an anchor takes longer than the default timeout.
             sender.await_first_group(timeout).await?;
-            let waited = timeout.unwrap_or_else(|| self.default_timeout());
+            let (locking, waited) = match timeout {
+                // No group answers in no time, so zero can only be meant for the other holders.
+                Some(Duration::ZERO) => (self.take_free_lock(name), self.default_timeout()),
+                Some(timeout) => (self.wait_for_lock(name), timeout),
+                None => (self.wait_for_lock(name), self.default_timeout()),
+            };
             select_biased! {
-                locked = self.wait_for_lock(name).fuse() => return locked,
+                locked = locking.fuse() => return locked,
                 () = self.client().sleep(waited).fuse() => {}
             }
             if let Some(error) = self.client().ended() {
                 return Err(error);
             }
-            let cause = match self.live_session() {
-                Some(_) => {
-                    "it is held, or the time is too short: see `quorate locks`, or raise `timeout`"
-                }
-                None => "the group is unavailable: see `quorate health`",
+            let cause = if self.live_session().is_none() || timeout == Some(Duration::ZERO) {
+                "the group is unavailable: see `quorate health`"
+            } else {
+                "it is held, or the time is too short: see `quorate locks`, or raise `timeout`"
             };
             let text = format!("the lock {name:?} is not taken after {waited:?}, because {cause}");
             Err(Error::new(Reason::DeadlinePassed { waited }).worded(text))
@@ -162,24 +197,64 @@ impl App {
         chosen.unwrap_or_else(|| self.client().sender().timeout())
     }
 
-    /// Runs `work` in a task that ends only with the service. The stop waits for it.
-    fn spawn_locked_work(&self, work: BoxFuture<'static, ()>) {
-        let mut is_over = self.0.locked_work.subscribe();
-        let until_over = async move {
-            select_biased! {
-                () = is_over.wait_for(|is_over| *is_over).map(drop) => {}
-                () = work.fuse() => {}
-            }
-        };
+    /// Runs `work` in a task of its own, in the caller's span.
+    fn spawn_in_span(&self, mut work: BoxFuture<'static, ()>) {
+        let span = Span::current();
+        // The span means something only to its own subscriber, which need not be the global one.
+        if let Some(subscriber) = Span::with_subscriber(&span, |(_, own)| own.clone()) {
+            // The block also closes the span under that subscriber.
+            work = async move { work.instrument(span).await }.with_subscriber(subscriber).boxed();
+        }
         let mut task = Tasks::default();
-        task.spawn_on(until_over, &self.0.runtime);
+        task.spawn_boxed(work, Some(&self.0.runtime));
         task.detach_all();
     }
+}
+
+/// Runs `work`, stores how it has ended in `ended`, and then releases the lock. So the caller has the
+/// result even if it drops this future during the release.
+async fn run_and_release<T>(
+    lock: LockGuard,
+    name: String,
+    work: impl FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>>,
+    ended: &mut Option<std::thread::Result<Result<T>>>,
+) {
+    let lent = LentGuard::new(lock);
+    *ended = Some(AssertUnwindSafe(lent.run(name, work)).catch_unwind().await);
+    lent.release().await;
+}
+
+/// Like [`run_and_release`], in a task that ends only with the service. The stop waits for it.
+fn run_in_task<T: Send + 'static>(
+    app: &App,
+    lock: LockGuard,
+    name: String,
+    work: impl FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>> + Send + 'static,
+) -> oneshot::Receiver<std::thread::Result<Result<T>>> {
+    let (sender, result) = oneshot::channel();
+    let client = app.client().clone();
+    let mut is_over = app.0.locked_work.subscribe();
+    app.spawn_in_span(Box::pin(async move {
+        let mut ended = None;
+        select_biased! {
+            () = is_over.wait_for(|is_over| *is_over).map(drop) => {}
+            () = run_and_release(lock, name.clone(), work, &mut ended).fuse() => {}
+        }
+        if let Some(Err(Ok(Err(error)))) = ended.map(|ended| sender.send(ended)) {
+            let detail = format_args!("{name:?}: {}", with_causes(&error));
+            client.warn("work under a lock has failed after its caller has gone", detail);
+        }
+    }));
+    result
 }
 
 impl<F, E> WithLock<F, E> {
     /// Sets how long to wait for the lock. The default is the timeout of the client, which is ten
     /// seconds unless you set it. `Duration::MAX` waits without a limit.
+    ///
+    /// `Duration::ZERO` takes the lock if no other contender holds it or waits for it, and fails
+    /// otherwise. The group then has the timeout of the client to answer. Any other time includes
+    /// the group's answer.
     pub fn timeout(mut self, wait: Duration) -> Self {
         self.timeout = Some(wait);
         self
@@ -198,22 +273,15 @@ where
         let Self { app, name, timeout, work, .. } = self;
         Box::pin(async move {
             let lock = app.lock_within(&name, timeout).await?;
-            let working = lock.run_and_release(name.clone(), work);
+            let mut ended = None;
             // In a task of its own, the work would outlast the loss of the outer lock or work.
             if is_under_lock() || is_in_work() {
-                return working.await;
+                run_and_release(lock, name, work, &mut ended).await;
+            } else {
+                ended = run_in_task(&app, lock, name, work).await.ok();
             }
-            let (sender, result) = oneshot::channel();
-            let client = app.client().clone();
-            app.spawn_locked_work(Box::pin(async move {
-                if let Err(Ok(Err(error))) =
-                    sender.send(AssertUnwindSafe(working).catch_unwind().await)
-                {
-                    let detail = format_args!("{name:?}: {}", with_causes(&error));
-                    client.warn("work under a lock has failed after its caller has gone", detail);
-                }
-            }));
-            let ended = result.await.map_err(|_| stop_error())?;
+            // Only the stop of the service drops the work without a result.
+            let ended = ended.ok_or_else(|| stop_error().unknown_outcome())?;
             ended.unwrap_or_else(|panic| resume_unwind(panic))
         })
     }

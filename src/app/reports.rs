@@ -69,14 +69,14 @@ impl App {
                 // A service without configurations and work needs no session.
                 _ = table.wait_for(|table| !table.unreported.is_empty()).await;
                 while let Some(session) = self.session_for_reports(&mut warning).await {
-                    _ = session.run(self.report_configs_on(&session, &mut warning)).await;
+                    _ = session.unless_lost(self.report_configs_on(&session, &mut warning)).await;
                 }
             };
             let work = async {
                 let mut warning = ReportWarning { command: "work", has_warned: false };
                 self.until_work_exists().await;
                 while let Some(session) = self.session_for_reports(&mut warning).await {
-                    _ = session.run(self.report_work_on(&session, &mut warning)).await;
+                    _ = session.unless_lost(self.report_work_on(&session, &mut warning)).await;
                 }
             };
             join3(configs, work, self.sample_work()).await;

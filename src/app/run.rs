@@ -22,7 +22,7 @@ use super::stop::ABORT_TIME;
 use crate::client::Task;
 use crate::client::relay::Relay;
 use crate::erased::Tasks;
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work, causes, with_causes};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError, causes, with_causes};
 use crate::logging::Awaited;
 use crate::node::{NodeOptions, StartMode};
 use crate::poison::IgnorePoison;
@@ -111,10 +111,10 @@ impl AppBuilder {
     ///
     /// Dropping the future drops all work at once, and then the [`Replica`](crate::Replica) or
     /// the [`Node`](crate::Node). Prefer [`stop_on`](Self::stop_on).
-    pub fn run<E: Into<AnyError>>(
+    pub fn run<E: Into<WorkError>>(
         self,
         main: impl AsyncFnOnce(App) -> Result<(), E>,
-    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<WorkError>, E> {
         Work::new(async move {
             let (app, life) = RunningApp::open(self, RUN).await?;
             let main = Box::pin(async { main(app.clone()).await.map_err(Error::of_work) });

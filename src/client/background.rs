@@ -94,8 +94,13 @@ impl Client {
             return Ok(work());
         }
         let permit = self.sender().runtime().admit_blocking_call().await;
+        let span = tracing::Span::current();
         let work = move || {
             let _permit = permit;
+            // The work may be a callback of the application, whose log lines belong to the caller.
+            let _subscriber =
+                span.with_subscriber(|(_, own)| tracing::dispatcher::set_default(own));
+            let _entered = span.entered();
             work()
         };
         // tokio panics if the system refuses a thread, and keeps the job queued. So both threads

@@ -16,7 +16,7 @@ pub use range::{MapPage, MapRange};
 use super::answers::with_total_wait;
 use super::value::{Codec, Edit, wrong_type};
 use super::{Client, Commit, KeyTurn};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result};
+use crate::error::{DefaultsTo, Error, Reason, Result, WorkError};
 use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
 use futures::TryFutureExt;
@@ -407,12 +407,13 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// seats.try_update("row 7", |free| Ok(Some(take_one(free)?))).await?;
     /// # Ok(()) }
     /// ```
-    pub fn try_update<E: Into<AnyError>>(
+    pub fn try_update<E: Into<WorkError>>(
         &self,
         key: &str,
         mut edit: impl FnMut(Option<T>) -> Result<Option<T>, E> + Send,
-    ) -> Commit<impl Future<Output = Result<(Option<T>, Revision)>> + DefaultsTo<AnyError>, E> {
-        Commit::new(self.edit(key, move |old| edit(old).map_err(Error::of_work)))
+    ) -> Commit<impl Future<Output = Result<(Option<T>, Revision)>> + DefaultsTo<WorkError>, E>
+    {
+        Commit::new(self.edit(key, move |old| edit(old).map_err(Error::of_closure)))
     }
 
     async fn edit(

@@ -36,7 +36,7 @@ use super::answers::{malformed, with_total_wait};
 use super::runtime::ForkSafe;
 use crate::api::{self, Applied, Command};
 use crate::backoff::Backoff;
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use futures::future::{join, join_all};
@@ -316,7 +316,8 @@ impl Session {
     /// # Errors
     ///
     /// [`SessionLost`](crate::Reason::SessionLost) if the session is lost first. `work` is dropped then. If `work`
-    /// blocks its thread and ends after the loss, its output is dropped.
+    /// blocks its thread and ends after the loss, its output is dropped. If `work` has begun, the error
+    /// [says so](Error::may_have_applied).
     ///
     /// # Cancel safety
     ///
@@ -334,7 +335,16 @@ impl Session {
     /// # Ok(()) }
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        unless_lost(&self.inner.state, self.client().sender(), work).await
+        let may_begin = self.is_alive();
+        self.unless_lost(work).await.map_err(|loss| loss.unknown_outcome_if(may_begin))
+    }
+
+    /// Like [`run`](Self::run), for a step of a recipe. The error does not say that anything may have been applied.
+    pub(crate) fn unless_lost<F: Future>(
+        &self,
+        step: F,
+    ) -> impl Future<Output = Result<F::Output>> {
+        unless_lost(&self.inner.state, self.client().sender(), step)
     }
 
     /// Like [`run`](Self::run), for work that can fail with [any error](Work).
@@ -358,10 +368,10 @@ impl Session {
     /// assert_eq!(port, 7401);
     /// # Ok(()) }
     /// ```
-    pub fn try_run<T, E: Into<AnyError>>(
+    pub fn try_run<T, E: Into<WorkError>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<WorkError>, E> {
         Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 

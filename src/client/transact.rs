@@ -31,7 +31,7 @@ use super::writes::ttl::{check_time, with_leases};
 use super::{Client, Commit, KeyTurn};
 use crate::api;
 use crate::backoff::Backoff;
-use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result};
+use crate::error::{DefaultsTo, Error, ErrorKind, Reason, Result, WorkError};
 use crate::types::{
     Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp, Revision,
     Shows, TxnOp, limits,
@@ -118,10 +118,10 @@ impl Client {
     /// If the future is dropped after the closure has returned, its writes may still be applied, together and at most once.
     // The bound `AsyncFnMut` would look more natural. But with it the compiler cannot prove that the future is `Send` if
     // the closure borrows anything, so that most calls inside `tokio::spawn` would not compile.
-    pub fn transact<T, E: Into<AnyError>>(
+    pub fn transact<T, E: Into<WorkError>>(
         &self,
         work: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
-    ) -> Commit<impl Future<Output = Result<(T, Revision)>> + DefaultsTo<AnyError>, E> {
+    ) -> Commit<impl Future<Output = Result<(T, Revision)>> + DefaultsTo<WorkError>, E> {
         Commit::new(async move {
             let (sender, mut backoff) = (self.sender(), Backoff::contention());
             sender.await_first_group(None).await?;
@@ -134,7 +134,7 @@ impl Client {
                 runs += 1;
                 let (began, mut tx) = (Instant::now(), Transaction::new(self.clone(), deadline));
                 let run = Box::pin(work.clone()(&mut tx));
-                let result = turn.during(run).await.map_err(Error::of_work);
+                let result = turn.during(run).await.map_err(Error::of_closure);
                 let (cause, pause) = match tx.finish(result, &mut turn).await? {
                     Attempt::Committed(value, revision) => return Ok((value, revision)),
                     Attempt::Queued => (CONFLICT, Duration::ZERO),

@@ -402,7 +402,8 @@ pub enum Reason {
         /// The format levels of both nodes, and which node needs the upgrade.
         detail: String,
     },
-    /// The application's [closure or future](crate::Work) failed. Its error is the [`source`](std::error::Error::source).
+    /// The application's [closure or future](crate::Work) failed. Its error is the [`source`](std::error::Error::source),
+    /// and [`Error::downcast`](crate::Error::downcast) gives it back.
     WorkFailed,
     /// The caller lacks a right that the call needs. The call has changed nothing.
     PermissionDenied {

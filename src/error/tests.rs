@@ -57,3 +57,36 @@ fn the_debug_form_that_main_prints_has_the_text_and_each_cause_once() {
     let permission = "fly".parse::<crate::types::Permission>().unwrap_err();
     assert_eq!(format!("{permission:?}"), permission.to_string());
 }
+
+#[test]
+fn an_error_of_this_crate_leaves_anyhow_unless_it_has_a_context() {
+    let late = || anyhow::Error::from(Error::new(Reason::NoLeader));
+    let plain = Error::of_work(late());
+    assert_eq!(*plain.reason(), Reason::NoLeader);
+    assert!(plain.may_have_applied());
+    assert_eq!(plain.to_string(), Reason::NoLeader.to_string());
+
+    let explained = Error::of_work(late().context("cannot pay"));
+    assert_eq!(*explained.reason(), Reason::WorkFailed);
+    assert!(explained.to_string().starts_with("cannot pay: "));
+    assert_eq!(explained.downcast_ref().map(Error::reason), Some(&Reason::NoLeader));
+}
+
+#[test]
+fn a_downcast_that_fails_leaves_the_error_of_the_work_in_place() {
+    let work = anyhow::Error::from(std::fmt::Error).context("cannot print");
+    let error = Error::of_work(work).downcast::<std::io::Error>().unwrap_err();
+    let clone = error.clone();
+    let error = error.downcast::<std::fmt::Error>().unwrap_err();
+    assert!(error.downcast_ref::<std::fmt::Error>().is_some());
+    assert!(clone.into_anyhow().is::<Error>());
+    let work = error.into_anyhow();
+    assert!(work.is::<std::fmt::Error>() && work.to_string() == "cannot print");
+}
+
+#[test]
+fn a_downcast_does_not_take_the_cause_of_a_failed_call_for_an_error_of_the_work() {
+    let error = Error::new(Reason::NoLeader).because(std::io::Error::other("reset"));
+    assert!(error.downcast_ref::<std::io::Error>().is_none());
+    assert!(error.downcast::<std::io::Error>().is_err());
+}

@@ -16,15 +16,16 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
-
 /// The future of a call that runs the application's work, which can fail with `E`.
 ///
-/// `E` is any type that converts into `Box<dyn Error + Send + Sync>`, as `std::io::Error`, `anyhow::Error` and `String`
-/// do. If the compiler cannot infer `E`, it defaults to that `Box` type, so `?` accepts all of these errors.
+/// `E` is any `'static` type that converts into `Box<dyn Error + Send + Sync>`, as `std::io::Error`, `anyhow::Error` and
+/// `String` do. If the compiler cannot infer `E`, it defaults to [`WorkError`](crate::WorkError), so `?` accepts all of
+/// these errors.
 ///
-/// The call returns an [`Error`](crate::Error) of this crate unchanged. Any other error becomes the
-/// [`source`](std::error::Error::source) of an error with [`WorkFailed`](crate::Reason::WorkFailed).
+/// If the work fails with an [`Error`](crate::Error) of this crate, the call returns that error. Any other error becomes
+/// the [`source`](std::error::Error::source) of an error with [`WorkFailed`](crate::Reason::WorkFailed). It keeps its type,
+/// also inside an `anyhow::Error`: [`downcast`](crate::Error::downcast), [`downcast_ref`](crate::Error::downcast_ref) and
+/// [`into_anyhow`](crate::Error::into_anyhow) give it back.
 ///
 /// ```
 /// # #[tokio::main]
@@ -33,11 +34,11 @@ pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 /// # let node = quorate::Node::builder(folder.path()).solo().await?;
 /// # let client = node.client();
 /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
-/// use std::{error::Error, num::ParseIntError};
+/// use std::num::ParseIntError;
 ///
 /// let error = session.try_run(async { "seven".parse::<u8>() }).await.unwrap_err();
 /// assert_eq!(*error.reason(), quorate::Reason::WorkFailed);
-/// assert!(error.source().is_some_and(|it| it.is::<ParseIntError>()));
+/// assert!(error.downcast::<ParseIntError>().is_ok());
 /// # Ok(()) }
 /// ```
 #[must_use = "the work does not run until this is awaited"]
@@ -48,8 +49,8 @@ pub struct Work<F, E> {
 
 /// Gives the error type of a [`Work`] a default. Every type implements it. [`Work::new`] has an example.
 ///
-/// A call returns an `F` that is declared as `impl DefaultsTo<Box<dyn Error + Send + Sync>>`, and awaiting it requires
-/// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, so `E` becomes the `Box`.
+/// A call returns an `F` that is declared as `impl DefaultsTo<WorkError>`, and awaiting it requires
+/// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, so `E` becomes `WorkError`.
 pub trait DefaultsTo<E> {}
 
 impl<T, E> DefaultsTo<E> for T {}
@@ -58,14 +59,12 @@ impl<F, E> Work<F, E> {
     /// Wraps a future that runs the application's work. Use it to write your own function like `Session::try_run`.
     ///
     /// ```
-    /// use quorate::{DefaultsTo, Error, Result, Session, Work};
+    /// use quorate::{DefaultsTo, Error, Result, Session, Work, WorkError};
     ///
-    /// type AnyError = Box<dyn std::error::Error + Send + Sync>;
-    ///
-    /// fn try_run<T, E: Into<AnyError>>(
+    /// fn try_run<T, E: Into<WorkError>>(
     ///     session: &Session,
     ///     work: impl Future<Output = Result<T, E>>,
-    /// ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    /// ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<WorkError>, E> {
     ///     Work::new(async { session.run(work).await?.map_err(Error::of_work) })
     /// }
     /// ```

@@ -331,12 +331,12 @@ impl Election {
     /// Waits until this candidate may lead. It has an entry in the queue only while it is eligible.
     async fn wait_for_turn(&self, name: Bytes) -> Result<SessionKey> {
         loop {
-            self.session.run(self.eligibility.until_eligible()).await??;
+            self.session.unless_lost(self.eligibility.until_eligible()).await??;
             select_biased! {
                 () = self.eligibility.until_ineligible().fuse() => {}
                 entry = self.queue.wait_for_lead(&self.session, &name).fuse() => return entry,
             }
-            self.session.run(self.session.client().sleep(WITHDRAWN_MIN)).await?;
+            self.session.unless_lost(self.session.client().sleep(WITHDRAWN_MIN)).await?;
         }
     }
 

@@ -33,7 +33,8 @@ macro_rules! guard_methods {
         ///
         /// # Errors
         ///
-        /// `SessionLost` after the loss. `work` is then dropped at its current `await`.
+        /// `SessionLost` after the loss. `work` is then dropped at its current `await`. If it has begun, the error
+        /// [says so](crate::Error::may_have_applied).
         ///
         /// # Cancel safety
         ///
@@ -51,11 +52,11 @@ macro_rules! guard_methods {
         /// # Cancel safety
         ///
         /// Dropping the future drops `work`.
-        pub fn try_run<V, E: Into<crate::error::AnyError>>(
+        pub fn try_run<V, E: Into<crate::error::WorkError>>(
             &self,
             work: impl Future<Output = Result<V, E>>,
         ) -> crate::error::Work<
-            impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::error::AnyError>,
+            impl Future<Output = Result<V>> + crate::error::DefaultsTo<crate::error::WorkError>,
             E,
         > {
             let running = async { self.$($key)*.run(work).await?.map_err(crate::error::Error::of_work) };

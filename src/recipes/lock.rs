@@ -18,7 +18,7 @@ use super::process_name::process_name;
 use super::session_key::SessionKey;
 use super::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Result, Work, WorkError};
 use crate::meters::{Metric, TimeMeter};
 use crate::types::{Compare, FencingToken, LeaseId};
 use bytes::Bytes;
@@ -37,6 +37,17 @@ tokio::task_local! {
 /// Whether the caller is work of `App::with_lock`.
 pub(crate) fn is_under_lock() -> bool {
     HELD_BY_WORK.try_with(|_| ()).is_ok()
+}
+
+/// Fails if the caller is work of `App::with_lock` under this lock.
+pub(crate) fn refuse_own_lock(session: &Session, name: &str) -> Result<()> {
+    let is_same = |(lease, held): &(LeaseId, String)| *lease == session.lease_id() && held == name;
+    if HELD_BY_WORK.try_with(|held| held.iter().any(is_same)) == Ok(true) {
+        return Err(bad_option(format!(
+            "this work holds the lock {name:?} already, and would wait for itself: pass its guard on"
+        )));
+    }
+    Ok(())
 }
 
 const WAITED: Metric = Metric {
@@ -78,13 +89,39 @@ pub struct LockGuard {
     _held: Stopwatch,
 }
 
-/// Gives the lock up when it is dropped, even if tasks of the application still have the guard.
-struct LentGuard(Option<Arc<LockGuard>>);
+/// A lock that `App::with_lock` lends to its work. Dropping it gives the lock up, even if tasks of
+/// the application still have the guard.
+pub(crate) struct LentGuard(Option<Arc<LockGuard>>);
 
 impl LentGuard {
-    /// Returns the guard if no task has it any more.
-    fn take_back(mut self) -> Option<LockGuard> {
-        Arc::try_unwrap(self.0.take()?).map_err(|shared| self.0 = Some(shared)).ok()
+    pub(crate) fn new(guard: LockGuard) -> Self {
+        Self(Some(Arc::new(guard)))
+    }
+
+    /// Runs `work` until it ends or the lock `name` is lost.
+    pub(crate) async fn run<T>(
+        &self,
+        name: String,
+        work: impl FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<T>>,
+    ) -> Result<T> {
+        let guard = self.0.as_ref().expect("only `release` takes the guard");
+        let mut held = HELD_BY_WORK.try_with(Vec::clone).unwrap_or_default();
+        held.push((guard.entry.session().lease_id(), name));
+        guard.run(HELD_BY_WORK.scope(held, work(Arc::clone(guard)))).await?
+    }
+
+    /// Releases the lock, and waits a moment for the group.
+    pub(crate) async fn release(mut self) {
+        // The destructor deletes the key of a lost lock, so that the caller learns of the loss at once.
+        let Some(guard) = self.0.take_if(|guard| guard.is_held()) else { return };
+        match Arc::try_unwrap(guard) {
+            Ok(guard) => guard.entry.release_after_work().await,
+            Err(shared) => {
+                // A task that still has the guard must stop before the next holder begins.
+                shared.entry.set_lost();
+                self.0.insert(shared).entry.remove_after_work().await;
+            }
+        }
     }
 }
 
@@ -231,44 +268,9 @@ impl LockGuard {
     }
 
     async fn wait(session: &Session, name: &str, holder: Bytes) -> Result<Self> {
-        let is_same =
-            |(lease, held): &(LeaseId, String)| *lease == session.lease_id() && held == name;
-        if HELD_BY_WORK.try_with(|held| held.iter().any(is_same)) == Ok(true) {
-            return Err(bad_option(format!(
-                "this work holds the lock {name:?} already, and would wait for itself: pass its \
-                 guard on"
-            )));
-        }
+        refuse_own_lock(session, name)?;
         let _waiting = Stopwatch::start(WAITED, session);
         WaitQueue::new(KIND, name).wait_for_head(session, holder).await.map(Self::new)
-    }
-
-    /// Runs `work` until it ends or the lock `name` is lost. Then releases the lock, also if the
-    /// work has given its guard to another task.
-    pub(crate) async fn run_and_release<T>(
-        self,
-        name: String,
-        work: impl FnOnce(Arc<Self>) -> BoxFuture<'static, Result<T>>,
-    ) -> Result<T> {
-        let mut held = HELD_BY_WORK.try_with(Vec::clone).unwrap_or_default();
-        held.push((self.entry.session().lease_id(), name));
-        let mut lent = LentGuard(None);
-        let guard = lent.0.insert(Arc::new(self));
-        // Without the mark, such an error would look like that of a wait in which no work has run.
-        let mark =
-            |error: Error| match error.is_retryable() || *error.reason() == Reason::SessionLost {
-                true => error.unknown_outcome(),
-                false => error,
-            };
-        let worked = guard.run(HELD_BY_WORK.scope(held, work(Arc::clone(guard)))).await;
-        let output = worked.and_then(|output| output).map_err(mark)?;
-        let Some(guard) = lent.take_back() else { return Ok(output) };
-        match guard.release().await {
-            // The key was deleted during the work, so another contender may have begun.
-            Err(error) if *error.reason() == Reason::SessionLost => Err(mark(error)),
-            // The work is done, and a release that has failed goes on in the background.
-            _ => Ok(output),
-        }
     }
 
     /// The fencing token of this lock. It is larger than that of every earlier holder. The protected resource should
@@ -305,7 +307,7 @@ impl LockGuard {
     /// # Errors
     ///
     /// [`SessionLost`](crate::Reason::SessionLost) if the lock was lost. `work` is then cancelled: its future is
-    /// dropped at its current `await`.
+    /// dropped at its current `await`. If it has begun, the error [says so](Error::may_have_applied).
     ///
     /// If `work` blocks its thread, it cannot be stopped. If it ends after the lock was lost, its result is discarded,
     /// because another client may have held the lock meanwhile.
@@ -337,10 +339,10 @@ impl LockGuard {
     ///     .await?;
     /// # Ok(()) }
     /// ```
-    pub fn try_run<T, E: Into<AnyError>>(
+    pub fn try_run<T, E: Into<WorkError>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<WorkError>, E> {
         Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 

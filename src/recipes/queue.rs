@@ -210,7 +210,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
             };
             if idle.passed_over > 0 {
                 let pause = Duration::from_millis(idle.passed_over).min(SEARCH_PAUSE_MAX);
-                session.run(session.client().sleep(pause)).await?;
+                session.unless_lost(session.client().sleep(pause)).await?;
             }
             self.until_changed(session, idle).await?;
         }
@@ -255,7 +255,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
             };
             let task = self.stored(session, entry.clone(), state);
             if let Some(cause) = task.cause_of_death(state) {
-                session.run(task.move_to_dead(&cause)).await??;
+                session.unless_lost(task.move_to_dead(&cause)).await??;
                 continue;
             }
             let mut turn = None;
@@ -304,10 +304,10 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
                 () = client.sleep(idle.next_due.unwrap_or(Duration::MAX)).fuse() => Ok(()),
             }
         };
-        match session.run(changed).await? {
+        match session.unless_lost(changed).await? {
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
                 report_retry(client, &error);
-                session.run(client.sleep(Backoff::outage().next())).await
+                session.unless_lost(client.sleep(Backoff::outage().next())).await
             }
             changed => changed,
         }

@@ -34,7 +34,7 @@ impl RangeCopy {
     ///
     /// Cancel safe: no change is lost if the future is dropped.
     pub(super) async fn changed(&mut self) -> Result<()> {
-        let changes = match self.session.run(Box::pin(self.watch.next())).await?? {
+        let changes = match self.session.unless_lost(Box::pin(self.watch.next())).await?? {
             RangeUpdate::Changes(changes) => changes,
             RangeUpdate::Reread(entries, _) => {
                 self.entries = by_key(entries);

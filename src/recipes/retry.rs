@@ -9,7 +9,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     session: &Session,
     call: impl FnMut() -> F,
 ) -> Result<T> {
-    session.run(repeat_until_answered(session.client(), call)).await?
+    session.unless_lost(repeat_until_answered(session.client(), call)).await?
 }
 
 /// Like [`until_answered`], for work that belongs to no single session.

@@ -26,6 +26,9 @@ use tokio::sync::watch;
 /// The transaction that inserts an entry also reads the queue, up to this many entries. Every
 /// member does that read on the thread that applies the log, so the read has to be short.
 const READ_ON_INSERT_MAX: u32 = 32;
+/// How long the result of finished work waits for the deletion of its key. A healthy group needs
+/// milliseconds, so the caller finds the lock free. In an outage the caller still gets its result.
+const RELEASE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The type is not `Clone`, because its destructor deletes the key.
 #[derive(Debug)]
@@ -194,12 +197,21 @@ impl SessionKey {
         self.session.is_alive() && self.taken.borrow().is_none()
     }
 
-    /// Runs `work` until it ends or the key is [lost](Self::lost).
+    /// Runs the application's `work` until it ends or the key is [lost](Self::lost). The error says whether the work
+    /// has begun.
     pub(super) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
+        if !self.is_held() {
+            return Err(self.loss());
+        }
+        self.unless_lost(work).await.map_err(Error::unknown_outcome)
+    }
+
+    /// Like [`run`](Self::run), but the error does not say that anything may have been applied.
+    pub(super) async fn unless_lost<F: Future>(&self, work: F) -> Result<F::Output> {
         select_biased! {
             error = self.until_taken().fuse() => Err(error),
             // Check again: the key may have been deleted or taken over during the last poll of `work`.
-            ran = self.session.run(work).fuse() => ran.and_then(|it| self.taken().map_or(Ok(it), Err)),
+            ran = self.session.unless_lost(work).fuse() => ran.and_then(|it| self.taken().map_or(Ok(it), Err)),
         }
     }
 
@@ -210,8 +222,15 @@ impl SessionKey {
     async fn until_taken(&self) -> Error {
         // `wait_for` fails only if the channel's sender is dropped, and `self` owns that sender.
         let _ = self.taken.subscribe().wait_for(Option::is_some).await;
-        // If the session is lost too, return the session's error: it names the cause of the key's deletion.
-        self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| loss_of(&self.session))
+        self.loss()
+    }
+
+    /// Why the key is lost. If the session is lost too, its error names the cause of the key's deletion.
+    fn loss(&self) -> Error {
+        match self.taken() {
+            Some(error) if self.session.is_alive() => error,
+            _ => loss_of(&self.session),
+        }
     }
 
     pub(super) fn token(&self) -> FencingToken {
@@ -280,6 +299,19 @@ impl SessionKey {
         Ok(())
     }
 
+    /// Deletes the key after work under it has ended. It has no result, because the work's result stands whatever becomes
+    /// of the deletion. After a failure, or after [`RELEASE_WAIT_MAX`], the deletion goes on in the background.
+    pub(super) async fn remove_after_work(&self) {
+        within_a_moment(self.session.client(), self.remove()).await;
+        self.remove_later();
+    }
+
+    /// Like [`Self::remove_after_work`], but also lets the session [reuse](Self::release) the key.
+    pub(super) async fn release_after_work(self) {
+        let client = self.session.client().clone();
+        within_a_moment(&client, self.release()).await;
+    }
+
     /// Removes the key in the background.
     pub(super) fn remove_later(&self) {
         if !self.removed.swap(true, Ordering::Relaxed) {
@@ -324,8 +356,11 @@ impl SessionKey {
                 txn = txn.then(op.clone());
             }
             let attempt = txn.otherwise(own_key.clone()).into_future();
-            let outcome =
-                if self.awaits_answers { attempt.await } else { self.session.run(attempt).await? };
+            let outcome = if self.awaits_answers {
+                attempt.await
+            } else {
+                self.session.unless_lost(attempt).await?
+            };
             match outcome {
                 Ok(outcome) => {
                     // If the key exists already, an earlier attempt was applied, and its answer was lost.
@@ -346,7 +381,7 @@ impl SessionKey {
                 Err(error) if error.is_retryable() => {
                     report_retry(&client, &error);
                     in_doubt |= error.may_have_applied();
-                    self.session.run(client.sleep(pauses.next())).await?;
+                    self.session.unless_lost(client.sleep(pauses.next())).await?;
                 }
                 Err(error) => {
                     // The error is permanent. `drop` has to delete the key only if this attempt or an earlier one may
@@ -366,15 +401,19 @@ impl Drop for SessionKey {
     }
 }
 
+async fn within_a_moment(client: &Client, deletion: impl Future<Output = Result<()>>) {
+    select(pin!(deletion), pin!(client.sleep(RELEASE_WAIT_MAX))).await;
+}
+
 /// Reads up to `wanted` keys of the queue below `prefix`, in a transaction that inserts an entry.
 pub(super) fn first_entries(prefix: &str, wanted: u32) -> Op {
     let limit = wanted.min(READ_ON_INSERT_MAX);
     Op::range(KeyRange::prefix(prefix)).limit(limit).keys_only().without_count()
 }
 
-/// Returns the error that says why `session` is lost. [`Session::run`] fails at once with that error on a lost session.
+/// Returns the error that says why `session` is lost. [`Session::unless_lost`] fails at once with that error on a lost session.
 pub(super) fn loss_of(session: &Session) -> Error {
-    let ran = session.run(pending::<()>()).now_or_never();
+    let ran = session.unless_lost(pending::<()>()).now_or_never();
     ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
 }
 

@@ -151,7 +151,7 @@ impl SharedQueue {
                 _ = woken.await;
             }
         };
-        own.session().run(decided).await?
+        own.session().unless_lost(decided).await?
     }
 }
 

@@ -216,7 +216,7 @@ struct NoteRead {
 /// exists, so read the queue again afterwards.
 async fn wait_until_deleted(session: &Session, key: &Bytes, revision: Revision) -> Result<()> {
     let watch = session.client().watch(key).from(revision.next()).deletes_only();
-    match session.run(async { watch.await?.recv().await }).await? {
+    match session.unless_lost(async { watch.await?.recv().await }).await? {
         Err(error) if error.kind() != ErrorKind::Compacted => Err(error),
         _ => Ok(()),
     }

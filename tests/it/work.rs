@@ -4,9 +4,10 @@
 use quorate::recipes::{Election, Leadership};
 use quorate::{ErrorKind, Node, Reason, Session};
 use std::error::Error;
-use std::io;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::task::JoinSet;
 
 async fn solo() -> (tempfile::TempDir, Node, Session) {
@@ -122,4 +123,84 @@ async fn try_run_and_try_update_accept_work_with_application_error_types() -> an
     assert_eq!(doubled.await.unwrap_err().kind(), ErrorKind::Work);
     assert_eq!((edits, texts.get("n").await?.as_deref()), (1, Some("x")));
     Ok(())
+}
+
+#[derive(Debug, PartialEq)]
+struct Declined;
+
+impl fmt::Display for Declined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("declined")
+    }
+}
+
+impl Error for Declined {}
+
+fn decline() -> anyhow::Result<()> {
+    Err(Declined.into())
+}
+
+#[tokio::test]
+async fn each_call_gives_the_error_of_its_work_back_with_its_type_also_from_anyhow() {
+    let app = quorate::testing::app().await.unwrap();
+    let (client, session) = (app.client(), app.session().await.unwrap());
+    let lock = session.lock("held").await.unwrap();
+    let permit = session.semaphore("s", 1).acquire().await.unwrap();
+    let leadership = session.election("held").campaign("a").await.unwrap();
+    let shards = session.shards("s", 1).settle_after(Duration::ZERO);
+    let of_work = [
+        app.with_lock("a", async |_| Err::<(), _>(Declined)).await,
+        app.with_lock("a", async |_| decline()).await,
+        // Here `?` converts the error, before the call sees it.
+        app.with_lock("a", async |_| Ok(decline()?)).await,
+        session.try_run(async { Ok(decline()?) }).await,
+        lock.try_run(async { Ok(decline()?) }).await,
+        permit.try_run(async { Ok(decline()?) }).await,
+        leadership.try_run(async { Ok(decline()?) }).await,
+        session.election("e").run_as_leader("a", async |_| Ok(decline()?)).await,
+        shards.own("a", async |_| Ok(decline()?)).await,
+    ];
+    let of_closures = [
+        client.transact(async |_| decline()).await,
+        client.transact(async |_| Ok(decline()?)).await,
+        client.map("m/").try_update("k", |_| Ok(Some(decline()?))).await.map(drop),
+    ];
+    for (results, may_have_applied) in [(Vec::from(of_work), true), (Vec::from(of_closures), false)]
+    {
+        for (number, result) in results.into_iter().enumerate() {
+            let error = result.unwrap_err();
+            assert_eq!(error.to_string(), "declined", "{number}");
+            assert_eq!(error.may_have_applied(), may_have_applied, "{number}");
+            assert!(error.source().unwrap().is::<Declined>(), "{number}");
+            assert_eq!(error.downcast::<Declined>().unwrap(), Declined, "{number}");
+        }
+    }
+    app.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_loss_says_whether_the_work_has_begun() {
+    let (_folder, _node, session) = solo().await;
+    let lock = session.lock("l").await.unwrap();
+    let permit = session.semaphore("s", 1).acquire().await.unwrap();
+    let leadership = session.election("held").campaign("a").await.unwrap();
+    let election = session.election("e");
+    let runs = async || {
+        let (of_session, of_lock, of_permit, of_leader) = tokio::join!(
+            session.run(pending::<()>()),
+            lock.run(pending::<()>()),
+            permit.run(pending::<()>()),
+            leadership.run(pending::<()>()),
+        );
+        [of_session, of_lock, of_permit, of_leader].map(|ran| ran.unwrap_err().may_have_applied())
+    };
+    let lead_and_close = async || {
+        let closing = async |_| {
+            session.clone().close().await?;
+            pending::<quorate::Result<()>>().await
+        };
+        election.run_as_leader("a", closing).await.unwrap_err().may_have_applied()
+    };
+    assert_eq!(tokio::join!(runs(), lead_and_close()), ([true; 4], true));
+    assert_eq!(tokio::join!(runs(), lead_and_close()), ([false; 4], false));
 }

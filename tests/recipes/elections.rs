@@ -561,6 +561,7 @@ async fn jobs_and_shards_report_their_work() {
             }
             run.stop_requested().await;
             assert_eq!(gauge("quorate_job_running job_name=x"), 1.0);
+            run.mark_complete();
             Ok(())
         });
         running.await?;

@@ -374,6 +374,7 @@ async fn a_panic_and_all_causes_are_recorded_and_a_run_learns_of_the_shutdown() 
             assert!(run.is_held() && !run.is_stop_requested());
             run.stop_requested().await;
             assert!(run.is_held() && run.is_stop_requested());
+            run.mark_complete();
             Ok(())
         });
         running.await
@@ -386,6 +387,43 @@ async fn a_panic_and_all_causes_are_recorded_and_a_run_learns_of_the_shutdown() 
         panic!("{outcomes:?}")
     };
     assert!(error.ends_with("ü: the disk is full") && panic.ends_with("this test wants"));
+}
+
+#[tokio::test]
+async fn a_run_that_returns_after_it_has_seen_the_stop_is_interrupted_unless_it_is_complete() {
+    async fn outcome(work: impl AsyncFn(&JobRun)) -> RunOutcome {
+        let service = Service::at(noon()).await;
+        let run_until_stop = async |client: Client| {
+            let session = client.session(TTL).await?;
+            let job = session.job("bill", every(SECOND));
+            let running = job.run_until("me", sleep(3 * SECOND), async |run| {
+                work(&run).await;
+                Ok(())
+            });
+            running.await?;
+            client.job_status("bill").await
+        };
+        let mut runs = service.group.on(1, run_until_stop).await.unwrap().unwrap().runs;
+        assert_eq!(runs.len(), 1);
+        runs.remove(0).outcome
+    }
+    let polls = async |run: &JobRun| {
+        while !run.is_stop_requested() {
+            sleep(MOMENT).await;
+        }
+    };
+    assert_eq!(outcome(polls).await, RunOutcome::Interrupted);
+    assert_eq!(outcome(async |run| run.stop_requested().await).await, RunOutcome::Interrupted);
+    let completes = async |run: &JobRun| {
+        run.stop_requested().await;
+        run.mark_complete();
+    };
+    assert_eq!(outcome(completes).await, RunOutcome::Succeeded);
+    let asks_too_early = async |run: &JobRun| {
+        assert!(!run.is_stop_requested());
+        sleep(5 * SECOND).await;
+    };
+    assert_eq!(outcome(asks_too_early).await, RunOutcome::Succeeded);
 }
 
 #[tokio::test]

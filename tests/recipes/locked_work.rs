@@ -3,11 +3,13 @@
 use crate::anchor::start;
 use crate::kit::{MOMENT, SECOND, assert_refused, begin, count, finish, warnings};
 use quorate::testing::{Group, MemoryAnchor};
-use quorate::{App, Reason, Result};
+use quorate::{App, Consistency, ErrorKind, KeyRange, Reason, Result};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tracing::instrument::WithSubscriber;
+use tracing::{Instrument, Span};
 
 type Steps = Arc<Mutex<Vec<&'static str>>>;
 
@@ -157,4 +159,98 @@ async fn a_timeout_says_whether_the_work_has_begun() {
         assert!(!waits(app.clone()).await.unwrap_err().may_have_applied());
     };
     group.on(0, calls).await;
+}
+
+#[tokio::test]
+async fn the_lock_is_free_at_the_return_however_the_work_has_ended() {
+    let group = group(3).await;
+    let follower = (group.leader().await + 1) % 3;
+    let app = group.app(follower).await;
+    let calls = async |client: quorate::Client| {
+        // A read of the own member cannot wait for a deletion that is still under way.
+        let locks = || client.range(KeyRange::prefix("quorate/lock/"));
+        let held = async || locks().consistency(Consistency::Serializable).await.unwrap().count;
+        app.with_lock("a", async |_| Ok(())).await.unwrap();
+        assert_eq!(held().await, 0);
+        app.with_lock("a", async |_| Err::<(), _>("declined")).await.unwrap_err();
+        assert_eq!(held().await, 0);
+        let _kept = app.with_lock("a", async |lock| Ok(lock)).await.unwrap();
+        assert_eq!(held().await, 0);
+    };
+    group.on(follower, calls).await;
+}
+
+#[tokio::test]
+async fn finished_work_returns_its_result_soon_although_the_release_hangs() {
+    let group = group(3).await;
+    let cut_off = (group.leader().await + 1) % 3;
+    let app = group.app(cut_off).await;
+    let locked = begin_charge(&group, cut_off, &Steps::default(), 2).await;
+    let led = begin(&group, cut_off, async move {
+        let election = app.session().await?.election("e");
+        let work = async |_| {
+            sleep(SECOND).await;
+            Ok(7)
+        };
+        election.run_as_leader("me", work).await
+    })
+    .await;
+    group.isolate(cut_off).await;
+    group.run_for(SECOND * 3).await;
+    assert!(locked.is_finished() && led.is_finished());
+    locked.await.unwrap().unwrap();
+    assert_eq!(led.await.unwrap().unwrap(), 7);
+    group.heal().await;
+    group.run_for(SECOND * 5).await;
+    assert_eq!(count(&group, "quorate/lock/").await + count(&group, "quorate/election/").await, 0);
+}
+
+#[tokio::test]
+async fn work_that_a_stop_drops_fails_with_an_error_that_says_it_has_begun() {
+    let group = group(2).await;
+    let app = group.app(0).await;
+    let mut call = app.with_lock("a", |_| std::future::pending::<Result<()>>()).into_future();
+    // The caller is the test, which outlives the process.
+    group.on(0, async |_| tokio::time::timeout(SECOND, &mut call).await).await.unwrap_err();
+    group.shutdown(0).await;
+    let error = call.await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Closed && error.may_have_applied(), "{error}");
+}
+
+#[tokio::test]
+async fn a_wait_of_zero_takes_a_free_lock_and_does_not_queue_for_a_held_one() {
+    let group = group(2).await;
+    let app = group.app(1).await;
+    let at_once = || app.with_lock("a", async |_| Ok(())).timeout(Duration::ZERO);
+    let calls = async |_| {
+        at_once().await.unwrap();
+        let guard = app.lock("a").await.unwrap();
+        let began = tokio::time::Instant::now();
+        let error = at_once().await.unwrap_err();
+        assert_eq!(*error.reason(), Reason::DeadlinePassed { waited: Duration::ZERO });
+        assert!(error.to_string().contains("\"a\" is held") && !error.may_have_applied());
+        assert!(began.elapsed() < MOMENT);
+        // The release of a dropped guard is still under way.
+        drop(guard);
+        at_once().await.unwrap();
+        let inner = at_once().into_future();
+        assert_refused(&app.with_lock("a", |_| inner).await.unwrap_err(), "\"a\" already");
+    };
+    group.on(1, calls).await;
+}
+
+#[tokio::test]
+async fn work_runs_in_the_span_of_its_caller() {
+    let app = quorate::testing::app().await.unwrap();
+    let request = async {
+        let span = tracing::info_span!("request");
+        let expected = span.id().expect("the subscriber wants each span");
+        let work = app.with_lock("a", async |_| {
+            tokio::task::yield_now().await;
+            Ok(Span::current().id())
+        });
+        assert_eq!(work.into_future().instrument(span).await.unwrap(), Some(expected));
+    };
+    request.with_subscriber(tracing_subscriber::registry()).await;
+    app.shutdown().await.unwrap();
 }

@@ -25,6 +25,7 @@ mod kit;
 mod late_settings;
 mod leases;
 mod local_callers;
+mod lock_model;
 mod locked_work;
 mod log;
 mod maps;

@@ -141,6 +141,12 @@ async fn a_run_that_a_shutdown_drops_or_stops_is_repeated_on_request_and_always_
         DONE.fetch_add(1, Relaxed);
         Ok(())
     }
+    async fn bill_or_return((): (), run: Arc<JobRun>) -> anyhow::Result<()> {
+        if timeout(25 * SECOND, run.stop_requested()).await.is_err() {
+            DONE.fetch_add(1, Relaxed);
+        }
+        Ok(())
+    }
     async fn check(job: &str, runs: u32, spawn: fn(&App)) {
         let group = start(Group::builder(3), spawn).await;
         stop_the_winner(&group, job).await;
@@ -161,6 +167,11 @@ async fn a_run_that_a_shutdown_drops_or_stops_is_repeated_on_request_and_always_
     .await;
     check("bill-c", 1, |app| {
         app.spawn_job_with("bill-c", daily(), |it| it.retry_interrupted(1), true, bill)
+    })
+    .await;
+    check("bill-d", 0, |app| app.spawn_job("bill-d", daily(), (), bill_or_return)).await;
+    check("bill-e", 1, |app| {
+        app.spawn_job_with("bill-e", daily(), |job| job.retry_interrupted(1), (), bill_or_return)
     })
     .await;
 }

@@ -2,6 +2,7 @@
 
 /// For each dependency, the modules that may use it.
 pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
+    ("anyhow", &["error"]),
     ("arc_swap", &["mvcc", "raft", "member"]),
     ("argon2", &["member"]),
     ("base64", &["member", "node"]), // in `node` only the tests use it

@@ -25,8 +25,9 @@ const FRONT_VARIABLE: &str = "LOCK_KEEPER_OF";
 const GRACE_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a contender that has given up tries to close its session. The group may be down.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
-/// How long a holder tries to delete its key. After that, the key ends with its lease.
-const RELEASE_MAX: Duration = Duration::from_secs(3);
+/// How long the exit code of the command waits for the release. Nothing releases the lock after the exit, so this
+/// outlasts an election of the Raft leader. After that, the key ends with its lease.
+const RELEASE_MAX: Duration = Duration::from_secs(2);
 
 /// The process that has started this keeper.
 pub(super) struct Front {
@@ -79,7 +80,7 @@ pub(super) async fn run(
     };
     let result = keeper.run_command(&held).await;
     // The key of a holder that was forced out has another lease, so closing the session does not delete it.
-    let _ = tokio::join!(timeout(RELEASE_MAX, held.release()), close(session, Duration::MAX, out));
+    let _ = tokio::join!(timeout(RELEASE_MAX, held.release()), close(session, RELEASE_MAX, out));
     result
 }
 

@@ -197,21 +197,52 @@ fn next_candidate_leads_when_the_command_of_the_leader_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_that_is_cut_off_has_no_process_left_when_the_lock_passes_on() {
     let group = Group::start(0);
-    let direct = group.free_address();
-    let node = quorate::Node::builder(group.path("data")).listen(&direct);
-    let proxy = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let proxied = proxy.local_addr().unwrap().to_string();
-    let node = node.advertise(&proxied).form([&proxied]).await.unwrap();
-    node.ready().await.unwrap();
-    let mut forwarding = JoinSet::new();
-    forwarding.spawn(forward(Arc::clone(&proxy), direct.clone()));
+    let mut member = ProxiedMember::start(&group).await;
 
-    let holder = Holder::start(&group, &["--endpoints", &proxied]);
-    let successor = holder.successor(&group, &["--endpoints", &direct]);
-    forwarding.shutdown().await;
+    let holder = Holder::start(&group, &["--endpoints", &member.proxied]);
+    let successor = holder.successor(&group, &["--endpoints", &member.direct]);
+    member.forwarding.shutdown().await;
     successor.finish().ok();
     holder.front.finish().exits(123, "the session is lost");
-    node.shutdown().await.unwrap();
+    member.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exit_code_of_the_command_does_not_wait_for_a_release_that_hangs() {
+    let group = Group::start(0);
+    let mut member = ProxiedMember::start(&group).await;
+
+    let flags = ["--endpoints", &member.proxied, "--ttl", "10m", "--timeout", "1m"];
+    let script = "trap 'exit 7' USR1; echo started; while :; do sleep 0.1; done";
+    let holder = Running::start(&mut lock(&group, &flags, script));
+    holder.stdout_line("started");
+    member.forwarding.shutdown().await;
+    holder.signal(Signal::USR1);
+    holder.finish().exits(7, "no answer within 2s");
+    member.node.shutdown().await.unwrap();
+}
+
+/// A member that advertises a proxy. After `forwarding` has ended, the proxy accepts connections and is silent.
+struct ProxiedMember {
+    node: quorate::Node,
+    direct: String,
+    proxied: String,
+    forwarding: JoinSet<()>,
+    _proxy: Arc<TcpListener>,
+}
+
+impl ProxiedMember {
+    async fn start(group: &Group) -> Self {
+        let direct = group.free_address();
+        let node = quorate::Node::builder(group.path("data")).listen(&direct);
+        let proxy = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let proxied = proxy.local_addr().unwrap().to_string();
+        let node = node.advertise(&proxied).form([&proxied]).await.unwrap();
+        node.ready().await.unwrap();
+        let mut forwarding = JoinSet::new();
+        forwarding.spawn(forward(Arc::clone(&proxy), direct.clone()));
+        Self { node, direct, proxied, forwarding, _proxy: proxy }
+    }
 }
 
 async fn forward(proxy: Arc<TcpListener>, target: String) {

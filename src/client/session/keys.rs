@@ -100,6 +100,6 @@ impl Session {
         let client = self.client();
         let prefix = client.sender().namespace().key(Bytes::copy_from_slice(prefix.as_ref()));
         let answered = async { client.keep_alive().deletions.until_answered(prefix).await };
-        self.run(tokio::task::coop::unconstrained(answered)).await
+        self.unless_lost(tokio::task::coop::unconstrained(answered)).await
     }
 }

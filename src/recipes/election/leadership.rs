@@ -12,7 +12,7 @@
 //! never begins while this one works, or tells a request handler that it leads.
 
 use crate::client::Task;
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::meters::RaisedGauge;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
@@ -146,13 +146,10 @@ impl Leadership {
         advance(&self.term.phase, Phase::Stopping);
     }
 
-    /// Runs `work` until it ends or has to be dropped. Then resigns, unless the leadership is lost.
-    pub(super) async fn run_and_resign<T>(
-        &self,
-        work: impl Future<Output = Result<T>>,
-    ) -> WorkEnd<T> {
+    /// Runs `work` until it ends or has to be dropped. Then the leadership is over, and the caller has to resign.
+    pub(super) async fn run_to_end<T>(&self, work: impl Future<Output = Result<T>>) -> WorkEnd<T> {
         let LeaderTerm { entry, phase, is_stop_seen } = &*self.term;
-        // Store the result here, because `entry.run` discards it if the work ends after the leadership is lost.
+        // Store the result here, because `unless_lost` discards it if the work ends after the leadership is lost.
         let mut result = None;
         let working = async {
             select_biased! {
@@ -160,27 +157,22 @@ impl Leadership {
                 ended = work.fuse() => result = Some(ended),
             }
         };
-        let ran = entry.run(working).await;
+        let ran = entry.unless_lost(working).await;
         // Read this before the phase changes, which tells the application's other tasks to stop.
         let has_seen_stop = is_stop_seen.load(Ordering::Relaxed);
         // Tasks of the application may still hold the `Leadership`. Notify them before the next leader begins.
         advance(phase, Phase::Over);
         match &ran {
-            Ok(()) => {
-                if result.is_none() {
-                    tracing::info!(
-                        "a leader's work is dropped: it has not returned within `stop_within`"
-                    );
-                }
-                // A failure to resign does not change the result of the work. The resignation then continues in the
-                // background.
-                let _ = entry.remove().await;
+            Ok(()) if result.is_none() => {
+                tracing::info!(
+                    "a leader's work is dropped: it has not returned within `stop_within`"
+                );
             }
             // Warn only if the session is alive: a lost session has already logged its own loss.
             Err(error) if result.is_none() && entry.session().is_alive() => {
                 tracing::warn!(%error, "a leadership is lost");
             }
-            Err(_) => {}
+            _ => {}
         }
         match result {
             None => WorkEnd::Dropped,
@@ -188,7 +180,18 @@ impl Leadership {
                 ran.map_or(WorkEnd::Dropped, |()| WorkEnd::Stopped(value))
             }
             // Work that has finished after the loss also ends the campaign. Another one would run it a second time.
-            Some(result) => WorkEnd::Finished(result.and_then(|value| ran.map(|()| value))),
+            Some(Ok(value)) => {
+                WorkEnd::Finished(ran.map(|()| value).map_err(Error::unknown_outcome))
+            }
+            Some(Err(error)) => WorkEnd::Finished(Err(error)),
+        }
+    }
+
+    /// Resigns after [`run_to_end`](Self::run_to_end), and waits a moment for the group. The destructor resigns a lost
+    /// leadership.
+    pub(super) async fn resign_after_work(&self) {
+        if self.term.entry.is_held() {
+            self.term.entry.remove_after_work().await;
         }
     }
 
@@ -318,7 +321,7 @@ impl Leadership {
     /// # Errors
     ///
     /// [`SessionLost`](crate::Reason::SessionLost) if the leadership was lost. `work` is then cancelled: its future is
-    /// dropped at its current `await`.
+    /// dropped at its current `await`. If it has begun, the error [says so](Error::may_have_applied).
     ///
     /// If `work` blocks its thread, it cannot be stopped. If it ends after the leadership was lost, its result is
     /// discarded, because another candidate may have led meanwhile.
@@ -327,14 +330,16 @@ impl Leadership {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        select_biased! {
+        let may_begin = self.is_held();
+        let ran = select_biased! {
             () = self.over().fuse() => Err(Reason::SessionLost.into()),
             // Work that blocks its thread may finish after the leadership has ended. Its result is discarded.
-            ran = self.term.entry.run(work).fuse() => match *self.term.phase.borrow() == Phase::Over {
+            ran = self.term.entry.unless_lost(work).fuse() => match *self.term.phase.borrow() == Phase::Over {
                 true => Err(Reason::SessionLost.into()),
                 false => ran,
             },
-        }
+        };
+        ran.map_err(|loss| loss.unknown_outcome_if(may_begin))
     }
 
     /// Like [`run`](Self::run), for work that can fail with [any error](Work).
@@ -357,10 +362,10 @@ impl Leadership {
     ///     .await?;
     /// # Ok(()) }
     /// ```
-    pub fn try_run<T, E: Into<AnyError>>(
+    pub fn try_run<T, E: Into<WorkError>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<WorkError>, E> {
         Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 

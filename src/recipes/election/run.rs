@@ -11,7 +11,7 @@
 
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::recipes::lost_session::{Recovery, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
@@ -25,8 +25,9 @@ impl Election {
     /// When the leadership is lost, `work` is dropped, and the next campaign begins. If the session was lost, the next
     /// campaign opens a new session with the same time to live. While the group is out of storage, the campaign waits.
     ///
-    /// When `work` ends, this method resigns and returns the result of `work`. If the session of this election is
-    /// closed, `work` is dropped, and this method returns at once.
+    /// When `work` ends, this method resigns and returns the result of `work`. It waits at most half a second for the
+    /// resignation, which then goes on in the background. If the session of this election is closed, `work` is dropped,
+    /// and this method returns at once.
     ///
     /// A leader that [yields](Self::yield_after) or is no longer [eligible](Self::eligible) asks `work` to stop. If
     /// `work` has seen that [request](Leadership::stop_requested) and returns `Ok`, it counts as interrupted: its value
@@ -38,6 +39,8 @@ impl Election {
     /// compiler cannot prove that the closure is `Send`, and reports that `Send` "is not general enough".
     ///
     /// # Errors
+    ///
+    /// Once `work` has begun, each error [says so](Error::may_have_applied).
     ///
     /// - The error of `work`.
     /// - [`SessionLost`](crate::Reason::SessionLost) if the session was closed.
@@ -71,11 +74,11 @@ impl Election {
     /// assert_eq!(terms, 1);
     /// # Ok(()) }
     /// ```
-    pub fn run_as_leader<T, E: Into<AnyError>>(
+    pub fn run_as_leader<T, E: Into<WorkError>>(
         &self,
         name: impl Into<String>,
         work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
-    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<WorkError>, E> {
         Work::new(self.run_terms(name.into(), pending::<()>(), work).map(finished))
     }
 
@@ -115,39 +118,53 @@ impl Election {
     /// # Cancel safety
     ///
     /// As for `run_as_leader`.
-    pub fn run_as_leader_until<T, E: Into<AnyError>>(
+    pub fn run_as_leader_until<T, E: Into<WorkError>>(
         &self,
         name: impl Into<String>,
         shutdown: impl Future,
         work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
-    ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<WorkError>, E> {
         Work::new(self.run_terms(name.into(), shutdown, work))
     }
 
     /// The loop in the head of this file. Its result is `None` only after `shutdown`.
-    fn run_terms<T, E: Into<AnyError>>(
+    fn run_terms<T, E: Into<WorkError>>(
         &self,
         name: String,
         shutdown: impl Future,
         mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> impl Future<Output = Result<Option<T>>> {
         let mut election = self.clone();
-        unless_closed(&self.session, async move {
+        async move {
             let mut shutdown = pin!(async { _ = shutdown.await }.fuse());
             let mut recovery = Recovery::new(&self.session, &self.name);
+            let mut has_begun = false;
             while !shutdown.is_terminated() {
-                let held = select_biased! {
-                    () = shutdown => break,
-                    held = election.campaign_until_elected(&name, &mut recovery).fuse() => held?,
-                };
-                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
-                let mut running = pin!(held.0.run_and_resign(working).fuse());
-                let end = loop {
-                    select_biased! {
-                        () = shutdown => held.0.request_stop(),
-                        end = running => break end,
+                let term = unless_closed(&self.session, async {
+                    let held = select_biased! {
+                        () = shutdown => return Ok(None),
+                        held = election.campaign_until_elected(&name, &mut recovery).fuse() => held?,
+                    };
+                    has_begun = true;
+                    let leadership = Arc::clone(&held.0);
+                    let working =
+                        async { work(Arc::clone(&leadership)).await.map_err(Error::of_work) };
+                    let mut running = pin!(leadership.run_to_end(working).fuse());
+                    loop {
+                        select_biased! {
+                            () = shutdown => leadership.request_stop(),
+                            end = running => return Ok(Some((held, end))),
+                        }
                     }
+                });
+                let (held, end) = match term.await {
+                    Ok(Some(term)) => term,
+                    Ok(None) => break,
+                    Err(error) if has_begun => return Err(error.unknown_outcome()),
+                    Err(error) => return Err(error),
                 };
+                // This is outside of `unless_closed`, which would replace the result of the work.
+                held.0.resign_after_work().await;
                 match end {
                     WorkEnd::Finished(result) => return result.map(Some),
                     WorkEnd::Stopped(value) if shutdown.is_terminated() => return Ok(Some(value)),
@@ -155,7 +172,7 @@ impl Election {
                 }
             }
             Ok(None)
-        })
+        }
     }
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.

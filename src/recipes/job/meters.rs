@@ -10,7 +10,7 @@ const RUNS: Metric =
     Metric { name: "quorate_job_runs_total", meaning: "Runs that this process has started" };
 const FAILURES: Metric = Metric {
     name: "quorate_job_failures_total",
-    meaning: "Runs that have failed, panicked, or lost their session",
+    meaning: "Runs that have failed, panicked, returned early at a stop, or lost their session",
 };
 const MISSED: Metric = Metric {
     name: "quorate_job_missed_slots_total",

@@ -1,4 +1,4 @@
-//! Warns of a run that lasts for too long, or that is dropped before its end.
+//! Warns of a run that lasts for too long, or that is interrupted.
 
 use super::schedule::from_millis;
 use crate::client::Client;

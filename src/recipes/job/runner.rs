@@ -12,7 +12,7 @@ use super::schedule::{Missed, Schedule, from_millis, to_millis};
 use super::state::{JobKeys, JobState, StoredRun, order_of_run};
 use super::unused_start::UnusedStart;
 use crate::client::{Codec, Session};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{AnyError, DefaultsTo, Reason, Result, Work, with_causes};
 use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::guard::guard_methods;
 use crate::recipes::lost_session::{Recovery, unless_closed};
@@ -26,6 +26,7 @@ use futures::{FutureExt, select_biased};
 use std::future::{pending, ready};
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -68,6 +69,9 @@ pub struct JobRun {
     record_key: String,
     record: StoredRun,
     is_stop_requested: watch::Sender<bool>,
+    /// Whether `stop_requested` or `is_stop_requested` has told the application to stop.
+    is_stop_seen: AtomicBool,
+    is_complete: AtomicBool,
     overdue_after: Duration,
 }
 
@@ -183,7 +187,8 @@ impl Job {
     /// Runs `work` for each slot that this process wins. When `shutdown` completes,
     /// [asks a run to stop](JobRun::stop_requested), waits for it, and returns. The
     /// [record of the runs](crate::Client::job_status) shows the process as `name`. A slot whose
-    /// work has not begun by then is left to another process.
+    /// work has not begun by then is left to another process. A run that returns early
+    /// [is interrupted](JobRun::is_stop_requested).
     ///
     /// An error or a panic of `work` is recorded and logged, and the job goes on with its next slot.
     /// If the session is lost, `work` is
@@ -241,7 +246,7 @@ impl Job {
                 let began = Instant::now();
                 let working = async {
                     let _running = meters.count_start();
-                    work(Arc::clone(&run.0)).await.err().map(|it| Error::of_work(it).to_string())
+                    work(Arc::clone(&run.0)).await.err().map(|error| with_causes(&*error.into()))
                 };
                 let may_repeat = run.0.attempt() <= self.retries;
                 let warnings = RunWarnings::new(&self.name, run.0.record.slot_ms, may_repeat);
@@ -250,9 +255,16 @@ impl Job {
                     ran = run.0.supervise(Box::pin(working), shutdown.as_mut()).fuse() => ran,
                     never = warnings.while_slow(client, runner.next_slot_in()).fuse() => never,
                 };
-                meters.count_end(began.elapsed(), matches!(ran, Ok(None)), runner.now());
+                let is_cut_short = run.0.is_cut_short();
+                let has_succeeded = matches!(ran, Ok(None)) && !is_cut_short;
+                meters.count_end(began.elapsed(), has_succeeded, runner.now());
                 let is_stopped = self.stop_within.is_some() && shutdown.is_terminated();
                 match ran {
+                    // A record without an end is an interrupted run, for every version that reads it.
+                    Ok(None) if is_cut_short => {
+                        run.0.key.set_lost();
+                        run.0.key.remove_after_work().await;
+                    }
                     Ok(Some(error)) if is_stopped && may_repeat => {
                         runner.warn(&format!("a run has stopped: {}", shortened(error)))
                     }
@@ -384,7 +396,7 @@ impl Runner<'_> {
             let now = self.now();
             if let Some(slot) = schedule.due(done_ms, now, self.job.missed) {
                 if !self.delay.is_zero() {
-                    self.session.run(self.session.client().sleep(self.delay)).await?;
+                    self.session.unless_lost(self.session.client().sleep(self.delay)).await?;
                 }
                 return Ok(slot);
             }
@@ -400,7 +412,7 @@ impl Runner<'_> {
             let left = schedule
                 .after(now)
                 .map_or(SLEEP_MAX, |it| Duration::from_millis(it.saturating_sub(now)));
-            self.session.run(self.session.client().sleep(left.min(SLEEP_MAX))).await?;
+            self.session.unless_lost(self.session.client().sleep(left.min(SLEEP_MAX))).await?;
         }
     }
 
@@ -483,7 +495,7 @@ impl Runner<'_> {
         // run would count as interrupted, and start again.
         if run.attempt() <= self.job.retries && !shutdown.is_terminated() {
             let save = self.session.client().saving(ready(Result::<()>::Ok(())));
-            select(shutdown, Box::pin(self.session.run(save))).await;
+            select(shutdown, Box::pin(self.session.unless_lost(save))).await;
         }
         Ok(())
     }
@@ -532,14 +544,20 @@ impl JobRun {
         self.key.token()
     }
 
-    /// Whether the work should return, because its process shuts down or the run is lost. Work that
-    /// returns early should return an error, or the run is recorded as succeeded.
+    /// Whether the work should return, because its process shuts down or the run is lost.
+    ///
+    /// Work that has seen this request and then returns `Ok` is
+    /// [interrupted](super::RunOutcome::Interrupted), unless it has called
+    /// [`mark_complete`](Self::mark_complete).
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
-        *self.is_stop_requested.borrow() || !self.key.is_held()
+        let is_requested = *self.is_stop_requested.borrow() || !self.key.is_held();
+        self.is_stop_seen.fetch_or(is_requested, Ordering::Relaxed);
+        is_requested
     }
 
-    /// Completes when the work [should return](Self::is_stop_requested).
+    /// Completes when the work [should return](Self::is_stop_requested). The work has then seen
+    /// the request.
     ///
     /// # Cancel safety
     ///
@@ -547,6 +565,33 @@ impl JobRun {
     pub async fn stop_requested(&self) {
         let mut signal = self.is_stop_requested.subscribe();
         select(pin!(async { drop(signal.wait_for(|it| *it).await) }), pin!(self.lost())).await;
+        self.is_stop_seen.store(true, Ordering::Relaxed);
+    }
+
+    /// Says that the work of this slot is done, so that `Ok` is a success although the work has seen
+    /// the [request to stop](Self::is_stop_requested). Work that fails or is dropped afterwards is
+    /// still no success.
+    ///
+    /// ```
+    /// # fn next_invoice() -> Option<u64> { None }
+    /// # async fn write(_: u64) -> std::io::Result<()> { Ok(()) }
+    /// # async fn f(run: &quorate::recipes::JobRun) -> std::io::Result<()> {
+    /// while !run.is_stop_requested() {
+    ///     let Some(invoice) = next_invoice() else { break };
+    ///     write(invoice).await?;
+    /// }
+    /// if next_invoice().is_none() {
+    ///     run.mark_complete(); // the request may have come during the last invoice
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn mark_complete(&self) {
+        self.is_complete.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether work that has returned may have left a part of its slot undone.
+    fn is_cut_short(&self) -> bool {
+        self.is_stop_seen.load(Ordering::Relaxed) && !self.is_complete.load(Ordering::Relaxed)
     }
 
     pub(crate) fn overdue_after(&self) -> Duration {
@@ -559,7 +604,7 @@ impl JobRun {
         work: impl Future<Output = Option<String>>,
         mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
     ) -> Result<Option<String>> {
-        let mut running = pin!(self.run(AssertUnwindSafe(work).catch_unwind()).fuse());
+        let mut running = pin!(self.key.unless_lost(AssertUnwindSafe(work).catch_unwind()).fuse());
         let ended = loop {
             self.is_stop_requested.send_replace(shutdown.is_terminated());
             select_biased! {

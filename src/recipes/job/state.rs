@@ -111,11 +111,12 @@ pub struct RunRecord {
 pub enum RunOutcome {
     /// It has not ended yet.
     Running,
-    /// The work has returned `Ok`.
+    /// The work has returned `Ok`, and was not cut short by a request to stop.
     Succeeded,
     /// The work has returned this error, or has panicked. A long text lacks its middle.
     Failed(String),
-    /// The process has stopped or lost its session before it could record the end. The work may be done, in part or whole.
+    /// The work has returned after it [saw the request to stop](super::JobRun::is_stop_requested), or the process has stopped
+    /// or lost its session before it could record the end. The work may be done, in part or whole.
     Interrupted,
 }
 

@@ -50,7 +50,7 @@ impl Delivery {
         let session = task.session.clone();
         let prefix = task.keys.of("claim", task.state.id) + "/";
         let claiming = Some(Self::claim(task, prefix.clone(), turn).boxed());
-        session.run(OpenClaim { session: session.clone(), prefix, claiming }).await?
+        session.unless_lost(OpenClaim { session: session.clone(), prefix, claiming }).await?
     }
 
     async fn claim(
@@ -147,7 +147,7 @@ impl HeldTask {
         // Keeping the claim delays nobody, because no worker can take a task meanwhile.
         let session = claim.session();
         let mut backoff = Backoff::outage();
-        while is_open && session.run(session.client().sleep(backoff.next())).await.is_ok() {
+        while is_open && session.unless_lost(session.client().sleep(backoff.next())).await.is_ok() {
             is_open = lacks_space(&task.give_back(&claim).await);
         }
     }

@@ -111,7 +111,8 @@ impl<'a> ShardClaims<'a> {
                     changes.events.iter().for_each(|it| self.note_deletion(it.key()))
                 }
                 Some(Input::Deletions(Err(error))) => {
-                    let resumed = self.session().run(Box::pin(deletions.resume(error))).await??;
+                    let resumed =
+                        self.session().unless_lost(Box::pin(deletions.resume(error))).await??;
                     resumed.into_iter().for_each(|(owners, _)| self.note_owners(owners));
                 }
                 None if !self.to_release.is_empty() => self.release().await,

@@ -8,7 +8,7 @@ use super::keys::{ProcessValue, ShardKeys};
 use super::planner::Planner;
 use super::shard::{ClaimedShard, Shard};
 use crate::client::{Codec, Session};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::meters::{CounterMeter, GaugeMeter, Metric};
 use crate::recipes::bad_option;
 use crate::recipes::lost_session::{Recovery, unless_closed};
@@ -127,11 +127,11 @@ impl Shards {
     /// # Cancel safety
     ///
     /// As for `own_until`.
-    pub fn own<E: Into<AnyError>>(
+    pub fn own<E: Into<WorkError>>(
         &self,
         name: impl Into<String>,
         work: impl AsyncFn(Arc<Shard>) -> Result<(), E>,
-    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<WorkError>, E> {
         self.own_until(name, pending::<()>(), work)
     }
 
@@ -160,12 +160,12 @@ impl Shards {
     /// # Cancel safety
     ///
     /// Dropping the future drops all work, and releases the shards in the background.
-    pub fn own_until<E: Into<AnyError>>(
+    pub fn own_until<E: Into<WorkError>>(
         &self,
         name: impl Into<String>,
         drain: impl Future,
         work: impl AsyncFn(Arc<Shard>) -> Result<(), E>,
-    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<WorkError>, E> {
         let name = name.into();
         Work::new(unless_closed(&self.session, async move {
             self.check_options(&name)?;
@@ -197,7 +197,7 @@ impl Shards {
 
     // No closure that returns a future may live across an `await` here. The compiler could then not prove that the
     // application's future is `Send`.
-    async fn in_each_session<E: Into<AnyError>>(
+    async fn in_each_session<E: Into<WorkError>>(
         &self,
         name: &str,
         draining: &Draining,
@@ -226,7 +226,7 @@ impl Shards {
                     to_pass_on,
                     WorkChannels { claimed, ended },
                 );
-                let mut taking_part = session.run(taking_part.boxed()).boxed().fuse();
+                let mut taking_part = session.unless_lost(taking_part.boxed()).boxed().fuse();
                 let failures = ShardFailures::new(self.count, assigned, pass_on);
                 let mut working = FuturesUnordered::new();
                 loop {
@@ -255,7 +255,7 @@ impl Shards {
     }
 
     /// Runs the work for one shard until it returns, the shard is lost, or the work has not stopped in time.
-    async fn supervise<E: Into<AnyError>>(
+    async fn supervise<E: Into<WorkError>>(
         &self,
         claimed: ClaimedShard,
         draining: &Draining,
@@ -340,7 +340,7 @@ impl Shards {
             };
             select_biased! {
                 _ = draining.begun().fuse() => {}
-                ended = own.run(follow.boxed()).fuse() => match ended?? {},
+                ended = own.unless_lost(follow.boxed()).fuse() => match ended?? {},
             }
             drop(assign);
             // The others now plan without this process, and take each shard as soon as its work has stopped. After an

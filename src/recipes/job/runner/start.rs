@@ -22,6 +22,7 @@ use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::types::{Compare, KeyRange, Op};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -117,10 +118,15 @@ impl Runner<'_> {
             _ = self.give_back(START_WAIT_MAX).await;
             return Ok(None);
         }
-        let is_stop_requested = watch::Sender::new(false);
-        let overdue_after = overdue_after(&keys.runs_in(&copy), self.next_slot_in());
-        let run =
-            JobRun { key: key.watched()?, record_key, record, is_stop_requested, overdue_after };
+        let run = JobRun {
+            key: key.watched()?,
+            record_key,
+            record,
+            is_stop_requested: watch::Sender::new(false),
+            is_stop_seen: AtomicBool::new(false),
+            is_complete: AtomicBool::new(false),
+            overdue_after: overdue_after(&keys.runs_in(&copy), self.next_slot_in()),
+        };
         Ok(Some(StartedRun(Arc::new(run))))
     }
 
@@ -161,7 +167,7 @@ impl Runner<'_> {
 
     async fn until_precondition(&self) -> Result<()> {
         match &self.precondition {
-            Some(precondition) => self.session.run(precondition()).await,
+            Some(precondition) => self.session.unless_lost(precondition()).await,
             None => Ok(()),
         }
     }

@@ -88,7 +88,10 @@ impl Error {
 
     /// Like [`of_work`](Self::of_work), for a closure that has no effects of its own, such as that of a transaction.
     pub(crate) fn of_closure(error: impl Into<WorkError>) -> Self {
-        error.into().into_own().unwrap_or_else(|other| {
+        let error: WorkError = error.into();
+        // The downcast of anyhow also looks below a context, and would drop that context.
+        let own = if error.as_error().is::<Self>() { error.downcast() } else { Err(error) };
+        own.unwrap_or_else(|other| {
             let mut failed = Self::new(Reason::WorkFailed);
             Arc::make_mut(&mut failed.0).source = Some(Arc::new(other));
             failed
@@ -111,7 +114,10 @@ impl Error {
         if self.0.reason != Reason::WorkFailed {
             return None;
         }
-        self.0.source.as_ref()?.find()
+        let returned = self.0.source.as_ref()?;
+        returned
+            .downcast_ref()
+            .or_else(|| causes(returned.as_error()).find_map(DynError::downcast_ref))
     }
 
     /// Takes out the error that the application's [work](Work) has returned, if it is an `E` or an `anyhow::Error` that

@@ -48,7 +48,7 @@ impl App {
     /// - Work that ends while it holds the lock returns its result, whatever becomes of the release.
     ///   The call waits at most half a second for that, so in a healthy group the lock is free when
     ///   the call returns. A slower release goes on in the background.
-    /// - The work runs in the caller's tracing span. It may not see the caller's task-local values.
+    /// - The work runs in the caller's tracing span. It need not see the caller's task-local values.
     /// - A [stop](Self::stop) of the service waits for the work, by default for 15 s.
     ///
     /// # Errors

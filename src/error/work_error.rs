@@ -3,7 +3,6 @@
 //! A `Box<dyn Error>` is not enough. `anyhow` converts its error into a box of a private type, in which no downcast
 //! finds the application's error. So an `anyhow::Error` is recognized before that conversion, and is kept as it is.
 
-use super::{DynError, Error, causes};
 use std::any::Any;
 use std::fmt;
 
@@ -35,27 +34,18 @@ impl WorkError {
         Self(HeldError::Boxed(error))
     }
 
-    pub(super) fn as_error(&self) -> &DynError {
+    pub(super) fn as_error(&self) -> &(dyn std::error::Error + 'static) {
         match &self.0 {
             HeldError::Boxed(error) => &**error,
             HeldError::Anyhow(error) => &**error,
         }
     }
 
-    /// Takes out an error of this crate.
-    pub(super) fn into_own(self) -> Result<Error, Self> {
-        // The downcast of anyhow also looks below a context, and would drop that context.
-        if self.as_error().is::<Error>() { self.downcast() } else { Err(self) }
-    }
-
-    pub(super) fn find<E: std::error::Error + Send + Sync + 'static>(&self) -> Option<&E> {
-        // Only anyhow knows the types of its contexts.
-        if let HeldError::Anyhow(error) = &self.0
-            && let Some(found) = error.downcast_ref()
-        {
-            return Some(found);
+    pub(super) fn downcast_ref<E: std::error::Error + Send + Sync + 'static>(&self) -> Option<&E> {
+        match &self.0 {
+            HeldError::Boxed(error) => error.downcast_ref(),
+            HeldError::Anyhow(error) => error.downcast_ref(),
         }
-        causes(self.as_error()).find_map(DynError::downcast_ref)
     }
 
     pub(super) fn downcast<E: std::error::Error + Send + Sync + 'static>(self) -> Result<E, Self> {

@@ -25,7 +25,7 @@
 //! concurrent calls of one client share a write.
 
 use crate::client::{Client, Map};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Reason, Result};
 use crate::types::{Revision, recipe_prefix};
 use futures::FutureExt;
 use std::fmt;
@@ -75,7 +75,8 @@ impl Counter {
     /// # Errors
     ///
     /// - [`ValueRefused`](Reason::ValueRefused) if the sum does not fit into an `i64`. Nothing is added.
-    /// - The errors of [`Map::update`]. [`Error::may_have_applied`] tells whether the amount may have been added.
+    /// - The errors of [`Map::update`]. [`may_have_applied`](crate::Error::may_have_applied) tells whether the
+    ///   amount may have been added.
     ///
     /// # Cancel safety
     ///

@@ -178,7 +178,8 @@ fn edited(
         let (path, _) = part_at(stored.text, refusal.part).unwrap_or_default();
         (path.trim_suffix('.').to_owned(), refusal.why)
     };
-    let probes = Probes { parser, rewrite, stored, known, spent: Cell::default() };
+    let stand_ins = &parser.stand_ins();
+    let probes = Probes { parser, rewrite, stored, known, stand_ins, spent: Cell::default() };
     let reading = Reading::new(probes).map_err(explain)?;
     let mut merge = Merge::new(&reading);
     let merged = merge.run(new).map_err(explain)?;

@@ -17,22 +17,17 @@
 //! result   {"seats":2,"plan":"Enterprise","region":"north"}
 //! ```
 
-use super::origins::{Origins, origins};
+mod lists;
+mod objects;
+
 use super::outline::PartKind;
 use super::probes::EditRefusal;
-use super::reading::{Link, Reading};
+use super::reading::Reading;
 use super::tree::JsonPart;
-use super::two_names::{CHANGED, UNCHANGED, entry, mark_before};
 use std::collections::HashMap;
 
-const CHANGED_ITEM: &str = "this item of a list has data that the type does not know, and the edit \
-    changes it, or removes it and adds another. It is unclear which item that data now belongs to";
-const ALIKE_ITEMS: &str = "this item of a list differs from another only in data that the type \
-    does not know, so it is unclear which of them the edit has removed or moved";
 const MOVED_PART: &str = "this part has data that the type does not know, and the edit removes it \
     and adds an equal one elsewhere. It is unclear whether that data belongs to the new one";
-const FLATTENED_TAG: &str = "the edit changes the variant of a flattened enum, and it is unclear \
-    whether the unknown fields beside it belong to the old variant";
 
 type Part<'a> = &'a JsonPart<'a>;
 type Merged<'a, T = String> = Result<T, EditRefusal<'a>>;
@@ -111,7 +106,7 @@ impl<'a> Merge<'a> {
             return Ok(stored.text.to_owned());
         }
         // A changed scalar is overwritten, and has not moved.
-        if known.kind != PartKind::Scalar {
+        if known.kind != PartKind::Scalar && !known.is_stand_in {
             self.removed.push((stored, known));
         }
         Ok(new.text.to_owned())
@@ -130,207 +125,6 @@ impl<'a> Merge<'a> {
         }
         Ok(format!("[{}]", items.join(",")))
     }
-
-    fn object(&mut self, stored: Part<'a>, known: Part<'a>, new: Part<'a>) -> Merged<'a> {
-        let mut unknown = Vec::new();
-        let mut by_own_name = HashMap::new();
-        for field in &stored.children {
-            match self.reading.link(field) {
-                Link::Read(read) => _ = by_own_name.insert(&*read.name, field),
-                Link::Unwritten(own) => _ = by_own_name.insert(own.as_str(), field),
-                Link::Unread => {
-                    let mark = mark_before(stored.text, field.text);
-                    unknown.push((field.index, entry(&field.name, mark, field.text)));
-                }
-            }
-        }
-        let is_other_variant = self.is_other_variant(stored, known, new)?;
-        if is_other_variant && !unknown.is_empty() {
-            if [known.kind, new.kind] == [PartKind::Flattened; 2] {
-                return Err(EditRefusal { part: stored.text, why: FLATTENED_TAG });
-            }
-            // They belong to the variant that is gone.
-            unknown.clear();
-        }
-        let known_fields = known.fields();
-        let mut pieces = Vec::new();
-        for field in &new.children {
-            let old = by_own_name.remove(&*field.name);
-            let read = known_fields.get(&*field.name).copied();
-            let text = match old.zip(read) {
-                Some((old, read)) => self.part(old, read, field)?,
-                None => field.text.to_owned(),
-            };
-            self.has_added_field |= old.is_none();
-            // An unknown field may be another name of this one. The mark says which of them counts.
-            let is_changed = read.is_none_or(|read| read.value != field.value);
-            let mark = match old.map_or(UNCHANGED, |old| mark_before(stored.text, old.text)) {
-                _ if unknown.is_empty() => "",
-                UNCHANGED if is_changed => CHANGED,
-                mark => mark,
-            };
-            // An older release may read only the stored name. Another variant may lack that alias.
-            let name = match old {
-                Some(old) if !is_other_variant => &old.name,
-                _ => &field.name,
-            };
-            pieces.push((old.map(|old| old.index), entry(name, mark, &text)));
-        }
-        for field in &stored.children {
-            if let Link::Read(read) = self.reading.link(field)
-                && by_own_name.contains_key(&*read.name)
-            {
-                self.removed.push((field, read));
-            }
-        }
-        Ok(format!("{{{}}}", join(pieces, unknown)))
-    }
-
-    fn is_other_variant(
-        &mut self,
-        stored: Part<'a>,
-        known: Part<'a>,
-        new: Part<'a>,
-    ) -> Merged<'a, bool> {
-        if known.type_id != new.type_id {
-            return Ok(true);
-        }
-        for (old, new) in known.tags().zip(new.tags()).filter(|(old, new)| old.value != new.value) {
-            // A handwritten `Serialize` can pass an ordinary field in the way of a tag.
-            let key = (known.type_id, &*old.name);
-            let field = stored.children.iter().find(|field| field.name == old.name);
-            if let (Some(field), false) = (field, self.is_free_text.contains_key(&key)) {
-                self.is_free_text.insert(key, self.reading.probes.is_free_text(field)?);
-            }
-            if old.name == new.name && self.is_free_text.get(&key) == Some(&false) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    fn list(&mut self, stored: Part<'a>, known: Part<'a>, new: Part<'a>) -> Merged<'a> {
-        let mut unread = Vec::new();
-        let mut old =
-            Vec::from_iter(known.children.iter().map(|known| OldItem { known, stored: vec![] }));
-        for item in &stored.children {
-            match self.reading.link(item) {
-                Link::Read(read) => old[read.index].stored.push(item),
-                Link::Unwritten(_) | Link::Unread => {
-                    unread.push((item.index, item.text.to_owned()))
-                }
-            }
-        }
-        let values = |list: Part<'a>| Vec::from_iter(list.children.iter().map(|item| item.value));
-        let origins = origins(&values(known), &values(new));
-        self.refuse_alike_items(&old, new, &origins)?;
-        let mut is_kept = vec![false; old.len()];
-        origins.of_new.iter().flatten().for_each(|index| is_kept[*index] = true);
-        let gone = old.iter().filter(|item| !is_kept[item.known.index]);
-        let mut plain = self.remove_items(gone, origins.of_new.contains(&None))?.into_iter();
-
-        self.list_depth += 1;
-        let mut pieces = Vec::new();
-        for (item, origin) in new.children.iter().zip(&origins.of_new) {
-            if let Some(index) = origin {
-                self.unchanged_item(&old[*index], item, &mut pieces)?;
-            } else if let Some((stored, known)) = plain.next() {
-                // This may or may not be the same item. It gets no data from it, only its spelling:
-                // an older release needs the stored names.
-                pieces.push((None, self.part(stored, known, item)?));
-            } else {
-                pieces.push((None, item.text.to_owned()));
-            }
-        }
-        self.list_depth -= 1;
-        Ok(format!("[{}]", join(pieces, unread)))
-    }
-
-    fn unchanged_item(
-        &mut self,
-        old: &OldItem<'a>,
-        new: Part<'a>,
-        pieces: &mut Vec<Piece>,
-    ) -> Merged<'a, ()> {
-        // Items that this type reads as one stay apart for the release that knows their difference.
-        let stays_apart = old.stored.len() > 1 && self.has_unknown(old)?;
-        self.has_stored_text_in_list |= stays_apart;
-        for stored in old.stored.iter().take(if stays_apart { usize::MAX } else { 1 }) {
-            pieces.push((Some(stored.index), self.part(stored, old.known, new)?));
-        }
-        if old.stored.is_empty() {
-            pieces.push((None, new.text.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Fails if it matters which of several equal items is which.
-    fn refuse_alike_items(
-        &self,
-        old: &[OldItem<'a>],
-        new: Part<'a>,
-        origins: &Origins,
-    ) -> Merged<'a, ()> {
-        // For each doubtful value: the content of its first item, and whether another one differs.
-        let mut contents = HashMap::<u64, (Option<u64>, bool)>::new();
-        let doubtful = || old.iter().filter(|item| origins.doubtful.contains(&item.known.value));
-        for item in doubtful() {
-            let (first, differs) = contents.entry(item.known.value).or_default();
-            for stored in &item.stored {
-                *differs |= *first.get_or_insert(stored.ordered) != stored.ordered;
-            }
-        }
-        for (item, _) in new.children.iter().zip(&origins.of_new).filter(|(_, old)| old.is_none()) {
-            contents.entry(item.value).and_modify(|(_, differs)| *differs = true);
-        }
-        for item in doubtful() {
-            if contents[&item.known.value].1 && self.has_unknown(item)? {
-                return Err(EditRefusal { part: item.stored[0].text, why: ALIKE_ITEMS });
-            }
-        }
-        Ok(())
-    }
-
-    /// Notes the items that the new list lacks, and fails if unknown data would be lost by a guess.
-    /// Returns the removed items without unknown data, if the list has new items.
-    fn remove_items<'old>(
-        &mut self,
-        gone: impl Iterator<Item = &'old OldItem<'a>>,
-        has_new_items: bool,
-    ) -> Merged<'a, Vec<(Part<'a>, Part<'a>)>>
-    where
-        'a: 'old,
-    {
-        let mut plain = Vec::new();
-        for item in gone {
-            let Some(&first) = item.stored.first() else { continue };
-            // A scalar has no part that could outlive a change, so it is simply replaced.
-            if has_new_items && item.known.kind != PartKind::Scalar {
-                if self.has_unknown(item)? {
-                    return Err(EditRefusal { part: first.text, why: CHANGED_ITEM });
-                }
-                plain.push((first, item.known));
-            } else {
-                self.removed.extend(item.stored.iter().map(|stored| (*stored, item.known)));
-            }
-        }
-        Ok(plain)
-    }
-
-    fn has_unknown(&self, item: &OldItem<'a>) -> Merged<'a, bool> {
-        for stored in &item.stored {
-            if self.reading.has_unknown(stored, item.known)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-}
-
-/// An item of the known list, and the stored items that it was read from.
-struct OldItem<'a> {
-    known: Part<'a>,
-    stored: Vec<Part<'a>>,
 }
 
 /// Joins the `pieces` in their order, and puts each `kept` text before the piece that followed it in

@@ -9,9 +9,8 @@
 use std::any::type_name;
 
 /// How the parts of a list or an object are identified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PartKind {
-    #[default]
     Scalar,
     /// Items whose order matters, as in a `Vec`.
     List,
@@ -40,13 +39,31 @@ impl PartKind {
     }
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Form {
     pub(super) kind: PartKind,
     /// The name of the struct or enum, or that of the map's Rust type.
     pub(super) type_name: &'static str,
     /// The indexes of the fields that may be the tag of an enum.
     pub(super) tags: Vec<usize>,
+    /// The fields that `skip_serializing_if` has left out. serde does not tell those of `Flattened`.
+    pub(super) skipped: Vec<&'static str>,
+    /// The indexes of the fields that are an `Option`.
+    pub(super) optional: Vec<usize>,
+}
+
+impl Form {
+    pub(super) const fn plain(kind: PartKind) -> Self {
+        Self { kind, type_name: "", tags: Vec::new(), skipped: Vec::new(), optional: Vec::new() }
+    }
+
+    pub(super) fn note_field(&mut self, index: usize, type_name: &str) {
+        if (index == 0 || self.kind == PartKind::Flattened) && is_type_of_tag(type_name) {
+            self.tags.push(index);
+        } else if last_segment(type_name) == "Option" {
+            self.optional.push(index);
+        }
+    }
 }
 
 /// The JSON of a value, and the forms of its lists and objects.
@@ -71,7 +88,7 @@ pub(super) fn kind_of_tuple(name: &str) -> PartKind {
 }
 
 /// Whether derived code writes tags with this Rust type. A field of a struct is never a bare `str`.
-pub(super) fn is_type_of_tag(name: &str) -> bool {
+fn is_type_of_tag(name: &str) -> bool {
     name == type_name::<str>() || last_segment(name) == "AdjacentlyTaggedEnumVariant"
 }
 

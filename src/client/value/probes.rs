@@ -43,6 +43,7 @@ pub(super) struct Probes<'a> {
     pub(super) stored: &'a JsonPart<'a>,
     /// What the type has read from `stored`.
     pub(super) known: &'a JsonPart<'a>,
+    pub(super) stand_ins: &'a [JsonPart<'a>; 3],
     /// The number of probes so far, and of the bytes that they have decoded.
     pub(super) spent: Cell<(usize, usize)>,
 }
@@ -63,6 +64,21 @@ impl<'a> Probes<'a> {
         })
     }
 
+    /// Whether the type reads the same if each of these parts has the text `other`.
+    pub(super) fn is_same_with(&self, parts: &[&'a JsonPart<'a>], other: &str) -> Probed<'a, bool> {
+        let replaced = parts.iter().map(|part| (part.text, other.to_owned()));
+        match self.read_with(Vec::from_iter(replaced))? {
+            Ok(read) => self.is_unchanged(&read),
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// The empty part that is like `part`.
+    pub(super) fn stand_in_for(&self, part: &JsonPart<'_>) -> &'a JsonPart<'a> {
+        let [object, list, null] = self.stand_ins;
+        [object, list].into_iter().find(|empty| empty.is_like(part)).unwrap_or(null)
+    }
+
     /// Whether the type reads the same if `field` of `object` has the name `other`.
     pub(super) fn is_alias(
         &self,
@@ -80,10 +96,7 @@ impl<'a> Probes<'a> {
     /// Whether the type reads this text as it would read any other that it does not know. That
     /// tells `#[serde(other)]` from a type that reads `"90s"` and writes `"1m 30s"`.
     pub(super) fn is_catch_all(&self, text: &'a JsonPart<'a>) -> Probed<'a, bool> {
-        match self.read_with(vec![(text.text, NO_VARIANT.to_owned())])? {
-            Ok(read) => self.is_unchanged(&read),
-            Err(_) => Ok(false),
-        }
+        self.is_same_with(&[text], NO_VARIANT)
     }
 
     /// Whether the type keeps any text in this field. It does not if the field is a tag.

@@ -7,12 +7,12 @@
 //! ```text
 //! stored   {"mail":"a@b", "tags":null, "plan":"Enterprise", "region":"north"}
 //! known    {"email":"a@b",             "plan":"Unknown"}
-//! link      Read(email)   Unwritten    Read(plan)           Unread
+//! link      Read(email)   Skipped      Read(plan)           Unread
 //! ```
 
 use super::outline::PartKind;
 use super::pairing::pair_items;
-use super::probes::{EditRefusal, FieldUse, Probes};
+use super::probes::{EditRefusal, FieldUse, NONSENSE, Probes};
 use super::tree::JsonPart;
 use std::collections::HashMap;
 
@@ -22,7 +22,10 @@ type Part<'a> = &'a JsonPart<'a>;
 pub(super) enum Link<'a> {
     /// The type has read this known part from it. A set can read several items as one.
     Read(Part<'a>),
-    /// The type reads it as its field of this name, and has not written that field.
+    /// The type reads it as its field of this name, and `skip_serializing_if` has left that out. If
+    /// it can hold unknown data, it is compared with an empty stand-in.
+    Skipped(String, Option<Part<'a>>),
+    /// The type reads it as its field of this name, which it never writes.
     Unwritten(String),
     /// The type ignores it.
     Unread,
@@ -50,12 +53,19 @@ pub(super) struct Reading<'a> {
     links: HashMap<usize, Link<'a>>,
     /// For each key of a stray: the name of the field that it is read as, if any.
     own_names: HashMap<(u64, &'a str), Option<String>>,
+    /// All stand-ins look alike. So this has a type for each, by the address of the stored part.
+    skipped_types: HashMap<usize, u64>,
 }
 
 impl<'a> Reading<'a> {
     pub(super) fn new(probes: Probes<'a>) -> Result<Self, EditRefusal<'a>> {
         let mut pending = vec![(probes.stored, probes.known)];
-        let mut reading = Self { probes, links: HashMap::new(), own_names: HashMap::new() };
+        let mut reading = Self {
+            probes,
+            links: HashMap::new(),
+            own_names: HashMap::new(),
+            skipped_types: HashMap::new(),
+        };
         // The strays of a pass share their probes. What lies below an alias needs another pass.
         while !pending.is_empty() {
             let mut strays = Vec::new();
@@ -96,7 +106,8 @@ impl<'a> Reading<'a> {
         for child in &stored.children {
             let has_unknown = match self.link(child) {
                 Link::Read(inner) => self.has_unknown_of(child, inner, counts)?,
-                Link::Unwritten(_) => false,
+                Link::Skipped(_, Some(empty)) => counts(known) && self.has_unknown(child, empty)?,
+                Link::Skipped(_, None) | Link::Unwritten(_) => false,
                 Link::Unread => {
                     counts(known) && (stored.is_object() || self.is_unreadable(child)?)
                 }
@@ -133,7 +144,8 @@ impl<'a> Reading<'a> {
             return Ok(());
         }
         let fields = known.fields();
-        let owner_type = self.type_and_variant(known);
+        let skipped_type = self.skipped_types.get(&stored.address()).copied();
+        let owner_type = skipped_type.unwrap_or_else(|| self.type_and_variant(known));
         for field in &stored.children {
             match fields.get(&*field.name) {
                 Some(read) => self.note_read(field, read, pending),
@@ -188,11 +200,36 @@ impl<'a> Reading<'a> {
                 let Some(own) = self.own_names[&stray.key()].clone() else { continue };
                 if let Some(read) = written.remove(&*own) {
                     self.note_read(stray.field, read, pending);
+                } else if stray.known.skips(&own) || stray.known.kind == PartKind::Flattened {
+                    self.note_skipped(stray, own, pending)?;
                 } else if !matches!(stray.known.kind, PartKind::Map | PartKind::HashMap) {
                     self.links.insert(stray.field.address(), Link::Unwritten(own));
                 }
             }
         }
+        Ok(())
+    }
+
+    fn note_skipped(
+        &mut self,
+        stray: &Stray<'a>,
+        own: String,
+        pending: &mut Vec<(Part<'a>, Part<'a>)>,
+    ) -> Result<(), EditRefusal<'a>> {
+        let field = stray.field;
+        let empty = self.probes.stand_in_for(field);
+        let can_hold_unknown = match field.kind {
+            PartKind::Scalar => field.text.starts_with('"'),
+            _ if field.children.is_empty() => false,
+            // Unless the type has skipped all items, they are those of its default.
+            PartKind::List => self.probes.is_same_with(&[field], empty.text)?,
+            _ => true,
+        };
+        if can_hold_unknown {
+            self.skipped_types.insert(field.address(), self.probes.parser.hash(stray.key()));
+            pending.push((field, empty));
+        }
+        self.links.insert(field.address(), Link::Skipped(own, can_hold_unknown.then_some(empty)));
         Ok(())
     }
 
@@ -202,7 +239,15 @@ impl<'a> Reading<'a> {
             return Ok(());
         }
         let fields = Vec::from_iter(strays.iter().map(|stray| stray.field));
-        let (stray, own) = match (self.probes.use_of(&fields)?, strays) {
+        let mut usage = self.probes.use_of(&fields)?;
+        // A flattened enum reads the first field that names a variant, and ignores a repetition.
+        if matches!(usage, FieldUse::Ignored)
+            && strays.iter().any(|stray| stray.known.kind == PartKind::Flattened)
+            && !self.probes.is_same_with(&fields, NONSENSE)?
+        {
+            usage = FieldUse::Read;
+        }
+        let (stray, own) = match (usage, strays) {
             (FieldUse::Ignored, _) => return Ok(()),
             (FieldUse::ReadAs(own), [stray]) => (stray, own),
             (FieldUse::Read, [stray]) => {

@@ -18,7 +18,7 @@
 //! - Two values that differ only in the order of a set or map have the same shape and the same findings.
 
 use super::loss::Loss;
-use super::outline::{Form, PartKind, is_type_of_tag, kind_of_collection, kind_of_tuple};
+use super::outline::{Form, PartKind, kind_of_collection, kind_of_tuple};
 use crate::codec::{Stack, TOO_DEEP};
 use serde::Serialize;
 use serde::ser;
@@ -90,14 +90,6 @@ impl Scan {
         let mut scan = Self::new(true, stack, Some(Vec::new()));
         scan.part(0, Role::Value, value).ok()?;
         scan.forms
-    }
-
-    /// Records that a list or an object begins, and returns the index of its form.
-    #[inline]
-    fn open(&mut self, kind: PartKind, type_name: &'static str) -> usize {
-        let Some(forms) = &mut self.forms else { return 0 };
-        forms.push(Form { kind, type_name, tags: Vec::new() });
-        forms.len() - 1
     }
 
     /// Scans a value, using at most `stack` bytes of the stack. An error comes with the path of the part that failed.
@@ -264,13 +256,21 @@ impl<'a> Scanner<'a> {
         Ok(2)
     }
 
-    fn list(self, shape: u64, kind: PartKind) -> Result<Parts<'a>, ScanError> {
-        self.scan.open(kind, "");
+    /// Records that a list or an object begins.
+    #[inline]
+    fn open(&mut self, kind: PartKind, type_name: &'static str) {
+        if let Some(forms) = &mut self.scan.forms {
+            forms.push(Form { type_name, ..Form::plain(kind) });
+        }
+    }
+
+    fn list(mut self, shape: u64, kind: PartKind) -> Result<Parts<'a>, ScanError> {
+        self.open(kind, "");
         self.parts(shape, 1)
     }
 
-    fn map(self, kind: PartKind) -> Result<Parts<'a>, ScanError> {
-        self.scan.open(kind, self.type_name);
+    fn map(mut self, kind: PartKind) -> Result<Parts<'a>, ScanError> {
+        self.open(kind, self.type_name);
         self.parts(8, 1)
     }
 
@@ -314,26 +314,29 @@ impl Parts<'_> {
         name: &'static str,
         value: &T,
     ) -> Result<(), ScanError> {
-        self.note_tag(type_name::<T>());
+        self.note_field(type_name::<T>());
         let name_hash = mix_text(0, name);
         let shape = self.part(PathSegment::Field(name), mix(self.part_id, name_hash), value)?;
         self.shape = mix(mix(self.shape, name_hash), shape);
         Ok(())
     }
 
-    /// Marks the next field if it has the Rust type of a tag, and stands where a tag can.
+    /// Records whether the next field, which has this Rust type, is an `Option` or may be a tag.
     #[inline]
-    fn note_tag(&mut self, type_name: &str) {
-        if let Some(form) = self.scan.forms.as_mut().and_then(|forms| forms.get_mut(self.form))
+    fn note_field(&mut self, type_name: &str) {
+        let form = self.scan.forms.as_mut().and_then(|forms| forms.get_mut(self.form));
+        // serde_json's private structs have no form of their own.
+        if let Some(form) = form
             && self.depth > 0
-            && (self.count == 0 || form.kind == PartKind::Flattened)
-            && is_type_of_tag(type_name)
         {
-            form.tags.push(self.count);
+            form.note_field(self.count, type_name);
         }
     }
 
     fn skip(&mut self, name: &'static str) {
+        if let Some(form) = self.scan.forms.as_mut().and_then(|forms| forms.get_mut(self.form)) {
+            form.skipped.push(name);
+        }
         if !self.scan.is_json {
             self.scan.path.push(PathSegment::Field(name));
             self.scan.report(mix(self.part_id, mix_text(0, name)), Loss::LeftOut);
@@ -442,11 +445,11 @@ impl<'a> ser::Serializer for Scanner<'a> {
         self.scalar(value.len_utf8(), value)
     }
 
-    fn serialize_str(self, value: &str) -> Result<u64, ScanError> {
+    fn serialize_str(mut self, value: &str) -> Result<u64, ScanError> {
         if matches!(self.scan.path.last(), Some(PathSegment::Field(RAW_VALUE)))
             && value.starts_with(['[', '{'])
         {
-            self.scan.open(PartKind::Raw, "");
+            self.open(PartKind::Raw, "");
         }
         match self.role {
             Role::Key => Ok(mix_text(0, value)),
@@ -454,8 +457,8 @@ impl<'a> ser::Serializer for Scanner<'a> {
         }
     }
 
-    fn serialize_bytes(self, value: &[u8]) -> Result<u64, ScanError> {
-        self.scan.open(PartKind::List, "");
+    fn serialize_bytes(mut self, value: &[u8]) -> Result<u64, ScanError> {
+        self.open(PartKind::List, "");
         Ok(mix(4, value.len() as u64))
     }
 
@@ -499,13 +502,13 @@ impl<'a> ser::Serializer for Scanner<'a> {
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        self,
+        mut self,
         _: &'static str,
         _: u32,
         variant: &'static str,
         value: &T,
     ) -> Result<u64, ScanError> {
-        self.scan.open(PartKind::Struct, "");
+        self.open(PartKind::Struct, "");
         let mut parts = self.parts(0, 1)?;
         parts.field(variant, value)?;
         parts.close()
@@ -544,14 +547,14 @@ impl<'a> ser::Serializer for Scanner<'a> {
     }
 
     fn serialize_tuple_variant(
-        self,
+        mut self,
         _: &'static str,
         _: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<'a>, ScanError> {
-        self.scan.open(PartKind::Struct, "");
-        self.scan.open(PartKind::Tuple, "");
+        self.open(PartKind::Struct, "");
+        self.open(PartKind::Tuple, "");
         self.parts(mix_text(7, variant), 2)
     }
 
@@ -559,25 +562,25 @@ impl<'a> ser::Serializer for Scanner<'a> {
         self.map(if length.is_some() { PartKind::Map } else { PartKind::Flattened })
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, ScanError> {
+    fn serialize_struct(mut self, name: &'static str, _: usize) -> Result<Parts<'a>, ScanError> {
         // Do not count serde_json's private wrappers of numbers and raw text as nesting: they do not appear in the
         // JSON.
         if name.starts_with("$serde_json::private::") {
             return self.parts(9, 0);
         }
-        self.scan.open(PartKind::Struct, name);
+        self.open(PartKind::Struct, name);
         self.parts(9, 1)
     }
 
     fn serialize_struct_variant(
-        self,
+        mut self,
         _: &'static str,
         _: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<'a>, ScanError> {
-        self.scan.open(PartKind::Struct, "");
-        self.scan.open(PartKind::Struct, variant);
+        self.open(PartKind::Struct, "");
+        self.open(PartKind::Struct, variant);
         self.parts(mix_text(9, variant), 2)
     }
 
@@ -651,7 +654,7 @@ impl ser::SerializeMap for Parts<'_> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), ScanError> {
-        self.note_tag(type_name::<T>());
+        self.note_field(type_name::<T>());
         let shape = self.part(PathSegment::Item(self.count), mix(self.part_id, self.key), value)?;
         self.shape = self.shape.wrapping_add(mix(self.key, shape));
         Ok(())

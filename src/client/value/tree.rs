@@ -3,8 +3,12 @@
 use super::outline::{Form, PartKind};
 use super::parts::{items, parts};
 use super::scan::JSON_DEPTH_MAX;
+use super::two_names::mark_before;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
+
+static STORED_OBJECT: Form = Form::plain(PartKind::Map);
+static STORED_LIST: Form = Form::plain(PartKind::List);
 
 /// A value, or a field or an item in it.
 pub(super) struct JsonPart<'a> {
@@ -17,10 +21,16 @@ pub(super) struct JsonPart<'a> {
     /// Stored text has no forms, so each of its lists is a `List`, and each object a `Map`.
     pub(super) kind: PartKind,
     pub(super) may_be_tag: bool,
+    /// As in [`Form`].
+    skipped: &'a [&'static str],
+    pub(super) is_optional: bool,
+    /// Whether it stands for a field that the type has not written.
+    pub(super) is_stand_in: bool,
     /// The hash of [`Form::type_name`].
     pub(super) type_id: u64,
     /// Equal for the same data in any order and spelling. It tells whether a read has lost data,
     /// and never whether two values are equal: `[1,2]` and `[2,1]` have the same content.
+    /// The [mark](super::two_names) of a field counts as data, so that an edit does not drop it.
     pub(super) content: u64,
     /// Equal for equal values. Only the order of sets and of objects does not count.
     pub(super) value: u64,
@@ -34,8 +44,14 @@ pub(super) struct TreeParser(RandomState);
 
 impl TreeParser {
     /// `json` is valid, and has no white space around it.
-    pub(super) fn parse<'a>(&self, json: &'a str, forms: &[Form]) -> JsonPart<'a> {
+    pub(super) fn parse<'a>(&self, json: &'a str, forms: &'a [Form]) -> JsonPart<'a> {
         self.part(json, &mut forms.iter(), 0)
+    }
+
+    /// An empty object, an empty list and a null, each of which can stand for a skipped field.
+    pub(super) fn stand_ins(&self) -> [JsonPart<'static>; 3] {
+        [("{}", PartKind::Struct), ("[]", PartKind::List), ("null", PartKind::Scalar)]
+            .map(|(text, kind)| JsonPart { kind, is_stand_in: true, ..self.parse(text, &[]) })
     }
 
     pub(super) fn hash(&self, value: impl Hash) -> u64 {
@@ -45,7 +61,7 @@ impl TreeParser {
     fn part<'a>(
         &self,
         text: &'a str,
-        forms: &mut std::slice::Iter<'_, Form>,
+        forms: &mut std::slice::Iter<'a, Form>,
         depth: usize,
     ) -> JsonPart<'a> {
         let is_object = text.starts_with('{');
@@ -53,11 +69,9 @@ impl TreeParser {
         if !(is_object || text.starts_with('[')) || depth > JSON_DEPTH_MAX {
             return self.scalar(text);
         }
-        let kind = if is_object { PartKind::Map } else { PartKind::List };
-        let plain = Form { kind, ..Form::default() };
         let (form, forms) = match forms.next() {
             Some(form) if form.kind != PartKind::Raw => (form, forms),
-            _ => (&plain, &mut [].iter()),
+            _ => (if is_object { &STORED_OBJECT } else { &STORED_LIST }, &mut [].iter()),
         };
         let texts = match is_object {
             true => parts(text),
@@ -66,8 +80,9 @@ impl TreeParser {
         let mut children = Vec::with_capacity(texts.len());
         for (index, (name, text)) in texts.into_iter().enumerate() {
             let (name, may_be_tag) = (name.into(), form.tags.binary_search(&index).is_ok());
+            let is_optional = form.optional.binary_search(&index).is_ok();
             let child = self.part(text, forms, depth + 1);
-            children.push(JsonPart { name, index, may_be_tag, ..child });
+            children.push(JsonPart { name, index, may_be_tag, is_optional, ..child });
         }
         self.container(text, form, children.into())
     }
@@ -75,7 +90,7 @@ impl TreeParser {
     fn container<'a>(
         &self,
         text: &'a str,
-        form: &Form,
+        form: &'a Form,
         children: Box<[JsonPart<'a>]>,
     ) -> JsonPart<'a> {
         let is_object = text.starts_with('{');
@@ -87,6 +102,8 @@ impl TreeParser {
             children.iter().map(term).fold(start, u64::wrapping_add)
         };
         let Form { kind, type_name, .. } = *form;
+        let has_marks =
+            is_object && children.iter().any(|field| !mark_before(text, field.text).is_empty());
         let type_id = self.hash((is_object, type_name.trim_start_matches('&')));
         JsonPart {
             text,
@@ -94,8 +111,11 @@ impl TreeParser {
             index: 0,
             kind,
             may_be_tag: false,
+            skipped: &form.skipped,
+            is_optional: false,
+            is_stand_in: false,
             type_id,
-            content: sum(self.hash(is_object), false, |child| child.content),
+            content: sum(self.hash((is_object, has_marks)), false, |child| child.content),
             value: sum(type_id, !is_object && !kind.is_set(), |child| child.value),
             ordered: sum(type_id, !kind.has_random_order(), |child| child.ordered),
             children,
@@ -118,6 +138,9 @@ impl TreeParser {
             children: Box::default(),
             kind: PartKind::Scalar,
             may_be_tag: false,
+            skipped: &[],
+            is_optional: false,
+            is_stand_in: false,
             type_id: 0,
             content,
             value,
@@ -160,6 +183,11 @@ impl<'a> JsonPart<'a> {
 
     pub(super) fn fields(&self) -> HashMap<&str, &JsonPart<'a>> {
         HashMap::from_iter(self.children.iter().map(|field| (&*field.name, field)))
+    }
+
+    /// Whether this object is known to have a field of this name that it has not written.
+    pub(super) fn skips(&self, name: &str) -> bool {
+        self.is_stand_in || self.skipped.contains(&name)
     }
 
     /// The fields that may say which variant of an enum this object is.

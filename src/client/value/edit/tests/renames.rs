@@ -122,3 +122,54 @@ fn the_field_stays_readable_in_a_tagged_enum_and_in_many_entries() {
         assert_eq!(plan, After::Plan { email: Some(if tenant == 0 { 8 } else { 7 }) });
     }
 }
+
+#[test]
+fn a_type_that_reads_all_fields_marks_what_it_adds_and_keeps_the_marks() {
+    #[derive(Serialize, Deserialize)]
+    struct Open {
+        seats: u32,
+        mail: Option<u32>,
+        #[serde(flatten)]
+        rest: serde_json::Map<String, serde_json::Value>,
+    }
+    let mut stored = r#"{"seats":0,"email":7}"#.to_owned();
+    for _ in 0..2 {
+        stored = edit(&stored, |entry: &mut Open| entry.seats += 1);
+        assert_eq!(email(&stored), Some(7), "{stored}");
+    }
+    stored = edit(&stored, |entry: &mut serde_json::Value| entry["seats"] = 5.into());
+    assert_eq!(email(&stored), Some(7), "{stored}");
+    assert_eq!(email(&edit(&stored, |entry: &mut Open| entry.mail = Some(8))), Some(8));
+}
+
+#[test]
+fn clearing_a_skipped_field_does_not_bring_its_earlier_value_back() {
+    #[derive(Serialize, Deserialize)]
+    struct Skipping {
+        seats: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        mail: Option<u32>,
+    }
+    let stored = edit(r#"{"seats":1,"email":7}"#, |entry: &mut Skipping| entry.mail = Some(8));
+    let stored = edit(&stored, |entry: &mut Skipping| entry.mail = None);
+    assert_eq!(email(&stored), None, "{stored}");
+    assert_eq!(email(&edit(&stored, |entry: &mut Skipping| entry.seats = 2)), None);
+}
+
+#[test]
+fn a_renamed_variant_of_a_flattened_enum_keeps_its_stored_name() {
+    #[derive(Serialize, Deserialize)]
+    enum Kind {
+        #[serde(alias = "Old")]
+        New(u8),
+        Other(u8),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Entry {
+        #[serde(flatten)]
+        kind: Kind,
+    }
+    let set = |kind| edit(r#"{"Old":1}"#, |entry: &mut Entry| entry.kind = kind);
+    assert_eq!([set(Kind::New(1)), set(Kind::New(2))], [r#"{"Old":1}"#, r#"{"Old":2}"#]);
+    assert_eq!(set(Kind::Other(2)).replace('\t', ""), r#"{"Other":2}"#);
+}

@@ -230,6 +230,23 @@ enum NewPlan {
     Enterprise,
 }
 
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct OldQuota {
+    #[serde(default)]
+    cpu: u8,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+struct NewQuota {
+    cpu: u8,
+    memory: u8,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct OldUser {
     id: u32,
@@ -237,9 +254,11 @@ pub(super) struct OldUser {
     plan: OldPlan,
     #[serde(default)]
     mail: u8,
+    #[serde(default, skip_serializing_if = "is_default")]
+    quota: OldQuota,
 }
 
-/// It has a new variant, a renamed field and a new field.
+/// It has a new variant, a renamed field, and new fields in two places.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct NewUser {
     id: u32,
@@ -249,18 +268,21 @@ pub(super) struct NewUser {
     email: u8,
     #[serde(default)]
     token: u8,
+    #[serde(default, skip_serializing_if = "is_default")]
+    quota: NewQuota,
 }
 
 impl Shape for OldUser {
     fn draw(dice: &mut Dice) -> Self {
-        let NewUser { id, seat, email, .. } = NewUser::draw(dice);
-        Self { id, seat, plan: OldPlan::Free, mail: email }
+        let NewUser { id, seat, email, quota, .. } = NewUser::draw(dice);
+        Self { id, seat, plan: OldPlan::Free, mail: email, quota: OldQuota { cpu: quota.cpu } }
     }
 
     fn change(&mut self, dice: &mut Dice) {
-        match dice.below(3) {
+        match dice.below(4) {
             0 => self.seat = (self.seat.1, self.seat.0),
             1 => self.plan = OldPlan::Free,
+            2 => self.quota.cpu = u8::draw(dice),
             // The old release cannot set a renamed field to the value that it seems to have.
             _ => self.mail = dice.id() as u8 | 0x80,
         }
@@ -275,13 +297,15 @@ impl Shape for NewUser {
             _ => NewPlan::Enterprise,
         };
         let (id, seat, email) = (dice.id(), Shape::draw(dice), u8::draw(dice));
-        Self { id, seat, plan, email, token: dice.newer_field() }
+        let quota = NewQuota { cpu: u8::draw(dice), memory: dice.newer_field() };
+        Self { id, seat, plan, email, token: dice.newer_field(), quota }
     }
 
     fn change(&mut self, dice: &mut Dice) {
-        match dice.below(3) {
+        match dice.below(4) {
             0 => self.seat = (self.seat.1, self.seat.0),
             1 => self.plan = NewPlan::Free,
+            2 => self.quota.cpu = u8::draw(dice),
             _ => self.email = dice.id() as u8 | 0x80,
         }
     }

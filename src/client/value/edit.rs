@@ -15,7 +15,7 @@ use super::merge::Merge;
 use super::outline::Outlined;
 use super::parts::part_at;
 use super::probes::{EditRefusal, Probes, Rewrite};
-use super::reading::Reading;
+use super::reading::StoredReading;
 use super::scan::Scan;
 use super::tree::{JsonPart, TreeParser};
 use super::two_names::unmarked;
@@ -180,7 +180,7 @@ fn edited(
     };
     let stand_ins = &parser.stand_ins();
     let probes = Probes { parser, rewrite, stored, known, stand_ins, spent: Cell::default() };
-    let reading = Reading::new(probes).map_err(explain)?;
+    let reading = StoredReading::new(probes).map_err(explain)?;
     let mut merge = Merge::new(&reading);
     let merged = merge.run(new).map_err(explain)?;
     if is_unchanged && !merge.has_added_field {

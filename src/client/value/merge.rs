@@ -22,7 +22,7 @@ mod objects;
 
 use super::outline::PartKind;
 use super::probes::EditRefusal;
-use super::reading::Reading;
+use super::reading::StoredReading;
 use super::tree::JsonPart;
 use std::collections::HashMap;
 
@@ -35,7 +35,7 @@ type Merged<'a, T = String> = Result<T, EditRefusal<'a>>;
 type Piece = (Option<usize>, String);
 
 pub(super) struct Merge<'a> {
-    reading: &'a Reading<'a>,
+    reading: &'a StoredReading<'a>,
     /// Whether the result has a field that the stored text lacks.
     pub(super) has_added_field: bool,
     /// Whether the type reads stored text in an item of a list, where a wrong pairing would show.
@@ -48,7 +48,7 @@ pub(super) struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    pub(super) fn new(reading: &'a Reading<'a>) -> Self {
+    pub(super) fn new(reading: &'a StoredReading<'a>) -> Self {
         Self {
             reading,
             has_added_field: false,

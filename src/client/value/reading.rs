@@ -47,7 +47,7 @@ impl<'a> Stray<'a> {
     }
 }
 
-pub(super) struct Reading<'a> {
+pub(super) struct StoredReading<'a> {
     pub(super) probes: Probes<'a>,
     /// By the address of the stored part.
     links: HashMap<usize, Link<'a>>,
@@ -57,7 +57,7 @@ pub(super) struct Reading<'a> {
     skipped_types: HashMap<usize, u64>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> StoredReading<'a> {
     pub(super) fn new(probes: Probes<'a>) -> Result<Self, EditRefusal<'a>> {
         let mut pending = vec![(probes.stored, probes.known)];
         let mut reading = Self {

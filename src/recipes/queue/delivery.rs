@@ -144,7 +144,7 @@ impl HeldTask {
         drop(turn);
         report(ended);
         // A group whose disk is full refuses each put, and would only take the claim's deletion.
-        // Keeping the claim delays nobody, because no worker can take a task meanwhile.
+        // Keeping the claim delays no other worker, because none can take a task meanwhile.
         let session = claim.session();
         let mut backoff = Backoff::outage();
         while is_open && session.unless_lost(session.client().sleep(backoff.next())).await.is_ok() {

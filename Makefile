@@ -75,7 +75,7 @@ BASE ?= HEAD
 # The top-level modules of the library that differ from BASE, as filters for its unit tests.
 # If none differs, all unit tests run.
 CHANGED = $(shell git diff --name-only $(BASE) -- 'src/*.rs' | sed -E 's,^src/([a-z_]+).*,\1::,' | sort -u)
-## Check formatting and tests/tidy.rs, and test the modules that differ from BASE
+## Check formatting and tests/tidy, and test the modules that differ from BASE
 quick:
 	cargo fmt --all --check
 	cargo test --locked --workspace --lib --test tidy --no-run

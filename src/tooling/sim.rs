@@ -2,7 +2,7 @@
 //!
 //! This module needs the feature `sim`, is hidden, and is no part of the API. A simulation runs a whole group in one
 //! thread. It replaces random numbers and the disk by overriding functions of the C library, and sockets and worker
-//! threads through `src/world.rs`. So its outcome depends only on its seed.
+//! threads through `src/world/mod.rs`. So its outcome depends only on its seed.
 //!
 //! Invariant: if no [`World`] (simulated network) is installed, members use real sockets and threads. So normal tests
 //! and simulations share one build.

@@ -22,15 +22,15 @@
 //! A grant counts only from level 3 on, and the count is in the hash of the state. So the members of
 //! `held` and `raised` differ if one applies a grant at another level than the others did.
 
-#[path = "../released/member/src/anchor.rs"]
+#[path = "../../released/member/src/anchor.rs"]
 mod anchor;
-#[path = "../released/member/src/anchor_data.rs"]
+#[path = "../../released/member/src/anchor_data.rs"]
 mod anchor_data;
-#[path = "../released/member/src/data.rs"]
+#[path = "../../released/member/src/data.rs"]
 mod data;
 mod forms;
 mod groups;
-#[path = "../released/member/src/replica_data.rs"]
+#[path = "../../released/member/src/replica_data.rs"]
 mod replica_data;
 mod stored;
 mod typed;

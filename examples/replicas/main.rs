@@ -10,7 +10,6 @@
 #![allow(clippy::disallowed_methods, reason = "the tasks end with the process, and times are real")]
 #![allow(clippy::print_stdout)] // an example prints what it does
 
-#[path = "replicas/worker.rs"]
 mod worker;
 
 use quorate::{Autopilot, GroupEvent, Node};

@@ -3,15 +3,10 @@
 //!
 //! `ARCHITECTURE.md` explains the modules.
 
-#[path = "tidy/dependencies.rs"]
 mod dependencies;
-#[path = "tidy/imports.rs"]
 mod imports;
-#[path = "tidy/known_bugs.rs"]
 mod known_bugs;
-#[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/names.rs"]
 mod names;
 
 use dependencies::LIVES_IN;
@@ -44,7 +39,7 @@ const SHOWS_TOWER: &str = "src/recipes/discover.rs";
 /// Files that import each other. This list only gets shorter, and no circle has more than [`CIRCLE_MAX`] files.
 const CIRCLES: &[&[&str]] = &[
     &["src/raft/log/mod.rs", "src/raft/log/writer.rs"],
-    &["src/raft/state/mod.rs", "src/raft/state/threads.rs"],
+    &["src/raft/state/mod.rs", "src/raft/state/threads/mod.rs"],
 ];
 const CIRCLE_MAX: usize = 3;
 
@@ -72,7 +67,7 @@ const NOT_IN_CORE: &[&str] = &[
 const DECIDES_FOR_REPLICA: &[&str] = &[
     "src/replica/machine/",
     "src/replica/round.rs",
-    "src/anchor/rules.rs",
+    "src/anchor/rules/mod.rs",
     "src/anchor/joiners.rs",
 ];
 const NOT_IN_MACHINE: &[&str] = &["async", "await", "wall_clock", "SystemTime", "tracing", "fs"];
@@ -88,7 +83,7 @@ const NOT_OPENRAFTS_WORD: &[&str] = &[
 ];
 
 /// The only file that may be `unsafe`.
-const UNSAFE: &str = "src/lmdb.rs";
+const UNSAFE: &str = "src/lmdb/mod.rs";
 
 /// The tooling of tests, benchmarks and fuzzers. It may import any module.
 const TOOLING: &str = "src/tooling";
@@ -139,7 +134,7 @@ fn files_have_no_import_cycles_except_the_listed_ones() {
     for listed in CIRCLES {
         if !circles.iter().any(|it| it.iter().eq(listed.iter())) {
             faults.add(
-                "tests/tidy.rs",
+                "tests/tidy/main.rs",
                 1,
                 format!("{listed:?} is no circle: take it off the list"),
             );
@@ -171,7 +166,11 @@ fn no_two_visible_types_share_a_name_except_the_listed_ones() {
     }
     for name in SAME_NAME {
         if named.get(*name).is_none_or(|places| places.len() < 2) {
-            faults.add("tests/tidy.rs", 1, format!("`{name}` is one type: take it off the list"));
+            faults.add(
+                "tests/tidy/main.rs",
+                1,
+                format!("`{name}` is one type: take it off the list"),
+            );
         }
     }
     faults.check();
@@ -182,7 +181,7 @@ fn each_dependency_is_used_only_in_the_modules_listed_for_it() {
     let mut faults = Faults::default();
     for dependency in dependencies() {
         if !LIVES_IN.iter().any(|(name, _)| *name == dependency) {
-            faults.add("Cargo.toml", 1, format!("{dependency} has no entry in tests/tidy.rs"));
+            faults.add("Cargo.toml", 1, format!("{dependency} has no entry in tests/tidy/main.rs"));
         }
     }
     for source in sources() {

@@ -105,14 +105,12 @@ mod api;
 #[cfg(any(unix, not(feature = "node")))]
 mod app;
 pub mod auth;
-mod backoff;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
 #[path = "tooling/bench.rs"]
 pub mod bench;
 pub mod client;
 mod codec;
-mod erased;
 mod error;
 mod fault;
 #[cfg(all(feature = "node", any(test, feature = "fuzz")))]
@@ -124,7 +122,6 @@ mod lmdb;
 mod logging;
 #[cfg(all(feature = "node", unix))]
 mod member;
-mod meters;
 #[cfg(all(feature = "node", unix))]
 mod mvcc;
 #[cfg(all(feature = "node", unix))]
@@ -136,7 +133,6 @@ mod node {
     mod options;
     pub(crate) use options::{NodeOptions, mode::StartMode};
 }
-mod poison;
 #[cfg(all(feature = "node", unix))]
 mod raft;
 pub mod recipes;
@@ -150,12 +146,9 @@ pub mod sim;
 mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
-#[doc(hidden)]
-pub mod text;
 mod types;
-mod vec_map;
+mod util;
 mod wire;
-mod world;
 
 #[cfg(any(unix, not(feature = "node")))]
 pub use app::{App, AppBuilder, GroupEvents, Owner, WithLock};
@@ -174,5 +167,7 @@ pub use types::{
     KeyValue, LeaderLoss, LeaseId, LeaseStatus, NodeId, Op, OpResult, Page, Problem, Revision,
     SortBy, TxnOutcome, limits,
 };
+#[doc(hidden)]
+pub use util::text;
 #[cfg(feature = "tls")]
 pub use wire::Tls;

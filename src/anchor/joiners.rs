@@ -9,7 +9,7 @@
 //! The leader tells a joiner only the nonces that it has written since the first request. A replica
 //! of any version follows a leader only if its own record has one of the nonces that it was told.
 
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;
 

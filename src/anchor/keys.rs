@@ -16,7 +16,7 @@ use super::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition, Stor
 use super::sealing::Envelope;
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use crate::wire::{SealingKey, Security};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};

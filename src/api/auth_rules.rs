@@ -6,9 +6,9 @@
 use super::auth::{AuthRequest, LoginRequest, PolicyChange};
 use super::key_set;
 use crate::codec::layout::Layout;
-use crate::erased::sort_by;
 use crate::error::{PolicyRefusal, Reason};
 use crate::types::{AccessRole, Issuer, KeyRange, Permission, Policy, ROOT, Secret, User, limits};
+use crate::util::erased::sort_by;
 
 /// The longest certificate name, subject, issuer, audience or claim, in bytes.
 const LONG_NAME_BYTES_MAX: usize = 2048;

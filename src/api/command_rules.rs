@@ -2,9 +2,9 @@
 
 use super::command::Command;
 use super::key::check_key;
-use crate::erased::sort_by;
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
+use crate::util::erased::sort_by;
 use bytes::Bytes;
 
 pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {

@@ -1,12 +1,12 @@
 //! Campaigns for an application that runs the leader's work itself.
 
 use super::handle::App;
-use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::Result;
-use crate::poison::IgnorePoison;
 use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Election, Leadership, may_pass};
+use crate::util::backoff::Backoff;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::pin::pin;

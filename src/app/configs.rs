@@ -3,11 +3,11 @@
 use super::handle::{App, STOPPING};
 use super::participant::Participant;
 use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE, may_pass};
-use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{ErrorKind, Result};
-use crate::meters::{GaugeMeter, Metric};
 use crate::recipes::config::{ConfigUse, defaults_prefix, reports_prefix};
+use crate::util::backoff::Backoff;
+use crate::util::meters::{GaugeMeter, Metric};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};
 use std::collections::HashMap;

@@ -5,18 +5,18 @@ use super::participant::{AnyParticipant, Participant, ReadParticipant};
 use super::watchdog::Watchdog;
 use super::work_list::{WorkList, WorkTasks};
 use super::work_states::WorkStates;
-use crate::backoff::Backoff;
 use crate::client::group_events::GroupEvents;
 use crate::client::{Client, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
-use crate::poison::IgnorePoison;
 use crate::recipes::config::{OpenConfigs, SavedKeysReader};
 use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{
     ConfigBuilder, LeaderView, Leadership, Shard, ShardOwners, may_pass, revoke_lost,
 };
 use crate::types::{Health, Status};
+use crate::util::backoff::Backoff;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use serde::Serialize;

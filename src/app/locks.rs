@@ -1,13 +1,13 @@
 //! The locks of a service: work under a lock, and guards for code that manages a lock itself.
 
 use super::handle::{App, stop_error};
-use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::erased::Tasks;
 use crate::error::{DefaultsTo, Error, Reason, Result, WorkError, with_causes};
 use crate::recipes::LockGuard;
 use crate::recipes::config::is_in_work;
 use crate::recipes::lock::{LentGuard, is_under_lock, refuse_own_lock};
+use crate::util::backoff::Backoff;
+use crate::util::erased::Tasks;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::fmt;

@@ -4,7 +4,7 @@
 //! still. The limits of a stop have to hold all the same.
 
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, select};
 use futures::{FutureExt, TryFutureExt};
@@ -40,7 +40,7 @@ pub(super) fn on_own_thread(
     afterwards: impl FnOnce(OwnerGone) -> BoxFuture<'static, ()> + Send + 'static,
 ) -> Result<Steps> {
     // A simulated process has one thread, and a clock of its own.
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return Ok(steps);
     }
     let steps = Arc::new(Mutex::new(Some(steps)));

@@ -2,9 +2,9 @@
 
 use super::handle::{App, KnownElection, KnownShards, POLL_PAUSE};
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::recipes::shards::shard_of;
 use crate::recipes::{Leadership, Shard};
+use crate::util::poison::IgnorePoison;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -1,6 +1,5 @@
 //! The part of this process that takes part in the group: a remote client, or one of `member.rs`.
 
-use crate::backoff::Backoff;
 use crate::client::group_events::GroupEvents;
 use crate::client::relay::Relay;
 use crate::client::{Client, ClientBuilder};
@@ -9,6 +8,7 @@ use crate::logging::{Awaited, LoggedCondition};
 use crate::recipes::config::SavedKeysReader;
 use crate::recipes::process_name;
 use crate::types::{Health, Status};
+use crate::util::backoff::Backoff;
 use futures::future::BoxFuture;
 use std::any::Any;
 use std::sync::Arc;

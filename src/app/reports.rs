@@ -4,10 +4,10 @@
 use super::handle::App;
 use super::participant::Participant;
 use super::work_states::{Obstacle, WorkConditions};
-use crate::backoff::Backoff;
 use crate::client::{Codec, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::work_reports::{WorkReport, WorkState, work_reports_prefix};
+use crate::util::backoff::Backoff;
 use futures::future::{BoxFuture, join3};
 use futures::{FutureExt, StreamExt, stream};
 use serde::Serialize;

@@ -21,11 +21,11 @@ use super::signals::{StopSignals, outlast_blocked_work};
 use super::stop::ABORT_TIME;
 use crate::client::Task;
 use crate::client::relay::Relay;
-use crate::erased::Tasks;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError, causes, with_causes};
 use crate::logging::Awaited;
 use crate::node::{NodeOptions, StartMode};
-use crate::poison::IgnorePoison;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use crate::wire::check_runtime;
 use futures::future::{BoxFuture, join, select_all, try_join};
 use futures::{FutureExt, TryFutureExt, select_biased};
@@ -253,7 +253,7 @@ impl RunningApp {
             let detail = "a service needs a tokio runtime".to_owned();
             let runtime = Handle::try_current().map_err(|_| Reason::BadOption { detail })?;
             check_runtime()?;
-            let handles_signals = handles_signals && !crate::world::is_simulated();
+            let handles_signals = handles_signals && !crate::util::world::is_simulated();
             let signals = handles_signals.then(StopSignals::listen).transpose()?;
             if let Some(address) = settings.address.get() {
                 warn_if_unspecified(address);

@@ -9,10 +9,10 @@
 use super::handle::App;
 use super::lifecycle::Stage;
 use super::participant::Participant;
-use crate::erased::Tasks;
 use crate::error::with_causes;
-use crate::poison::IgnorePoison;
 use crate::recipes::work_reports::WorkKind;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use futures::future::{join, select};
 use std::pin::pin;
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! It does not measure time, because a pause of the whole process is no freeze.
 
 use crate::client::Client;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::{FutureExt, select_biased};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};

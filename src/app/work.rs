@@ -7,15 +7,15 @@
 
 use super::handle::{App, KnownShards};
 use super::work_states::{WorkRow, labels};
-use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Reason, Result, with_causes};
-use crate::poison::{IgnorePoison, panic_text};
 use crate::recipes::config::IN_WORK;
 use crate::recipes::job::register_job_meters;
 use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Job, JobRun, Leadership, Schedule, Shard};
 use crate::types::shown_name;
+use crate::util::backoff::Backoff;
+use crate::util::poison::{IgnorePoison, panic_text};
 use futures::future::{BoxFuture, select};
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;

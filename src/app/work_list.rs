@@ -1,8 +1,8 @@
 //! The names of the supervised work of one process, each with the signal that ends it.
 
-use crate::erased::Tasks;
-use crate::poison::IgnorePoison;
 use crate::recipes::work_reports::WorkKind;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;

@@ -6,9 +6,9 @@
 
 use super::attempts::{Attempts, RESTART_TIME};
 use super::watchdog::WatchedTask;
-use crate::meters::{GaugeMeter, Metric, MetricStore, RaisedGauge};
-use crate::poison::IgnorePoison;
 use crate::recipes::work_reports::{WorkKind, WorkReport, WorkState, reported_name, shortened};
+use crate::util::meters::{GaugeMeter, Metric, MetricStore, RaisedGauge};
+use crate::util::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};

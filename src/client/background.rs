@@ -5,9 +5,9 @@
 
 use super::Client;
 use super::runtime::ForkSafe;
-use crate::erased::{Tasks, spawn_blocking};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::poison::IgnorePoison;
+use crate::util::erased::{Tasks, spawn_blocking};
+use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
@@ -90,7 +90,7 @@ impl Client {
         if let Some(error) = self.ended() {
             return Err(error);
         }
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return Ok(work());
         }
         let permit = self.sender().runtime().admit_blocking_call().await;
@@ -155,7 +155,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn system_time(&self) -> SystemTime {
-        crate::world::system_time()
+        crate::util::world::system_time()
     }
 
     /// Returns the error that all requests get once the client's node was shut down, its runtime has ended, or this

@@ -1,7 +1,7 @@
 //! The stream of a member's events. `App` returns it also in a build without the feature `node`.
 
-use crate::poison::IgnorePoison;
 use crate::types::GroupEvent;
+use crate::util::poison::IgnorePoison;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use std::fmt;

@@ -18,9 +18,9 @@ use super::Client;
 use super::answers::{is_transient, unexpected};
 use super::sender::request;
 use crate::api::{MembershipChange, Request, Response};
-use crate::backoff::Backoff;
 use crate::error::{Reason, Result};
 use crate::types::{Member, NodeId, limits};
+use crate::util::backoff::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 

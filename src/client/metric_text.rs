@@ -1,7 +1,7 @@
 //! Gives the application the metrics of a client, and of the member that serves it in this process.
 
 use super::Client;
-use crate::meters::MetricStore;
+use crate::util::meters::MetricStore;
 
 #[cfg(feature = "metrics")]
 impl Client {

@@ -14,11 +14,11 @@
 
 use super::answers::{malformed, with_total_wait};
 use super::sender::{Freshness, RequestSender};
-use crate::erased::sort_by_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{
     Consistency, KeyValue, OpKind, OpResult, Page, RangeOp, Revision, Shows, SortBy, TxnOp,
 };
+use crate::util::erased::sort_by_key;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::time::Duration;

@@ -24,11 +24,11 @@
 
 use super::runtime::{RuntimeHandle, yield_now};
 use crate::api::{Applied, RequestOrigin};
-use crate::backoff::Backoff;
-use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::limits;
+use crate::util::backoff::Backoff;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use futures::future::select;
 use std::collections::VecDeque;
 use std::future::Future;

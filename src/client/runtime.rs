@@ -36,12 +36,12 @@
 
 use super::warnings::LastWarnings;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
-use crate::backoff::random;
-use crate::erased::{SyncBoxFuture, Tasks};
 use crate::error::{Error, Reason};
-use crate::meters::MetricStore;
-use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
+use crate::util::backoff::random;
+use crate::util::erased::{SyncBoxFuture, Tasks};
+use crate::util::meters::MetricStore;
+use crate::util::poison::IgnorePoison;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{Future, pending, poll_fn};

@@ -13,11 +13,11 @@
 use super::Client;
 use super::answers::{malformed, single_result, with_total_wait};
 use super::sender::{Freshness, request};
-use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{
     Consistency, Event, GetOp, KeyValue, OpKind, OpResult, Revision, TxnOp, limits,
 };
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use futures::{FutureExt, select_biased};
 use std::collections::VecDeque;

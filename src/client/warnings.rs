@@ -1,8 +1,8 @@
 //! Limits the rate of warnings that thousands of locks, entries or instances could log at once.
 
-use crate::backoff::random;
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::backoff::random;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::thread::JoinHandle;
@@ -72,7 +72,7 @@ impl LastWarnings {
     /// Logs in a new thread. The caller's thread may also run the application's work under a lock.
     /// If a subscriber blocked that thread, the work would not be dropped when the lock is lost.
     pub(super) fn warn_in_background(&self, message: &'static str, detail: &dyn Display) {
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return self.warn_about(message, b"", detail);
         }
         if !self.admit(message, b"") {

@@ -29,7 +29,7 @@
 
 #![expect(clippy::host_endian_bytes, reason = "LMDB's files are in the byte order of the host")]
 
-use crate::erased::sort_by_key;
+use crate::util::erased::sort_by_key;
 use rustix::io::Errno;
 use std::cmp::Ordering;
 use std::fs::File;

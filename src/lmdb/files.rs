@@ -101,7 +101,7 @@ impl OpenFolder {
 
 /// Returns when the content and the metadata of a file are on the disk.
 pub(crate) fn sync_file(file: &File) -> io::Result<()> {
-    if crate::world::skips_syncs() { Ok(()) } else { file.sync_all() }
+    if crate::util::world::skips_syncs() { Ok(()) } else { file.sync_all() }
 }
 
 /// Replaces a small file atomically: after a loss of power it has either the old or the new content. If this fails for

@@ -41,7 +41,7 @@ impl KnownFile {
     pub(crate) fn check(&self) -> Result<(), Fault> {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
         // Skip the check in a simulation, which itself replaces files in the folders of its members.
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return Ok(());
         }
         match identity(&self.path).map_err(|error| error.kind()) {

@@ -171,7 +171,7 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
     let env = open_mapped(folder, options)?;
     env.clear_stale_readers()?;
     // Tests without syncs and simulations open thousands of environments, and freeze no disk.
-    let may_freeze = options.sync.is_durable() && !crate::world::is_simulated();
+    let may_freeze = options.sync.is_durable() && !crate::util::world::is_simulated();
     if may_freeze { detach_reader_table(env) } else { Ok(env) }
 }
 
@@ -295,7 +295,7 @@ fn closing_event(folder: &Path) -> Option<heed::EnvClosingEvent> {
 
 /// Returns when all commits are on the disk.
 pub(crate) fn force_sync(env: &Env) -> Result<(), Fault> {
-    if crate::world::skips_syncs() { Ok(()) } else { env.force_sync().map_err(failed(env)) }
+    if crate::util::world::skips_syncs() { Ok(()) } else { env.force_sync().map_err(failed(env)) }
 }
 
 /// Whether the environment has any table. All tables are created in one transaction. So if this returns true and a
@@ -310,7 +310,7 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
     open.map_size(options.map_bytes).max_dbs(options.tables).max_readers(options.readers);
     match options.sync {
         // SAFETY: with this flag only a loss of power can damage the file, and a test group's files end with its test.
-        _ if crate::world::skips_syncs() => unsafe {
+        _ if crate::util::world::skips_syncs() => unsafe {
             open.flags(EnvFlags::NO_SYNC);
         },
         // SAFETY: with this flag a loss of power undoes at most the last commit, which the caller has accepted.
@@ -336,7 +336,7 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
 #[expect(unsafe_code, reason = "a descriptor can only be borrowed by its number")]
 fn close_on_exec(env: &Env) -> Result<(), Fault> {
     // Skip the search in a simulation, which starts no child processes and opens thousands of environments.
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return Ok(());
     }
     let identity = |found: fs::Metadata| (found.dev(), found.ino());

@@ -16,7 +16,7 @@
 use super::audit;
 use super::errors::cannot;
 use crate::error::Fault;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

@@ -1,9 +1,9 @@
 //! Threads for writing to the disk. A [`Worker`] owns one thread, which handles the messages of a queue in order.
 
 use crate::error::{Fault, Reason};
-use crate::poison::panic_text;
+use crate::util::poison::panic_text;
 #[cfg(feature = "testing")]
-use crate::world::workers::{Baton, Pump};
+use crate::util::world::workers::{Baton, Pump};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;

@@ -1,7 +1,7 @@
 //! What a starting node is waiting for. Each step of the start describes its wait here, and `node/waiting.rs` logs the
 //! latest description if the start takes long. So the steps need no timers, and a step that hangs is reported too.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::sync::{Arc, Mutex};
 
 /// The advice that log messages give to an operator whose group has no majority.

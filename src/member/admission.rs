@@ -1,8 +1,8 @@
 //! Limits the bytes of the writes that a member handles at once, whether it leads or forwards them.
 
-use crate::erased::run_as_task;
 use crate::error::{Error, Reason};
 use crate::raft::Payload;
+use crate::util::erased::run_as_task;
 use futures::future::BoxFuture;
 use std::panic::resume_unwind;
 use std::time::Duration;

@@ -28,8 +28,8 @@
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb;
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -25,10 +25,10 @@ use super::records::{LeaseRow, Table};
 use super::tables;
 use crate::api::level::Level;
 use crate::api::{Applied, LeaseTick};
-use crate::erased::Gather;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::types::{LeaseId, limits};
+use crate::util::erased::Gather;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

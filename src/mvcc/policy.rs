@@ -5,9 +5,9 @@ use super::records::{COUNT_MAX, HASHED_POLICY, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, PasswordHash, Proof};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::{Layout, layout};
-use crate::erased::sort_by;
 use crate::error::{LoginRefusal, Reason};
 use crate::types::{Access, AccessRole, Issuer, KeyRange, Permission, Policy, Subject, User};
+use crate::util::erased::sort_by;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,10 +4,10 @@ use super::policy::{PolicyRow, PolicyState, StoredUser};
 use crate::api::auth::{PasswordHash, PolicyChange};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::Layout;
-use crate::erased::sort_by;
 use crate::error::{LoginRefusal, PolicyRefusal, Reason};
 use crate::types::{AccessRole, Permission, Policy, ROOT, User, limits};
-use crate::vec_map::VecMap;
+use crate::util::erased::sort_by;
+use crate::util::vec_map::VecMap;
 use std::collections::BTreeMap;
 
 /// The policy after a change that has passed `check_command`. `None` if the change has no effect.

@@ -28,7 +28,7 @@ use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, OwnedReadTxn};
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use heed::RwTxn;
 use std::path::Path;

@@ -9,7 +9,7 @@ use super::records::{COUNT_MAX, HASHED_TOKEN, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, TOKEN_TICKS, TokenDigest};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::limits;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 
 /// The row with all tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -21,7 +21,7 @@
 //! - An entry is stored before the index refers to it.
 
 use super::hash;
-use crate::erased::sort_by_key;
+use crate::util::erased::sort_by_key;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use std::num::NonZeroU32;

@@ -13,8 +13,8 @@ use crate::member::bootstrap::BootstrapState;
 use crate::member::context::MemberContext;
 use crate::member::peer_server::PeerServer;
 use crate::member::requests::gateway::{Gateway, ResponseFuture};
-use crate::poison::IgnorePoison;
 use crate::raft::replication::process_exits::ProcessExits;
+use crate::util::poison::IgnorePoison;
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service, Shown,
     Traffic, Welcome,

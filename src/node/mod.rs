@@ -42,7 +42,6 @@ pub(crate) use waiting::StartReporter;
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
-use crate::erased::{Tasks, run_as_task};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::member::context::MemberContext;
@@ -53,6 +52,7 @@ use crate::raft::identity::id_after;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::types::{NodeId, Status};
+use crate::util::erased::{Tasks, run_as_task};
 use crate::wire::{Server, Service};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -457,7 +457,7 @@ impl RunningNode {
             let pause = Duration::from_millis(50);
             #[cfg(feature = "testing")]
             for _ in 0..GRACE.as_millis() / pause.as_millis() {
-                crate::world::let_others_end(pause).await;
+                crate::util::world::let_others_end(pause).await;
                 // This function and the state have one each. A task of openraft keeps its handle
                 // until its call to a silent member has timed out.
                 if log.handles() <= 2 {
@@ -499,7 +499,7 @@ pub(crate) struct PrivateRuntime {
 
 impl PrivateRuntime {
     pub(crate) fn start() -> Result<Self> {
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return Ok(Self { handle: Handle::current(), own: None, timer: None });
         }
         // All tasks are short, so two threads are enough. With one or two processors use a single thread: wake-ups
@@ -525,8 +525,9 @@ impl PrivateRuntime {
             Ok(started)
         };
         // tokio panics if the system refuses to create a thread. Turn that panic into an error.
-        let started = catch_unwind(AssertUnwindSafe(start))
-            .unwrap_or_else(|panic| Err(std::io::Error::other(crate::poison::panic_text(&*panic))));
+        let started = catch_unwind(AssertUnwindSafe(start)).unwrap_or_else(|panic| {
+            Err(std::io::Error::other(crate::util::poison::panic_text(&*panic)))
+        });
         started.map_err(|error| Fault::disk("cannot start the node's threads", error).into())
     }
 
@@ -547,7 +548,7 @@ impl PrivateRuntime {
         SyncFuture::new(run_as_task(future, &self.handle)).map(|ended| match ended {
             Ok(done) => done,
             Err(error) if error.is_panic() => {
-                Err(Fault::assertion(crate::poison::panic_text(&*error.into_panic())).into())
+                Err(Fault::assertion(crate::util::poison::panic_text(&*error.into_panic())).into())
             }
             Err(_) => Err(Reason::Closed.into()),
         })

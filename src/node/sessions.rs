@@ -13,11 +13,11 @@
 use super::{Node, PrivateRuntime};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
-use crate::erased::{Tasks, join_all};
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::member::context::MemberContext;
 use crate::raft::run_blocking;
+use crate::util::erased::{Tasks, join_all};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;

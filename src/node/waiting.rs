@@ -27,7 +27,7 @@ impl StartReporter {
     /// `usual` is the time that such a start always takes. The first message comes that much later.
     pub(crate) fn start(awaited: Awaited, usual: Duration) -> Self {
         let (_running, ended) = mpsc::channel();
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return Self { _running };
         }
         let report = move || {

@@ -13,8 +13,8 @@
 use super::{Entry, EntryPayload, LogId, Membership, Peer, StoredMembership, Types, Vote};
 use crate::api::EncodedProposal;
 use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
-use crate::erased::Gather;
 use crate::mvcc::LogPosition;
+use crate::util::erased::Gather;
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,

@@ -8,9 +8,9 @@
 use super::identity::Identity;
 use crate::api::level::{Level, Levels};
 use crate::error::Fault;
-use crate::poison::IgnorePoison;
 use crate::raft::state::State;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use crate::wire::{Endpoint, HOLDS_LEVEL};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

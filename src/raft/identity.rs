@@ -14,7 +14,6 @@
 
 use crate::api::address;
 use crate::api::locate::GroupOrigin;
-use crate::backoff::random;
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
@@ -22,6 +21,7 @@ use crate::mvcc::hash_at_first_revision;
 use crate::raft::log::{LogStore, Meta};
 use crate::raft::{Membership, Peer};
 use crate::types::NodeId;
+use crate::util::backoff::random;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::time::SystemTime;

@@ -58,10 +58,10 @@ mod shortage;
 pub(crate) mod state;
 
 use crate::api::{Applied, EncodedProposal, Proposal};
-use crate::backoff::random;
-use crate::erased::spawn_blocking;
 use crate::error::{Error, Fault, Reason};
 use crate::telemetry::trace::{PortableSpan, WriteTrace};
+use crate::util::backoff::random;
+use crate::util::erased::spawn_blocking;
 use entry::SharedEntry;
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
@@ -193,7 +193,7 @@ pub(crate) fn ended(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return Ok(work());
     }
     match spawn_blocking(work).await {
@@ -206,7 +206,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 /// Drops a value on tokio's threads for blocking work, because dropping it can take long. The caller does not wait for
 /// the drop; only the shutdown of the runtime does.
 pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return drop(old);
     }
     drop(spawn_blocking(move || drop(old)));

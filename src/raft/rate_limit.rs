@@ -14,7 +14,7 @@
 //! the cancellation has freed, and only then grows the file.
 
 use crate::error::Reason;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicUsize, Ordering};

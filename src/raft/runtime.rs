@@ -6,7 +6,7 @@
 //!   closed.
 
 use crate::logging::{Library, quietly};
-use crate::poison::panic_text;
+use crate::util::poison::panic_text;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::{AsyncRuntime, OptionalSend};

@@ -24,8 +24,8 @@
 
 use crate::client::Client;
 use crate::error::{Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::recipe_prefix;
+use crate::util::poison::IgnorePoison;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 

@@ -1,8 +1,8 @@
 //! Lets elections, shards and jobs go on with a new session, until the application closes the session that it gave them.
 
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::util::backoff::Backoff;
 use futures::{FutureExt, select_biased};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -16,11 +16,11 @@
 //! revision and with its own type. If the two differ, the watch begins afresh.
 
 use super::range_watch::{RangeUpdate, RangeWatch};
-use crate::backoff::{Backoff, SeededRandom};
 use crate::client::runtime::yield_now;
 use crate::client::{Client, Map, MapEntry};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
+use crate::util::backoff::{Backoff, SeededRandom};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};

@@ -3,7 +3,7 @@
 //! A search does not see a claim that is on its way. Without this record it would give the same
 //! task to the next caller, whose claim would fail.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

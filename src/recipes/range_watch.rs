@@ -7,10 +7,10 @@
 //!                 └── history was compacted ◀────┘
 //! ```
 
-use crate::backoff::Backoff;
 use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Changes, Consistency, KeyRange, KeyValue, Revision};
+use crate::util::backoff::Backoff;
 use futures::future::{join_all, select_all};
 use futures::{FutureExt, select_biased};
 use std::future::Future;

@@ -1,8 +1,8 @@
 //! Repeats the calls that a recipe makes under a session.
 
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::util::backoff::Backoff;
 
 /// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
 pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(

@@ -7,13 +7,13 @@
 //! - Dropping a [`SessionKey`] deletes the key in the background. If an attempt to write the key was not answered, the
 //!   client looks for the key for a while: that write may be applied late, and its key would block other processes.
 
-use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::recipes::retry::report_retry;
 use crate::types::OpKind;
 use crate::types::{Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, TxnOutcome};
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};

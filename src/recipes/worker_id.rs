@@ -33,10 +33,10 @@ use super::process_name::process_name;
 use super::range_copy::{RangeCopy, number_after};
 use super::retry::until_answered;
 use super::session_key::SessionKey;
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};
+use crate::util::backoff::Backoff;
 use futures::FutureExt;
 use std::collections::BTreeSet;
 

@@ -8,12 +8,12 @@
 
 use crate::client::runtime::RuntimeHandle;
 use crate::codec::layout::{Layout, layout};
-use crate::erased::Tasks;
 use crate::error::Result;
 use crate::lmdb;
-use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
 use crate::types::LeaseId;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};

@@ -540,7 +540,7 @@ async fn run(driver: ReplicaDriver, shared: Arc<ReplicaShared>, roster: Arc<Rost
         outcome = AssertUnwindSafe(replica).catch_unwind().fuse() => outcome,
     };
     let outcome = outcome.unwrap_or_else(|panic| {
-        let text = crate::poison::panic_text(&*panic);
+        let text = crate::util::poison::panic_text(&*panic);
         Err(Fault::assertion(format!("the task of the replica has panicked: {text}")).into())
     });
     if let Err(error) = &outcome {

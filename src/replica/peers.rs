@@ -3,8 +3,8 @@
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::AnchorRecord;
 use crate::api::address::{self, Host};
-use crate::erased::join_all;
 use crate::node::{ListFunction, NodeOptions};
+use crate::util::erased::join_all;
 use crate::wire;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
 use crate::member::roster::place::Place;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;

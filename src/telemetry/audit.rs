@@ -6,8 +6,8 @@
 
 use crate::api::{Command, EncodedProposal};
 use crate::mvcc::PolicyRecord;
-use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, OpKind, Permission, TxnOp};
+use crate::util::poison::IgnorePoison;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};

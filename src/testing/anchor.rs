@@ -1,8 +1,8 @@
 //! An anchor in memory, whose store a test can break.
 
 use crate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,6 +1,6 @@
 //! The wall clock of a process in a test group. It moves with the group's time, and the test can set it.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 use tokio::time::Instant;

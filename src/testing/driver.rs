@@ -19,8 +19,8 @@ use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::Result;
 use crate::node::{Node, NodeBuilder};
-use crate::poison::IgnorePoison;
 use crate::replica::Autopilot;
+use crate::util::poison::IgnorePoison;
 use std::future::ready;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -80,7 +80,7 @@ impl Driver {
         elapsed: Arc<Mutex<Duration>>,
     ) -> Self {
         let began = Instant::now() + HEAD_START;
-        let (slots, clock) = (Vec::new(), WallClock::new(crate::world::system_time(), began));
+        let (slots, clock) = (Vec::new(), WallClock::new(crate::util::world::system_time(), began));
         let mut driver = Self {
             slots,
             members,

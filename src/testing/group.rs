@@ -10,7 +10,7 @@ use super::turns::{GroupTurn, TURNS};
 use crate::client::Client;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::node::NodeBuilder;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use std::fmt;

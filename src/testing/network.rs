@@ -6,9 +6,9 @@
 //! Invariant: the bytes of a stream arrive in order and once, followed by its end.
 
 use super::clock::WallClock;
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
-use crate::world::network::{Io, Port, World};
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
+use crate::util::world::network::{Io, Port, World};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;

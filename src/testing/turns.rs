@@ -9,7 +9,7 @@
 //! - A thread that has a group does not wait for another one, because it might wait for itself.
 //! - A group that never ends delays other groups, and does not block them.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::channel::oneshot;
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard};

@@ -2,7 +2,7 @@
 //!
 //! This module needs the feature `sim`, is hidden, and is no part of the API. A simulation runs a whole group in one
 //! thread. It replaces random numbers and the disk by overriding functions of the C library, and sockets and worker
-//! threads through `src/world/mod.rs`. So its outcome depends only on its seed.
+//! threads through `src/util/world/mod.rs`. So its outcome depends only on its seed.
 //!
 //! Invariant: if no [`World`] (simulated network) is installed, members use real sockets and threads. So normal tests
 //! and simulations share one build.
@@ -15,9 +15,9 @@ pub use crate::fault::{Bug, Point};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::replica::Replica;
 use crate::types::TxnOp;
-use crate::world::network::INSTALLED;
-pub use crate::world::network::{Io, Port, World};
-pub use crate::world::workers::{give_way, stall};
+use crate::util::world::network::INSTALLED;
+pub use crate::util::world::network::{Io, Port, World};
+pub use crate::util::world::workers::{give_way, stall};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 use super::shortage::spawn_blocking;
 use crate::api::auth::LoginRequest;
 use crate::error::{Error, Reason};
-use crate::poison::IgnorePoison;
 use crate::types::{Credentials, CredentialsKind, Secret, SecretSource, limits};
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use std::io::{self, Read};
 use std::path::Path;
@@ -113,7 +113,7 @@ fn read_file(path: &Path) -> io::Result<Secret> {
     let mut bytes = Vec::new();
     // Read only a little more than any secret has. The check of the request then refuses it.
     std::fs::File::open(path)?.take(2 * limits::TOKEN_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-    match crate::text::decode(&bytes)?.trim_end_matches(['\r', '\n']) {
+    match crate::util::text::decode(&bytes)?.trim_end_matches(['\r', '\n']) {
         "" => Err(io::Error::other("the file is empty")),
         secret => Ok(Secret(secret.to_owned())),
     }

@@ -21,7 +21,7 @@ pub(crate) fn check() -> Result<()> {
         return without("timers", "enable_time");
     }
     // Skip the socket check in a simulation, which uses simulated sockets and a runtime without I/O.
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return Ok(());
     }
     // Creating a socket panics if the runtime has I/O disabled. Ignore an I/O error: it says nothing about the runtime.

@@ -14,9 +14,9 @@
 //!
 //! Invariant: a local shortage is never reported as "connection refused", which would suggest that the peer has exited.
 
-use crate::erased;
 use crate::error::{Error, Reason};
-use crate::poison::IgnorePoison;
+use crate::util::erased;
+use crate::util::poison::IgnorePoison;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -44,7 +44,7 @@ impl Spares {
     /// Opens spare sockets until there are `SPARES` of them. Returns false if the process runs out of descriptors.
     pub(super) fn refill(&self) -> bool {
         // Simulated sockets have no descriptors.
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return true;
         }
         let mut spares = self.0.lock().ignore_poison();

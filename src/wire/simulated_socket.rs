@@ -1,6 +1,6 @@
 //! Sockets that use the simulated network in a simulated process, and TCP otherwise.
 
-use crate::world::network::{self, Io, Port};
+use crate::util::world::network::{self, Io, Port};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;

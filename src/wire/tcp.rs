@@ -13,9 +13,9 @@ use super::socket::{Listener, Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::api::address::{self, Host};
-use crate::erased::Unordered;
 use crate::error::{Error, Reason};
-use crate::vec_map::VecSet;
+use crate::util::erased::Unordered;
+use crate::util::vec_map::VecSet;
 use futures::future::BoxFuture;
 use futures::future::select_all;
 use futures::stream::StreamExt;
@@ -197,7 +197,7 @@ pub(crate) fn port_state<'a>(
 
 /// The IP address from which this host sends packets to `peer`. Sends no packet itself.
 pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
-    if crate::world::is_simulated() {
+    if crate::util::world::is_simulated() {
         return None;
     }
     let any: IpAddr =
@@ -332,7 +332,7 @@ impl Drop for BoundPort {
 
 fn listen(address: SocketAddr) -> io::Result<Listener> {
     #[cfg(feature = "testing")]
-    if let Some(world) = crate::world::network::current() {
+    if let Some(world) = crate::util::world::network::current() {
         return world.bind(address).map(Listener::Simulated);
     }
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };

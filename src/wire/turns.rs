@@ -20,7 +20,7 @@
 //! - A task has a turn only while it is in the run queue, and not while it waits for I/O.
 //! - The first poll of a task and its abort need no turn.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::task::AtomicWaker;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -155,7 +155,7 @@ impl Drop for EndOnDrop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::erased::Tasks;
+    use crate::util::erased::Tasks;
     use futures::FutureExt;
     use futures::channel::oneshot;
     use std::time::Duration;

@@ -8,7 +8,7 @@
 //! The caller and the sending task race for the message, and exactly one of them gets it. So a caller that gives up
 //! always knows whether its request was sent, however long the queue is.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::sync::{Arc, Mutex};
 
 /// A queued message. The sending task takes the message out when it is ready to write it to the connection.

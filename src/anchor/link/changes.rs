@@ -16,10 +16,10 @@ use crate::anchor::keys::AnchorKeys;
 use crate::anchor::objects::{
     AnchorBackup, AnchorChange, AnchorError, AnchorRecord, CopyPosition, StoredForm,
 };
-use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::mvcc::merge_changes;
-use crate::poison::IgnorePoison;
+use crate::util::erased::sort_by_key;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 

@@ -15,10 +15,10 @@ use super::objects::{AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPha
 use super::rules::{AnchorRules, RecordSwap};
 use super::step_limit::limit_steps;
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
-use crate::backoff::random;
 use crate::error::with_causes;
-use crate::poison::IgnorePoison;
 use crate::types::{AnchorStatus, AnchorUsage};
+use crate::util::backoff::random;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -16,8 +16,8 @@
 //! - An error message quotes the address, but leaves out the user name, password and path of a URL, which may be
 //!   secret.
 
-use crate::erased::sort_by;
 use crate::error::Reason;
+use crate::util::erased::sort_by;
 use std::borrow::Cow;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -12,12 +12,12 @@
 //! A caller that loses a race keeps its turn, and tries again often enough to find a gap.
 
 use super::line::{Line, Turn};
-use crate::backoff::{jitter, random};
 use crate::client::Client;
 use crate::client::sender::Freshness;
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::{Compare, Consistency, TxnOp};
+use crate::util::backoff::{jitter, random};
+use crate::util::poison::IgnorePoison;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::pin::pin;

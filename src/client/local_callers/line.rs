@@ -6,7 +6,7 @@
 
 use crate::client::runtime::ForkSafe;
 use crate::client::sender::RequestSender;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::pin::pin;

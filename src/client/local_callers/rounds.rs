@@ -4,7 +4,7 @@ use super::line::Line;
 use crate::client::Client;
 use crate::client::answers::malformed;
 use crate::error::Result;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, WeakShared};

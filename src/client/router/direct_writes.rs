@@ -21,10 +21,10 @@
 
 use super::events::{Ask, AskPurpose, EndpointLink, EventContext, Question, RouterAction, Uptime};
 use crate::api::{Call, EncodedProposal, Request, Response};
-use crate::backoff::{Backoff, Pacing};
 use crate::client::sender::ATTEMPT_MIN;
 use crate::fault::has_hook;
 use crate::types::{NodeId, Status};
+use crate::util::backoff::{Backoff, Pacing};
 use std::time::Duration;
 
 /// A client is *busy* once it has made this many calls with small writes within a [`PERIOD`], until the next period

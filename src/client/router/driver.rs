@@ -6,10 +6,10 @@ use super::machine::{ASK_TIMEOUT, Routing};
 use super::silence::SLOW;
 use crate::api::{Call, Query, Request, Response};
 use crate::client::sender::TIMEOUT_DEFAULT;
-use crate::erased::Tasks;
 use crate::error::{Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::{Consistency, TxnOp};
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use crate::wire::ClientLogin;
 use crate::wire::{Endpoint, RpcClient, Security};
 use futures::future::{BoxFuture, OptionFuture, pending};
@@ -65,7 +65,7 @@ impl RouterDriver {
         let first = routing.current.clone();
         let driver = Arc::new(Self {
             connector,
-            is_simulated: crate::world::is_simulated(),
+            is_simulated: crate::util::world::is_simulated(),
             started: Instant::now(),
             routing: Mutex::new(routing),
             review: Notify::new(),

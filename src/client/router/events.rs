@@ -1,9 +1,9 @@
 //! What goes into the router's state machine, and what comes out.
 
 use crate::api::{Call, Request};
-use crate::backoff::SeededRandom;
 use crate::client::sender::ATTEMPT_MIN;
 use crate::error::Error;
+use crate::util::backoff::SeededRandom;
 use crate::wire::RpcClient;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

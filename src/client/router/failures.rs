@@ -1,7 +1,7 @@
 //! Classifies request errors: whether the endpoint is at fault, and whether the failure is temporary or permanent.
 
-use crate::erased::sort_by_key;
 use crate::error::{Error, Reason};
+use crate::util::erased::sort_by_key;
 
 /// Whether the error may be specific to the endpoint that was asked, so that another endpoint may succeed.
 pub(super) fn is_endpoint_failure(error: &Error) -> bool {

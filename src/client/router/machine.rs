@@ -12,10 +12,10 @@ use super::events::{Question, Route, RouterAction, Uptime, can_move};
 use super::failures::{is_gone, may_need_more_time};
 use super::race::Race;
 use crate::api::{Call, MemberLoad, Request, Response};
-use crate::backoff::{Pacing, SeededRandom};
 use crate::error::{Error, Reason, Result};
 use crate::types::{NodeId, Status};
-use crate::vec_map::VecSet;
+use crate::util::backoff::{Pacing, SeededRandom};
+use crate::util::vec_map::VecSet;
 use std::sync::Arc;
 use std::time::Duration;
 

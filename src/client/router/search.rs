@@ -8,9 +8,9 @@ use super::events::{AskPurpose, EndpointLink, Question, RouterAction, Uptime};
 use super::machine::{CheckStep, RouterPhase, Routing, SwitchCause};
 use super::race::{Race, RaceStep};
 use crate::api::Response;
-use crate::backoff::Backoff;
 use crate::error::Result;
 use crate::types::Status;
+use crate::util::backoff::Backoff;
 use std::time::Duration;
 
 /// How long a search goes on after a member has answered that is not ready. A new member would make

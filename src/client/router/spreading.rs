@@ -22,8 +22,8 @@
 use super::events::EndpointLink;
 use super::machine::{CheckStep, Routing};
 use crate::api::MemberLoad;
-use crate::backoff::Backoff;
 use crate::types::NodeId;
+use crate::util::backoff::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn choose(load: &MemberLoad, mut random: impl FnMut() -> u64) -> Option<NodeId> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backoff::SeededRandom;
+    use crate::util::backoff::SeededRandom;
 
     /// Lets an eighth of the clients decide in each of 60 rounds, by the numbers at the start of the round. Returns
     /// how many clients have moved.

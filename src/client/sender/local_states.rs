@@ -2,7 +2,7 @@
 
 use crate::api::WriteFlags;
 use crate::api::auth::Caller;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;

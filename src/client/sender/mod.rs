@@ -48,9 +48,9 @@ use crate::api::auth::Caller;
 use crate::api::{
     self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response, WriteFlags,
 };
-use crate::backoff::{Backoff, jitter};
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
+use crate::util::backoff::{Backoff, jitter};
 use crate::wire::{BatchLimits, Batcher};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, select_biased};

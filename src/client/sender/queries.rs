@@ -2,12 +2,12 @@
 
 use super::{Freshness, RequestSender, attempt_timeout};
 use crate::api::{Query, Request, Response};
-use crate::backoff::Backoff;
 use crate::client::answers::{is_transient, unexpected};
 use crate::client::runtime::yield_now;
 use crate::error::Result;
 use crate::fault::{Bug, bug};
 use crate::types::{Consistency, Revision, TxnOp, TxnOutcome};
+use crate::util::backoff::Backoff;
 use futures::future::BoxFuture;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;

@@ -5,8 +5,8 @@
 
 use crate::api::auth::Caller;
 use crate::error::Result;
-use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, limits};
+use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -69,7 +69,7 @@ impl SharedLeases {
     ) -> FoundLease {
         let time = time.max(*self.floor.lock().ignore_poison());
         let mut leases = self.leases.lock().ignore_poison();
-        let now = Instant::now() + crate::world::skipped_time();
+        let now = Instant::now() + crate::util::world::skipped_time();
         let fitting = leases.iter().rev().filter(|it| it.caller == caller && it.fits(time, now));
         if let Some(found) = fitting.filter_map(SharedLease::find).next() {
             return found;

@@ -6,11 +6,11 @@
 use super::open_deletions::OpenDeletion;
 use super::state::SessionState;
 use crate::api::{Applied, Command, EncodedProposal};
-use crate::backoff::Backoff;
 use crate::client::answers::is_result_of_apply;
 use crate::client::sender::{Freshness, RequestSender};
 use crate::error::{ErrorKind, Result};
 use crate::types::{Compare, KeyRange, Op, OpResult, Revision, TxnOp, limits};
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join};
 use std::sync::Arc;

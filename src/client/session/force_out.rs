@@ -13,10 +13,10 @@
 //! The diagram's lower branch works even if the holder is cut off: the holder cannot renew a
 //! revoked lease, so it counts its session as lost within the time to live.
 
-use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Reason, Result};
 use crate::types::{Compare, LeaseId, Op, OpResult, limits};
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::time::Duration;

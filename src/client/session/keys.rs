@@ -3,8 +3,8 @@
 use super::{KeyNumbers, Session};
 use crate::api;
 use crate::error::Result;
-use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, Revision};
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;

@@ -11,7 +11,7 @@
 use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};
 use crate::api::Request;
 use crate::client::router::Router;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 

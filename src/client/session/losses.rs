@@ -1,8 +1,8 @@
 //! Logs lost sessions, and names their metric.
 
 use crate::error::Error;
-use crate::meters::Metric;
 use crate::types::LeaseId;
+use crate::util::meters::Metric;
 use tracing::field::display;
 
 /// Why a session has ended although the application still used it.

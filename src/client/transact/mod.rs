@@ -30,12 +30,12 @@ use super::sender::{Freshness, RequestSender};
 use super::writes::ttl::{check_time, with_leases};
 use super::{Client, Commit, KeyTurn};
 use crate::api;
-use crate::backoff::Backoff;
 use crate::error::{DefaultsTo, Error, ErrorKind, Reason, Result, WorkError};
 use crate::types::{
     Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp, Revision,
     Shows, TxnOp, limits,
 };
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use read_set::{ReadSet, Seen};
 use std::collections::BTreeMap;

@@ -10,8 +10,8 @@
 //!
 //! Invariant: no two writes of the buffer have a key in common.
 
-use crate::erased::sort_by;
 use crate::types::{KeyRange, KeyValue, LeaseId, Op, OpKind, PutOp, Revision};
+use crate::util::erased::sort_by;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;

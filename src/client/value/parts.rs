@@ -1,6 +1,6 @@
 //! Splits a JSON text into slices, so that long numbers and the order of fields stay unchanged.
 
-use crate::erased::{Gather, sort_by_key};
+use crate::util::erased::{Gather, sort_by_key};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -20,7 +20,7 @@ pub(super) fn to_utf8(stored: &[u8]) -> Cow<'_, [u8]> {
         // serde_json checks UTF-8 itself.
         _ => return Cow::Borrowed(stored),
     };
-    match crate::text::decode(&marked) {
+    match crate::util::text::decode(&marked) {
         Ok(text) => Cow::Owned(text.into_owned().into_bytes()),
         Err(_) => Cow::Borrowed(stored),
     }

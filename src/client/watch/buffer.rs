@@ -20,8 +20,8 @@
 
 use crate::api::Position;
 use crate::error::{Error, Result};
-use crate::poison::IgnorePoison;
 use crate::types::{Changes, Event, KeyValue, Revision};
+use crate::util::poison::IgnorePoison;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};

@@ -27,9 +27,9 @@ pub(super) mod staleness;
 
 use super::Client;
 use crate::api;
-use crate::erased::sort_by_key;
 use crate::error::{Error, Result};
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
+use crate::util::erased::sort_by_key;
 use buffer::WatchBuffer;
 use futures::future::{BoxFuture, poll_fn};
 use futures::{FutureExt, Stream, select_biased};

@@ -47,14 +47,14 @@ use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, PushSink, Request, Response, WatchRequest,
     WatchResponse,
 };
-use crate::backoff::{Backoff, jitter, random};
 use crate::client::answers::unexpected;
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, sort_by};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};
+use crate::util::backoff::{Backoff, jitter, random};
+use crate::util::erased::{Gather, sort_by};
 use bytes::Bytes;
 use futures::channel::mpsc::unbounded;
 use futures::future::BoxFuture;

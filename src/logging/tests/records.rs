@@ -1,6 +1,6 @@
 //! A subscriber for tests, which stores the log as lines of text.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};
 use tracing::field::{Field, Visit};

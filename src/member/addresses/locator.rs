@@ -7,7 +7,7 @@ use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::raft::config::Timing;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use crate::wire::limits::OPENING_TIME;
 use crate::wire::{Endpoint, LOCATES, RpcClient, Security};
 use futures::future::BoxFuture;

@@ -3,11 +3,11 @@
 use super::locator::{Asked, Locator};
 use crate::api::address;
 use crate::api::locate::{Locate, Located};
-use crate::erased::Gather;
 use crate::error::{Error, Fault, Reason};
 use crate::member::local_member::LocalMember;
 use crate::member::membership::changes::{self, metrics, settled};
 use crate::raft::{Membership, Peer};
+use crate::util::erased::Gather;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::ChangeMembers;

@@ -7,9 +7,9 @@
 //!   others wait for a request, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
 
 use crate::error::{Error, Reason};
-use crate::poison::IgnorePoison;
 use crate::raft::state::running_backups::Reading;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;

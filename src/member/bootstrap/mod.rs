@@ -41,14 +41,14 @@ pub(crate) use first_state::{FirstRevision, RestoredBase};
 
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
-use crate::erased::{Gather, join_all};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
-use crate::poison::IgnorePoison;
 use crate::raft::identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records};
 use crate::raft::log::LogStore;
 use crate::raft::{Entry, EntryPayload, LogId, Membership, Peer, Vote};
-use crate::vec_map::VecMap;
+use crate::util::erased::{Gather, join_all};
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use crate::wire::RpcClient;
 use bytes::Bytes;
 use futures::future::BoxFuture;

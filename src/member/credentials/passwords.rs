@@ -11,10 +11,10 @@
 use crate::api::auth::{Caller, PasswordHash};
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::mvcc::StoredUser;
-use crate::poison::IgnorePoison;
 use crate::raft::run_blocking;
 use crate::types::Secret;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use ring::hmac;
 use std::fmt;

@@ -3,10 +3,10 @@
 use crate::api::auth::TokenDigest;
 #[cfg(feature = "auth")]
 use crate::error::Error;
-use crate::poison::IgnorePoison;
 #[cfg(feature = "auth")]
 use crate::types::Secret;
-use crate::vec_map::VecSet;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecSet;
 #[cfg(feature = "auth")]
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use std::sync::Mutex;

@@ -31,7 +31,6 @@
 //! - A member that differs fails like any faulty member: it stops applying entries, refuses reads, and leaves Raft.
 
 use super::repair::DistrustReason;
-use crate::erased::join_all;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
@@ -42,7 +41,8 @@ use crate::raft::replication::refusals::Refusals;
 use crate::raft::state::hash_checkpoints::{HashReport, Verdict, judge};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::telemetry::meters::names::Labelled;
-use crate::vec_map::VecMap;
+use crate::util::erased::join_all;
+use crate::util::vec_map::VecMap;
 use crate::wire::PeerClient;
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -29,7 +29,7 @@ pub(crate) fn watch_files(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // A simulation uses a simulated disk, so skip the checks.
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             return;
         }
         // All calls of the file system run on a blocking thread, because the disk may stall.

@@ -17,10 +17,10 @@
 //! so that its client can replace the session's keys before they expire.
 
 use crate::codec::layout::Layout;
-use crate::erased::Unordered;
 use crate::fault::{Bug, bug};
 use crate::member::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
+use crate::util::erased::Unordered;
 use futures::future::BoxFuture;
 use futures::stream::StreamExt;
 use std::time::Duration;

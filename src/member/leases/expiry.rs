@@ -18,7 +18,7 @@ use crate::api::{Call, Command, Request};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::local_member::LocalMember;
 use crate::types::LeaseId;
-use crate::world::skipped_time;
+use crate::util::world::skipped_time;
 use futures::future::BoxFuture;
 use futures::future::{join3, select};
 use openraft::async_runtime::WatchReceiver;

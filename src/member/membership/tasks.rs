@@ -2,12 +2,12 @@
 
 use super::changes::{metrics, propose};
 use crate::api::{Call, Request};
-use crate::erased::join_all;
 use crate::error::{Fault, Reason};
 use crate::member::local_member::LocalMember;
 use crate::member::space::log_limits::cut_log;
 use crate::raft::Peer;
 use crate::raft::replication::refusals::Refusals;
+use crate::util::erased::join_all;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use openraft::ChangeMembers;

@@ -5,9 +5,9 @@
 //! - Writing never waits for a reader. A subscriber that is too slow loses the oldest events, and learns how many.
 //! - A new subscriber gets the present leader and alarms first, and then every later event.
 
-use crate::poison::IgnorePoison;
 use crate::types::{Alarm, GroupEvent, RecentEvent};
-use crate::vec_map::VecSet;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecSet;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::broadcast;

@@ -5,10 +5,10 @@
 
 use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
-use crate::erased::join_all;
 use crate::member::local_member::LocalMember;
 use crate::types::MemberProfile;
-use crate::vec_map::VecMap;
+use crate::util::erased::join_all;
+use crate::util::vec_map::VecMap;
 use crate::wire::RpcClient;
 use futures::future::BoxFuture;
 use futures::future::pending;

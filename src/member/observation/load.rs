@@ -4,11 +4,11 @@
 //! (`client/router/spreading`).
 
 use crate::api::{Call, MemberLoad, Request, Response};
-use crate::erased::join_all;
 use crate::fault::has_hook;
 use crate::member::local_member::LocalMember;
-use crate::poison::IgnorePoison;
 use crate::types::NodeId;
+use crate::util::erased::join_all;
+use crate::util::poison::IgnorePoison;
 use crate::wire::{ClientSlots, RpcClient};
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};

@@ -1,10 +1,10 @@
 //! The [profiles](MemberProfile) (names and client addresses) of the members, as far as this member knows them. They
 //! are kept in memory only: each member builds its profile from its options, and [sends](super::introductions) it out.
 
-use crate::poison::IgnorePoison;
 use crate::raft::Membership;
 use crate::types::{MemberProfile, NodeId};
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::sync::Mutex;
 
 #[derive(Debug)]

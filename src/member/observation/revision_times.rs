@@ -5,8 +5,8 @@
 //! - A reported age is never too high: a revision was committed before this member applied it.
 //! - The number of marks grows with the logarithm of the member's age, to about 1,000 in a year.
 
-use crate::poison::IgnorePoison;
 use crate::types::{Revision, RevisionMark};
+use crate::util::poison::IgnorePoison;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;

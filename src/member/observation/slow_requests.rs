@@ -4,7 +4,7 @@
 //! executor, for example while the work of a lost session is dropped. A log subscriber that blocks
 //! there would keep the rest of that work running.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;

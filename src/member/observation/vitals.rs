@@ -1,8 +1,8 @@
 //! What a member records about itself for its health report. The report must be available at any time, so it cannot ask
 //! the member's tasks, its disk or other members, which may all hang.
 
-use crate::poison::IgnorePoison;
 use crate::raft::config::Timing;
+use crate::util::poison::IgnorePoison;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

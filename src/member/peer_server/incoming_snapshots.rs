@@ -18,9 +18,9 @@
 //! - A draft that has been idle for [`REST_MAX`] is dropped: its sender is no longer the leader, or has stopped.
 
 use crate::mvcc::LoadError;
-use crate::poison::IgnorePoison;
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::state::state_machine::SnapshotMetaOf;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

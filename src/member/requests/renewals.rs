@@ -5,13 +5,13 @@
 
 use super::gateway::Gateway;
 use crate::api::{Call, Command, CommandKind, Request, Response};
-use crate::erased::Unordered;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
 use crate::raft::lessor::Renewed;
 use crate::telemetry::meters::names::Count;
 use crate::types::LeaseId;
+use crate::util::erased::Unordered;
 use futures::future::BoxFuture;
 use futures::future::ready;
 use futures::stream::StreamExt;

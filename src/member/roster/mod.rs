@@ -13,11 +13,11 @@ use crate::api::locate::{
     AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaFaults, ReplicaOptions,
     ReplicaPresence,
 };
-use crate::backoff::random;
-use crate::poison::IgnorePoison;
 use crate::raft::identity::{random_incarnation, wall_clock};
 use crate::types::Alarm;
-use crate::vec_map::VecMap;
+use crate::util::backoff::random;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use place::Place;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,7 +1,7 @@
 //! Where a replica runs. Replicas in one zone can fail together, and so can replicas on one host.
 
 use crate::api::locate::ReplicaPresence;
-use crate::vec_map::VecSet;
+use crate::util::vec_map::VecSet;
 
 /// The names of a replica's zone and host. Replicas without a name count as sharing the empty one.
 #[derive(Clone, Debug, Default)]

@@ -12,11 +12,11 @@
 
 use super::quota::{CHECK_EVERY, Space};
 use crate::api::{Call, Request, Response};
-use crate::erased::join_all;
 use crate::member::elections::hand_over::{self, DISK_PAUSE_HEARTBEATS};
 use crate::member::local_member::LocalMember;
 use crate::raft::Peer;
 use crate::types::Alarm;
+use crate::util::erased::join_all;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};

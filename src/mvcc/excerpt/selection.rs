@@ -6,8 +6,8 @@
 //! | old values of configurations, old runs of jobs, plans of shards | next, the oldest first |
 //! | all others, which are *needed* | never |
 
-use crate::erased::sort_by_key;
 use crate::types::{AnchorUsage, Revision};
+use crate::util::erased::sort_by_key;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

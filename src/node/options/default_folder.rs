@@ -8,9 +8,9 @@
 //! ```
 
 use super::bad_option;
-use crate::erased::spawn_blocking;
 use crate::error::Result;
 use crate::lmdb::{private_file, private_folder};
+use crate::util::erased::spawn_blocking;
 use std::env;
 use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@
 
 use super::values::{OptionValue, trim};
 use super::{NodeOptions, fields};
-use crate::vec_map::VecSet;
+use crate::util::vec_map::VecSet;
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{self, Serialize, SerializeStruct, Serializer};
 use std::fmt;

@@ -93,7 +93,7 @@ fn in_text(text: &str) -> Option<&'static str> {
         Some(VARIABLE)
     } else if text.contains(char::is_control) || (has(&[" "]) && has(&["="])) {
         Some("it has a control character or a second setting, so give each setting its own line")
-    } else if text.contains(crate::text::is_invisible) {
+    } else if text.contains(crate::util::text::is_invisible) {
         Some("it has an invisible character, so type the value anew")
     } else if has(&["\"", "“", "”"]) || text.starts_with('\'') || text.ends_with('\'') {
         Some(QUOTE)

@@ -2,8 +2,8 @@
 
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
-use crate::text;
 use crate::types::Policy;
+use crate::util::text;
 #[cfg(feature = "tls")]
 use crate::wire::Tls;
 

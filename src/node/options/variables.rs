@@ -9,7 +9,7 @@ use super::check::OF_TLS;
 use super::values::{OptionValue, trim};
 use super::{Naming, NodeOptions, bad_option, fields};
 use crate::error::Result;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::ffi::{OsStr, OsString};
 
 /// The prefix of the variables that [`NodeOptions::from_env`] reads.

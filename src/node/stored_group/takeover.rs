@@ -16,7 +16,6 @@ use crate::anchor::rules::{
     ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord, lease_deadlines,
 };
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines};
-use crate::backoff::random;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
@@ -24,6 +23,7 @@ use crate::node::{Node, map_size};
 use crate::raft::identity::{random_u128, wall_clock};
 use crate::raft::run_blocking;
 use crate::types::BackupInfo;
+use crate::util::backoff::random;
 use futures::future::BoxFuture;
 use std::path::Path;
 use tokio::time::{Instant, sleep, sleep_until};

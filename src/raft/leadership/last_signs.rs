@@ -5,8 +5,8 @@
 //! confirmed its leadership. Any two quorums share a member. So no earlier leader has renewed a lease after the latest
 //! sign that the members of any quorum report.
 
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -18,13 +18,13 @@
 use super::last_signs::LastSigns;
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::logging::{Due, LoggedCondition};
-use crate::poison::IgnorePoison;
 use crate::raft::Types;
 use crate::raft::config::Timing;
 use crate::raft::identity::Identity;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::state_machine::Raft;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use crate::wire::{Endpoint, RpcClient, Security};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};

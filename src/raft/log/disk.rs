@@ -35,7 +35,7 @@ use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
 use crate::raft::shortage::wait_for_descriptors;
 use crate::raft::{Entry, EntryPayload, LogId};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;

@@ -147,8 +147,8 @@ impl Segment {
 
     /// Returns when all earlier writes are on the disk.
     pub(super) fn sync(&self) -> Result<(), Fault> {
-        if crate::world::skips_syncs() {
-            crate::world::take_time_of_sync();
+        if crate::util::world::skips_syncs() {
+            crate::util::world::take_time_of_sync();
             return Ok(());
         }
         let tried = lmdb::cannot("sync", &self.path);

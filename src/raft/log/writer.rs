@@ -16,10 +16,10 @@ use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::KnownFile;
 use crate::logging::{Library, quiet};
-use crate::poison::IgnorePoison;
 use crate::raft::{Entry, LogId, Types, Vote};
 use crate::telemetry::meters::names::Timed;
 use crate::telemetry::trace::PortableSpan;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 use std::mem;
@@ -231,7 +231,7 @@ fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Re
         Ok(())
     };
     catch_unwind(AssertUnwindSafe(write))
-        .unwrap_or_else(|panic| Err(Fault::assertion(crate::poison::panic_text(&*panic))))
+        .unwrap_or_else(|panic| Err(Fault::assertion(crate::util::poison::panic_text(&*panic))))
 }
 
 /// Runs one write to the disk, and publishes its start time while it runs, so that other threads can notice a stalled

@@ -5,7 +5,7 @@
 //! their address up here, and not in the `Peer` that openraft has given them.
 
 use crate::raft::{Membership, Peer};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -6,12 +6,12 @@
 
 use crate::error::{Error, Reason};
 use crate::logging::{Due, LoggedCondition};
-use crate::poison::IgnorePoison;
 use crate::raft::Peer;
 use crate::raft::config::Timing;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::Labelled;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! When a member's process exits, its connections close. A firewall or proxy can close them too, so
 //! this is only a reason for an early election, which is safe on any network.
 
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 

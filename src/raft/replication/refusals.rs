@@ -1,8 +1,8 @@
 //! Records which members refuse the calls of this member for good.
 
 use crate::error::{Error, ErrorKind, Reason};
-use crate::poison::IgnorePoison;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

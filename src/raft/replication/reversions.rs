@@ -16,10 +16,10 @@
 //! conflict, and send the lost entries again.
 
 use crate::error::{Error, Reason};
-use crate::poison::IgnorePoison;
 use crate::raft::config::allows_reversion;
 use crate::raft::{LogId, Types, Vote};
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;

@@ -7,9 +7,9 @@
 //! A candidate repeats its pre-vote many times in a heartbeat. If each one opened a connection
 //! while the earlier ones still wait for theirs, the handshakes would slow a busy voter down.
 
-use crate::poison::IgnorePoison;
 use crate::raft::Peer;
-use crate::vec_map::VecMap;
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use crate::wire::PeerClient;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

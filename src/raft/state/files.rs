@@ -5,8 +5,8 @@
 use super::State;
 use crate::error::{Fault, Reason};
 use crate::lmdb::{FolderLock, KnownFile};
-use crate::poison::IgnorePoison;
 use crate::raft::shortage::wait_for_descriptors;
+use crate::util::poison::IgnorePoison;
 use std::path::Path;
 use std::sync::Arc;
 

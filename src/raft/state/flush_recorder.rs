@@ -5,8 +5,8 @@
 use crate::error::{Error, Fault};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{Flush, LoadError, Store};
-use crate::poison::IgnorePoison;
 use crate::raft::rate_limit::{CountGuard, TransferCounter};
+use crate::util::poison::IgnorePoison;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Mutex;

@@ -17,7 +17,7 @@
 
 use crate::codec::layout::{Input, Layout, Malformed, read_list};
 use crate::mvcc::{HASH_CHECKPOINT_INTERVAL, HASH_FORMAT, HashCheckpoint};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::collections::{BTreeSet, VecDeque};
 
 /// How many fine checkpoints are kept, and how many coarse checkpoints.

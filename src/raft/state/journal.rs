@@ -6,8 +6,8 @@
 //! - The saver begins the notes before its first save, so that save has all earlier entries.
 
 use crate::mvcc::{Batch, ChangedRows, LogPosition};
-use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, Revision};
+use crate::util::poison::IgnorePoison;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -63,17 +63,17 @@ use super::identity::Base;
 use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
-use crate::backoff::random;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, has_hook, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
 };
-use crate::poison::IgnorePoison;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::Timeline;
 use crate::types::Revision;
+use crate::util::backoff::random;
+use crate::util::poison::IgnorePoison;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use draft::{Draft, DraftFolder, Loaded};

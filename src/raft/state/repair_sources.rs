@@ -24,8 +24,8 @@
 
 use crate::error::{Fault, Reason};
 use crate::mvcc::{LoadError, SnapshotReader};
-use crate::poison::IgnorePoison;
 use crate::raft::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};

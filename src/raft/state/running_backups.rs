@@ -2,7 +2,7 @@
 //! prevents LMDB from reusing pages and so makes the state's file grow.
 
 use crate::mvcc::BackupReader;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 

@@ -24,13 +24,13 @@ use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
-use crate::poison::IgnorePoison;
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
 use crate::raft::state::draft::Loaded;
 use crate::raft::state::{Responder, State};
 use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
 use crate::telemetry::trace::PortableSpan;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryStreamExt};
 use openraft::storage::{

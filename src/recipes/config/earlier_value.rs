@@ -5,10 +5,10 @@
 
 use super::history::ValueHistory;
 use super::uses::ConfigUse;
-use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Result;
 use crate::types::Revision;
+use crate::util::backoff::Backoff;
 use std::time::Duration;
 
 /// A process without a report adds a good value to the history within two seconds. So the history

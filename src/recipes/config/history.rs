@@ -23,13 +23,13 @@
 
 use super::open_configs::SavedKeys;
 use super::seen_writes::SeenWrites;
-use crate::backoff::{Backoff, random};
 use crate::client::{Client, Codec};
 use crate::error::{ErrorKind, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::recipes::retry::report_retry;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
-use crate::vec_map::VecMap;
+use crate::util::backoff::{Backoff, random};
+use crate::util::poison::IgnorePoison;
+use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use super::uses::{ConfigRefusal, ConfigUse};
 use crate::client::{Client, Task};
 use crate::error::{Reason, Result};
 use crate::types::{KeyValue, Revision};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};

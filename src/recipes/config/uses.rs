@@ -8,9 +8,9 @@
 //! A default can be a secret, so it is not in the report, which the permission `monitor` can read.
 
 use crate::client::{Client, Codec};
-use crate::erased::sort_by;
 use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, Revision, recipe_prefix};
+use crate::util::erased::sort_by;
 use serde::{Deserialize, Serialize};
 
 /// The value of a configuration that one process uses. Returned by [`Client::config_uses`].

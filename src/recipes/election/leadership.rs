@@ -13,9 +13,9 @@
 
 use crate::client::Task;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
-use crate::meters::RaisedGauge;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
+use crate::util::meters::RaisedGauge;
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};

@@ -15,7 +15,6 @@
 //!   outlive its entry, for example if an operator deletes the entry. All candidates would else make way for ever.
 //! - A candidate with the highest priority never makes way, so one pass through the queue finds the leader.
 
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
@@ -23,7 +22,8 @@ use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::recipes::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
-use crate::vec_map::VecMap;
+use crate::util::backoff::Backoff;
+use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::Either;
 use futures::{FutureExt, select_biased};

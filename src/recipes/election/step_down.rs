@@ -6,11 +6,11 @@
 
 use super::observer::Leader;
 use super::priority::PRIORITY_KIND;
-use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{FencingToken, KeyRange, recipe_prefix};
+use crate::util::backoff::Backoff;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::Instant;

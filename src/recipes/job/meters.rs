@@ -1,7 +1,7 @@
 //! The metrics of a job in one process.
 
 use super::state::{RunRecord, failures_in_a_row, is_interrupted};
-use crate::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge, TimeMeter};
+use crate::util::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge, TimeMeter};
 use std::time::Duration;
 
 const RUNNING: Metric =

@@ -9,7 +9,7 @@ use super::Mirror;
 use super::snapshot::{PersistentMap, SharedKey, Snapshot};
 use super::updates::SnapshotFollower;
 use crate::client::{Client, MapEntry};
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::fmt;
 use std::ops::{Bound, RangeBounds};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -6,9 +6,9 @@
 use super::snapshot::{MirroredValue, SharedKey, Snapshot};
 use crate::client::Map;
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::recipes::range_watch::RangeUpdate;
 use crate::types::{Event, KeyValue, Revision};
+use crate::util::poison::IgnorePoison;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;

@@ -5,12 +5,12 @@
 
 use super::stored::{ClaimedTask, StoredTask};
 use super::suspects::SuspectTurn;
-use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{ErrorKind, Reason, Result};
 use crate::recipes::process_name::process_name;
 use crate::recipes::session_key::{SessionKey, loss_of};
 use crate::types::Op;
+use crate::util::backoff::Backoff;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;

@@ -73,12 +73,12 @@ use super::bad_option;
 use super::guard::guard_methods;
 use super::range_copy::from_json;
 use super::retry::{report_retry, until_answered};
-use crate::backoff::Backoff;
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::types::{
     Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, limits, recipe_prefix,
 };
+use crate::util::backoff::Backoff;
 use delivery::Delivery;
 use futures::{FutureExt, select_biased};
 use keys::{QueueKeys, TaskState};

@@ -4,7 +4,7 @@
 //! process keeps the pause in memory. Otherwise its workers would take the oldest task again and
 //! again, and never reach one that succeeds and makes room.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;

@@ -6,14 +6,14 @@
 use super::keys::{QueueKeys, TaskState};
 use super::pauses::{LocalPauses, PAUSE_MAX};
 use super::suspects::SuspectTurns;
-use crate::backoff::random;
 use crate::client::{Client, first_after};
-use crate::erased::join_all;
 use crate::error::{Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::recipes::job::to_millis;
 use crate::recipes::offers::{Offer, Offers};
 use crate::types::{Consistency, KeyRange, KeyValue, Op, OpResult, Page, Revision};
+use crate::util::backoff::random;
+use crate::util::erased::join_all;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use futures::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,15 +16,15 @@
 
 use super::keys::{QueueKeys, TaskState};
 use super::pauses::{LocalPauses, pause_after};
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::meters::{CounterMeter, Metric};
 use crate::recipes::job::to_millis;
 use crate::recipes::retry::{report_retry, until_answered};
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, KeyValue, Op, Revision};
+use crate::util::backoff::Backoff;
+use crate::util::meters::{CounterMeter, Metric};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::Mutex;

@@ -12,7 +12,7 @@
 
 use super::stored::ClaimedTask;
 use crate::client::Client;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::future::select;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};

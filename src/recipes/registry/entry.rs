@@ -3,13 +3,13 @@
 //! The task writes the key again after a loss, and moves it between its two names when the health signal changes.
 
 use super::health::HealthSignal;
-use crate::backoff::Backoff;
 use crate::client::Session;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::loss_of;
 use crate::types::{Compare, KeyValue, LeaseId, Op, OpResult, Revision};
+use crate::util::backoff::Backoff;
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{FutureExt, select_biased};

@@ -13,9 +13,7 @@
 
 use super::keys::{ShardKeys, owner_prefix};
 use super::shard::{ClaimedShard, Shard};
-use crate::backoff::Backoff;
 use crate::client::Session;
-use crate::erased::sort_by_key;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::recipes::lost_session::may_pass;
@@ -24,6 +22,8 @@ use crate::recipes::range_watch::RangeWatch;
 use crate::recipes::retry::{report_retry, until_answered};
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Changes, Compare, KeyRange, KeyValue, Op, OpResult, Revision};
+use crate::util::backoff::Backoff;
+use crate::util::erased::sort_by_key;
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::{FutureExt, StreamExt, select_biased};

@@ -8,8 +8,8 @@
 //!
 //! Work that does not fail proves little, because its shard may have no traffic.
 
-use crate::backoff::Backoff;
-use crate::poison::IgnorePoison;
+use crate::util::backoff::Backoff;
+use crate::util::poison::IgnorePoison;
 use futures::channel::mpsc::UnboundedSender;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;

@@ -16,7 +16,6 @@
 
 use super::keys::{ProcessValue, ShardKeys};
 use super::plan::{ShardPlan, Weights};
-use crate::backoff::Backoff;
 use crate::client::Codec;
 use crate::error::Result;
 use crate::recipes::lost_session::may_pass;
@@ -24,6 +23,7 @@ use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::retry::report_retry;
 use crate::recipes::session_key::SessionKey;
 use crate::types::{KeyRange, KeyValue, Op, Revision};
+use crate::util::backoff::Backoff;
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeSet;

@@ -8,7 +8,7 @@ use crate::api::locate::{Locate, Located, Presence};
 use crate::replica::machine::ReplicaMachine;
 use crate::replica::machine::observed::is_leader_for;
 use crate::replica::round::Round;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use crate::wire::{self, PortState, port_state};
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};

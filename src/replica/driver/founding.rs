@@ -32,7 +32,6 @@ use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
 use crate::anchor::rules::{ClaimReason, Claimant, lease_deadlines};
 use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
-use crate::backoff::random;
 use crate::client::relay::RelayRoute;
 use crate::error::Result;
 use crate::fault::{Bug, Point, bug, point};
@@ -47,7 +46,8 @@ use crate::replica::machine::founding::{FirstState, LogRead};
 use crate::replica::machine::steps::{Claim, FoundingReason};
 use crate::replica::round::Round;
 use crate::types::{Alarm, GroupEvent};
-use crate::vec_map::VecMap;
+use crate::util::backoff::random;
+use crate::util::vec_map::VecMap;
 use futures::FutureExt;
 
 impl ReplicaDriver {

@@ -208,7 +208,7 @@ impl ReplicaDriver {
     pub(super) async fn open_port(&mut self) -> Result<()> {
         // A failed start ends its runtime, and so closes its port. A simulation has no such
         // runtime.
-        if crate::world::is_simulated() {
+        if crate::util::world::is_simulated() {
             sleep(Duration::from_millis(1)).await;
         }
         self.roster.own().restored = self.restored.map_or(0, |restored| restored.fallback);

@@ -12,7 +12,6 @@
 
 use super::ReplicaDriver;
 use super::own_member::ATTEMPT_HEARTBEATS;
-use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb;
 use crate::member::space::quota::has_room;
@@ -22,6 +21,7 @@ use crate::replica::machine::disk::{self, TEST_HEARTBEATS};
 use crate::replica::round::Round;
 use crate::telemetry::meters::Meters;
 use crate::types::{Alarm, GroupEvent};
+use crate::util::erased::Tasks;
 use futures::FutureExt;
 use std::path::Path;
 use tokio::time::sleep;

@@ -10,12 +10,12 @@ use super::observed::{
 };
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
-use crate::erased::sort_by_key;
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
 use crate::member::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
 use crate::replica::peers::Listed;
 use crate::replica::round::Round;
+use crate::util::erased::sort_by_key;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 //! founding relies on it.
 
 use super::phases::Timed;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
 use crate::member::roster::REMEMBERED_HEARTBEATS;
 use crate::replica::round::{Round, Survivor};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -37,7 +37,7 @@ use crate::anchor::objects::{CopyPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, CopyOrigin};
 use crate::api::locate::{Instruction, Presence};
 use crate::types::{AnchorStatus, AnchorUsage, Problem};
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use crate::wire::PortState;
 use std::time::Duration;
 use tokio::time::Instant;

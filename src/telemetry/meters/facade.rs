@@ -4,7 +4,7 @@ use super::names::{
     ALARM, Count, Described, FAILED_CALLS, Gauged, INFO, Labelled, REQUEST_TIME, REQUESTS,
     ROUND_TRIP, RequestKind, RequestOutcome, Timed,
 };
-use crate::meters::{CounterMeter, GaugeMeter, MeterLabels, Metric, MetricStore, TimeMeter};
+use crate::util::meters::{CounterMeter, GaugeMeter, MeterLabels, Metric, MetricStore, TimeMeter};
 use metrics::with_recorder;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

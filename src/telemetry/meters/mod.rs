@@ -19,7 +19,7 @@ pub(crate) use nothing::Meters;
 #[cfg(not(feature = "metrics"))]
 mod nothing {
     use super::names::{Count, Gauged, Labelled, RequestKind, RequestOutcome, Timed};
-    use crate::meters::MetricStore;
+    use crate::util::meters::MetricStore;
     use std::time::Duration;
 
     /// A stub that replaces the real `Meters` when the feature `metrics` is off. Its methods do nothing.

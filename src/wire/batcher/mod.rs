@@ -20,9 +20,9 @@
 //! - When the runtime ends, every waiting caller gets an answer.
 
 use super::unsent::{CancelGuard, Unsent};
-use crate::erased::Tasks;
 use crate::error::{Error, Result};
-use crate::poison::IgnorePoison;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use futures::future::{BoxFuture, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};

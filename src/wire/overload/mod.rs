@@ -12,7 +12,7 @@
 //! and the crowd stays in the kernel's queue. New connections of members wait there as well.
 
 use crate::logging::LoggedCondition;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use std::sync::Mutex;
 use std::time::Duration;

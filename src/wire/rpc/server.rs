@@ -14,10 +14,10 @@
 
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
-use crate::erased::Tasks;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
-use crate::poison::IgnorePoison;
+use crate::util::erased::Tasks;
+use crate::util::poison::IgnorePoison;
 use crate::wire::connection::{Connection, ConnectionError};
 use crate::wire::handler::{Service, ShutdownSignal, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};

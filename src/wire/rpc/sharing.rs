@@ -12,8 +12,8 @@
 //!   clients do so at once.
 
 use crate::api::{CommandKind, EncodedProposal, Request};
-use crate::poison::IgnorePoison;
 use crate::types::TxnOp;
+use crate::util::poison::IgnorePoison;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;

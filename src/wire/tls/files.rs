@@ -2,7 +2,7 @@
 
 use super::keys;
 use crate::error::{Error, Reason, Result};
-use crate::text::pem;
+use crate::util::text::pem;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;

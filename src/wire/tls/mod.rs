@@ -58,8 +58,8 @@ use self::verifier::FurtherNames;
 use super::shown::{CertificateNames, Shown};
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
-use crate::poison::IgnorePoison;
 use crate::types::Secret;
+use crate::util::poison::IgnorePoison;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -483,7 +483,7 @@ impl Tls {
 
     fn read(&self) -> Result<TlsFiles> {
         let read = |path: &Path| {
-            crate::text::read_bytes(path)
+            crate::util::text::read_bytes(path)
                 .map_err(|error| bad_option(format!("cannot read {}: {error}", path.display())))
         };
         let identity = match &self.settings.identity {

@@ -90,7 +90,8 @@ pub(super) fn warnings(list: &[u8], origin: &str) -> Vec<String> {
 
 /// The secrets of a list. The error quotes no part of the list.
 fn split(list: &[u8]) -> Result<Vec<String>, String> {
-    let text = crate::text::decode(list).map_err(|cause| format!("cannot be read: {cause}"))?;
+    let text =
+        crate::util::text::decode(list).map_err(|cause| format!("cannot be read: {cause}"))?;
     let is_separator = |character: char| character.is_whitespace() || character == ',';
     let lines = text.lines().filter(|it| !it.trim_start_matches(is_separator).starts_with('#'));
     let secrets: Vec<_> =
@@ -119,7 +120,7 @@ fn split(list: &[u8]) -> Result<Vec<String>, String> {
 
 /// Blocks. The error leaves the path out if that is a secret in the wrong option.
 pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
-    crate::text::read_bytes(path).map_err(|error| {
+    crate::util::text::read_bytes(path).map_err(|error| {
         let name = path.as_os_str().as_encoded_bytes();
         bad_option(match split(name).is_ok() && warnings(name, "").is_empty() {
             true => format!(

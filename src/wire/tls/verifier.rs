@@ -6,7 +6,7 @@
 
 use super::files::bad_option;
 use crate::error::Result;
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use crate::wire::shown::CertificateNames;
 use std::sync::{Arc, RwLock};
 use tokio_rustls::rustls::client::danger::{

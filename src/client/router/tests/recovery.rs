@@ -2,8 +2,8 @@
 
 use super::rig::Behaviour::{self, *};
 use super::rig::{MS, Rig, SECOND, addresses, put, renewal, watch};
-use crate::backoff::SeededRandom;
 use crate::client::router::events::CallEnd;
+use crate::util::backoff::SeededRandom;
 
 const BEHAVIOURS: [Behaviour; 7] = [Works, Refuses, Silent, Hangs, CutOff, DiskFailed, OtherGroup];
 

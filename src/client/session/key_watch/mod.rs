@@ -9,10 +9,10 @@
 //! | the key has no lease | a client has overwritten it | the session goes on |
 //! | the key is attached to another lease | [`Client::force_out`] | the session is lost |
 
-use crate::backoff::Backoff;
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyValue, LeaseId, Revision};
+use crate::util::backoff::Backoff;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::future::pending;

@@ -6,7 +6,7 @@
 use super::parts::{DECODINGS_MAX, NAME_CHARS_MAX, inner_path, parts_by_name, position, unordered};
 use super::scan::JSON_DEPTH_MAX;
 use super::two_names::entry;
-use crate::erased::sort_by_key;
+use crate::util::erased::sort_by_key;
 use serde_ignored::Path;
 use std::collections::{BTreeSet, HashMap};
 

@@ -51,9 +51,7 @@
 //! - The vote is only raised, and its term is at least that of the new state before that state becomes current.
 
 use crate::api::{Call, Request, Response};
-use crate::backoff::random;
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, join_all, sort_by_key};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::Awaited;
@@ -65,6 +63,8 @@ use crate::raft::log::LogStore;
 use crate::raft::replication::network::{CHUNK_TIMEOUT, client, method, read_answer};
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::{EntryPayload, LogId, Membership, Peer, Vote, run_blocking};
+use crate::util::backoff::random;
+use crate::util::erased::{Gather, join_all, sort_by_key};
 use crate::wire::{Endpoint, PeerClient, PeerKind, RpcClient, Security};
 use bytes::Bytes;
 use futures::future::BoxFuture;

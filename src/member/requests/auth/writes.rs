@@ -12,7 +12,7 @@ use crate::member::requests::gateway::Gateway;
 use crate::member::requests::record::RequestTimes;
 use crate::mvcc::PolicyState;
 use crate::telemetry::audit;
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

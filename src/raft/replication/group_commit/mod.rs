@@ -18,10 +18,10 @@
 //!   duration. If that round had a single caller and no other call has arrived, the caller's next write is not held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
-use crate::poison::IgnorePoison;
 use crate::raft::calls;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Payload, Types};
+use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, select_biased};

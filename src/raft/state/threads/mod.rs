@@ -28,11 +28,11 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{FolderLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
-use crate::poison::IgnorePoison;
 use crate::raft::{ApplyResult, Types};
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::{Count, Timed};
 use crate::telemetry::trace::PortableSpan;
+use crate::util::poison::IgnorePoison;
 use openraft::storage::ApplyResponder;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -634,7 +634,7 @@ fn not_flushed(state: &Arc<State>, generation: u64, fault: Fault) {
 /// Runs `work`. A panic ends the thread, but its cause is stored first, so that waiting callers get it.
 fn unless_it_panics(state: &Arc<State>, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-        not_flushed(state, u64::MAX, Fault::assertion(crate::poison::panic_text(&*panic)));
+        not_flushed(state, u64::MAX, Fault::assertion(crate::util::poison::panic_text(&*panic)));
         resume_unwind(panic);
     }
 }

@@ -11,9 +11,9 @@
 //! share a prefix with the key. It does not depend on the number of cursors with other ranges.
 
 use crate::api::CursorId;
-use crate::erased::Gather;
 use crate::types::KeyRange;
-use crate::vec_map::VecMap;
+use crate::util::erased::Gather;
+use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -33,8 +33,8 @@ use crate::api::{
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{Events, View};
-use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, Revision, limits};
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use index::WatchIndex;

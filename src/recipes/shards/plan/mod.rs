@@ -15,7 +15,7 @@
 //! - Any process may write the next plan. So all versions must agree on whether a plan is balanced, or they would undo
 //!   each other's moves for ever.
 
-use crate::vec_map::VecMap;
+use crate::util::vec_map::VecMap;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -2,7 +2,7 @@
 //!
 //! The test groups of `quorate::testing` and this repository's simulation both run each process on a tokio runtime of
 //! its own, and control its clock. So timers and tasks need no replacement. This module covers what is left: sockets
-//! (`world/network.rs`), worker threads (`world/workers.rs`), syncs of the disk, and the wall clock.
+//! (`util/world/network.rs`), worker threads (`util/world/workers.rs`), syncs of the disk, and the wall clock.
 //!
 //! Invariants
 //! - Without the feature `testing` the compiler removes all checks for a simulated process.

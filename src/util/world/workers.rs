@@ -17,7 +17,7 @@
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub))]
 
 use super::network::{self, EnteredWorld, World};
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
 use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, Weak};
@@ -252,7 +252,7 @@ async fn pump(worker: Drained) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::network::{Io, Port};
+    use crate::util::world::network::{Io, Port};
     use futures::future::{BoxFuture, pending};
     use std::net::SocketAddr;
     use std::sync::mpsc;

@@ -1,6 +1,6 @@
 //! Keeps the values of series in atomics, and renders them in Prometheus' text format.
 
-use crate::poison::IgnorePoison;
+use crate::util::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

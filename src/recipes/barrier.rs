@@ -27,9 +27,11 @@
 //! Each party has a key below `quorate/barrier/<name>/party/`. The key `released` has the create revision of the newest
 //! party that may go on. It only rises while a party waits, so a party cannot miss its release.
 
-use super::session_key::SessionKey;
-use super::shared_queue::{Admits, LocalWaiter, QueueCopy, ReleaseMark, SharedQueue, Wake};
-use super::sized_queue::SizedQueue;
+use super::support::session_key::SessionKey;
+use super::support::shared_queue::{
+    Admits, LocalWaiter, QueueCopy, ReleaseMark, SharedQueue, Wake,
+};
+use super::support::sized_queue::SizedQueue;
 use crate::client::Session;
 use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, recipe_prefix};

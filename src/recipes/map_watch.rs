@@ -15,7 +15,7 @@
 //! keys instead. A watch that resumes computes the digest again, from the entries at the cursor's
 //! revision and with its own type. If the two differ, the watch begins afresh.
 
-use super::range_watch::{RangeUpdate, RangeWatch};
+use super::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::client::runtime::yield_now;
 use crate::client::{Client, Map, MapEntry};
 use crate::error::{Error, ErrorKind, Reason, Result};

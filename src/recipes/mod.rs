@@ -38,30 +38,18 @@
 pub mod barrier;
 pub mod config;
 pub mod counter;
-#[cfg(feature = "discover")]
-mod discover;
 pub mod election;
-mod guard;
 pub mod ids;
 pub mod job;
 pub mod lock;
-mod lost_session;
 mod map_watch;
 pub mod mirror;
-mod offers;
-mod process_name;
 pub mod queue;
-mod range_copy;
-mod range_watch;
 pub mod registry;
-mod retry;
 pub mod rw_lock;
 pub mod semaphore;
-mod session_key;
 pub mod shards;
-mod shared_queue;
-mod sized_queue;
-mod wait_queue;
+mod support;
 pub mod work_reports;
 pub mod worker_id;
 
@@ -72,15 +60,15 @@ pub use election::{Election, Leader, LeaderView, Leadership};
 pub use ids::Ids;
 pub use job::{Job, JobRun, Missed, Schedule};
 pub use lock::LockGuard;
-pub(crate) use lost_session::{may_pass, revoke_lost};
 pub use map_watch::{MapBatch, MapChange, MapCursor, MapWatch, MapWatchBuilder};
 pub use mirror::{Index, Mirror, Snapshot};
-pub(crate) use process_name::process_name;
 pub use queue::{QueueTask, WorkQueue};
 pub use registry::Registration;
 pub use rw_lock::{ReadGuard, RwLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use shards::{Shard, ShardOwners, Shards};
+pub(crate) use support::lost_session::{may_pass, revoke_lost};
+pub(crate) use support::process_name::process_name;
 pub use worker_id::WorkerId;
 
 fn bad_option(detail: String) -> crate::error::Error {

@@ -28,11 +28,11 @@
 //!
 //! Each contender has a key `quorate/rw-lock/<name>/<suffix>`, whose value begins with `read` or `write`.
 
-use super::guard::guard_methods;
-use super::process_name::process_name;
-use super::retry::until_answered;
-use super::session_key::SessionKey;
-use super::shared_queue::{Admits, LocalWaiter, READER};
+use super::support::guard::guard_methods;
+use super::support::process_name::process_name;
+use super::support::retry::until_answered;
+use super::support::session_key::SessionKey;
+use super::support::shared_queue::{Admits, LocalWaiter, READER};
 use crate::client::Session;
 use crate::error::{Reason, Result};
 use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};

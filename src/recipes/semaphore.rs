@@ -27,11 +27,11 @@
 //!
 //! Each contender has a key `quorate/semaphore/<name>/<permits>/<suffix>`. The oldest keys hold the permits.
 
-use super::guard::guard_methods;
-use super::process_name::process_name;
-use super::session_key::SessionKey;
-use super::shared_queue::{Admits, LocalWaiter};
-use super::sized_queue::SizedQueue;
+use super::support::guard::guard_methods;
+use super::support::process_name::process_name;
+use super::support::session_key::SessionKey;
+use super::support::shared_queue::{Admits, LocalWaiter};
+use super::support::sized_queue::SizedQueue;
 use crate::client::Session;
 use crate::error::Result;
 use crate::fault::{Bug, bug};

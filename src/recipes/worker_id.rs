@@ -27,12 +27,12 @@
 //! The holder has the key `quorate/worker-id/<name>/<number>/<suffix>`.
 
 use super::bad_option;
-use super::guard::guard_methods;
-use super::offers::{Offer, Offers};
-use super::process_name::process_name;
-use super::range_copy::{RangeCopy, number_after};
-use super::retry::until_answered;
-use super::session_key::SessionKey;
+use super::support::guard::guard_methods;
+use super::support::offers::{Offer, Offers};
+use super::support::process_name::process_name;
+use super::support::range_copy::{RangeCopy, number_after};
+use super::support::retry::until_answered;
+use super::support::session_key::SessionKey;
 use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};

@@ -34,7 +34,7 @@ const HIDDEN: &[&str] = &[
 ];
 
 /// The exception: it implements a trait of `tower` for applications that use it.
-const SHOWS_TOWER: &str = "src/recipes/discover.rs";
+const SHOWS_TOWER: &str = "src/recipes/registry/discover.rs";
 
 /// Files that import each other. This list only gets shorter, and no circle has more than [`CIRCLE_MAX`] files.
 const CIRCLES: &[&[&str]] = &[

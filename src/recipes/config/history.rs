@@ -25,7 +25,7 @@ use super::open_configs::SavedKeys;
 use super::seen_writes::SeenWrites;
 use crate::client::{Client, Codec};
 use crate::error::{ErrorKind, Reason, Result};
-use crate::recipes::retry::report_retry;
+use crate::recipes::support::retry::report_retry;
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
 use crate::util::backoff::{Backoff, random};
 use crate::util::poison::IgnorePoison;

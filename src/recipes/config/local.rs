@@ -8,7 +8,7 @@ use super::open_configs::{ConfigRow, SavedKeysReader, ValueStanding, ValueStatus
 use super::uses::ConfigRefusal;
 use crate::client::{Client, Task};
 use crate::error::{Error, Reason, Result};
-use crate::recipes::range_watch::{end_of_copy, next_change, until_end};
+use crate::recipes::support::range_watch::{end_of_copy, next_change, until_end};
 use crate::types::Revision;
 use crate::util::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge};
 use bytes::Bytes;

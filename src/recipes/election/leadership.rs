@@ -13,7 +13,7 @@
 
 use crate::client::Task;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
-use crate::recipes::session_key::SessionKey;
+use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
 use crate::util::meters::RaisedGauge;
 use bytes::Bytes;

@@ -36,7 +36,7 @@ pub use leadership::Leadership;
 pub use observer::Leader;
 pub use view::LeaderView;
 
-use super::session_key::SessionKey;
+use super::support::session_key::SessionKey;
 use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::{FencingToken, OpResult};

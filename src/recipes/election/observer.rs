@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{Event, FencingToken, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
 use futures::StreamExt;

@@ -17,10 +17,10 @@
 
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
-use crate::recipes::retry::report_retry;
-use crate::recipes::session_key::SessionKey;
-use crate::recipes::wait_queue::WaitQueue;
+use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::support::retry::report_retry;
+use crate::recipes::support::session_key::SessionKey;
+use crate::recipes::support::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
 use crate::util::backoff::Backoff;
 use crate::util::vec_map::VecMap;

@@ -12,7 +12,7 @@
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
-use crate::recipes::lost_session::{Recovery, unless_closed};
+use crate::recipes::support::lost_session::{Recovery, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
 use std::future::{Future, pending};

@@ -8,7 +8,7 @@ use super::observer::Leader;
 use super::priority::PRIORITY_KIND;
 use crate::client::Client;
 use crate::error::{ErrorKind, Reason, Result};
-use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{FencingToken, KeyRange, recipe_prefix};
 use crate::util::backoff::Backoff;
 use std::future::pending;

@@ -7,7 +7,7 @@ use super::leadership::{LeaderTerm, Leadership};
 use super::observer::Leader;
 use crate::client::{Client, Task};
 use crate::error::{Error, Reason, Result};
-use crate::recipes::range_watch::{end_of_copy, until_end};
+use crate::recipes::support::range_watch::{end_of_copy, until_end};
 use crate::types::{Compare, FencingToken};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, select_biased};

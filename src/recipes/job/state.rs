@@ -12,7 +12,7 @@ use super::missed::StoredMisses;
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
 use crate::error::Result;
-use crate::recipes::range_copy::{RangeCopy, from_json};
+use crate::recipes::support::range_copy::{RangeCopy, from_json};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_of, recipe_prefix};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

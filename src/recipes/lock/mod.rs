@@ -14,9 +14,9 @@
 //! that.
 
 use super::bad_option;
-use super::process_name::process_name;
-use super::session_key::SessionKey;
-use super::wait_queue::WaitQueue;
+use super::support::process_name::process_name;
+use super::support::session_key::SessionKey;
+use super::support::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
 use crate::error::{DefaultsTo, Error, Result, Work, WorkError};
 use crate::types::{Compare, FencingToken, LeaseId};

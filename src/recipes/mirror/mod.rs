@@ -23,7 +23,7 @@ mod updates;
 pub use index::Index;
 pub use snapshot::{Difference, Snapshot};
 
-use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, next_change, until_end};
+use super::support::range_watch::{RangeUpdate, RangeWatch, end_of_copy, next_change, until_end};
 use crate::client::{Client, Map, MapEntry, Task};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, KeyRange, KeyValue, Revision};

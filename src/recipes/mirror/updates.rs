@@ -6,7 +6,7 @@
 use super::snapshot::{MirroredValue, SharedKey, Snapshot};
 use crate::client::Map;
 use crate::error::{Error, Reason, Result};
-use crate::recipes::range_watch::RangeUpdate;
+use crate::recipes::support::range_watch::RangeUpdate;
 use crate::types::{Event, KeyValue, Revision};
 use crate::util::poison::IgnorePoison;
 use futures::stream::BoxStream;

@@ -70,9 +70,9 @@ mod stored;
 mod suspects;
 
 use super::bad_option;
-use super::guard::guard_methods;
-use super::range_copy::from_json;
-use super::retry::{report_retry, until_answered};
+use super::support::guard::guard_methods;
+use super::support::range_copy::from_json;
+use super::support::retry::{report_retry, until_answered};
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
 use crate::types::{

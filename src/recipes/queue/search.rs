@@ -9,7 +9,7 @@ use super::suspects::SuspectTurns;
 use crate::client::{Client, first_after};
 use crate::error::{Reason, Result};
 use crate::recipes::job::to_millis;
-use crate::recipes::offers::{Offer, Offers};
+use crate::recipes::support::offers::{Offer, Offers};
 use crate::types::{Consistency, KeyRange, KeyValue, Op, OpResult, Page, Revision};
 use crate::util::backoff::random;
 use crate::util::erased::join_all;

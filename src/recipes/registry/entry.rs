@@ -5,8 +5,8 @@
 use super::health::HealthSignal;
 use crate::client::Session;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::recipes::retry::report_retry;
-use crate::recipes::session_key::loss_of;
+use crate::recipes::support::retry::report_retry;
+use crate::recipes::support::session_key::loss_of;
 use crate::types::{Compare, KeyValue, LeaseId, Op, OpResult, Revision};
 use crate::util::backoff::Backoff;
 use crate::util::poison::IgnorePoison;

@@ -11,8 +11,8 @@
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::recipes::range_copy::by_key;
-use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::support::range_copy::by_key;
+use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{Changes, Consistency, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -36,12 +36,14 @@
 //! - If a registration is dropped, its key is deleted, even if a write of the key is still under way.
 //! - An instance is registered again with its latest description.
 
+#[cfg(feature = "discover")]
+mod discover;
 mod entry;
 mod fallback;
 mod health;
 
 use super::mirror::Mirror;
-use super::session_key::loss_of;
+use super::support::session_key::loss_of;
 use crate::client::{Client, Codec, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Compare, Op, OpResult, Revision, TxnOutcome, recipe_prefix};

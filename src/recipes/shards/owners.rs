@@ -4,7 +4,7 @@ use super::keys::{COUNT, ProcessValue, ShardKeys, owner_prefix, shard_of};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::recipes::mirror::Mirror;
-use crate::recipes::range_copy::{from_json, number_after};
+use crate::recipes::support::range_copy::{from_json, number_after};
 use crate::types::{FencingToken, KeyRange, LeaseId};
 use serde::Deserialize;
 use std::collections::BTreeMap;

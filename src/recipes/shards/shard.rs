@@ -2,8 +2,8 @@
 
 use super::keys::shard_of;
 use crate::error::Result;
-use crate::recipes::guard::guard_methods;
-use crate::recipes::session_key::SessionKey;
+use crate::recipes::support::guard::guard_methods;
+use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
 use futures::future::select;
 use std::pin::pin;

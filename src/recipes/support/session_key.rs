@@ -10,7 +10,7 @@
 use crate::client::Client;
 use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, Reason, Result};
-use crate::recipes::retry::report_retry;
+use crate::recipes::support::retry::report_retry;
 use crate::types::OpKind;
 use crate::types::{Compare, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, TxnOutcome};
 use crate::util::backoff::Backoff;
@@ -32,7 +32,7 @@ const RELEASE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The type is not `Clone`, because its destructor deletes the key.
 #[derive(Debug)]
-pub(super) struct SessionKey {
+pub(crate) struct SessionKey {
     session: Session,
     key: Bytes,
     /// A second key that is created and deleted together with `key`.
@@ -55,7 +55,7 @@ pub(super) struct SessionKey {
 
 impl SessionKey {
     /// Chooses a key below `prefix`. The caller has to write it.
-    pub(super) fn new(session: &Session, prefix: &str) -> Self {
+    pub(crate) fn new(session: &Session, prefix: &str) -> Self {
         let suffix = session.key_suffix();
         let key = Bytes::from(format!("{prefix}{suffix}"));
         // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
@@ -77,29 +77,29 @@ impl SessionKey {
     }
 
     /// Makes no transaction of this key wait for an anchor. The caller waits where it has to.
-    pub(super) fn unsaved(mut self) -> Self {
+    pub(crate) fn unsaved(mut self) -> Self {
         self.is_unsaved = true;
         self
     }
 
     /// Makes [`insert`](Self::insert) wait for the answer to an attempt even if the session is lost
     /// meanwhile. That is for a caller that has to undo the other writes of the transaction.
-    pub(super) fn awaiting_answers(mut self) -> Self {
+    pub(crate) fn awaiting_answers(mut self) -> Self {
         self.awaits_answers = true;
         self
     }
 
-    pub(super) fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
-    pub(super) fn key(&self) -> &Bytes {
+    pub(crate) fn key(&self) -> &Bytes {
         &self.key
     }
 
     /// If the conditions hold, creates a key below `prefix`. Otherwise returns `None`. Retries for as long as the session
     /// is alive.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         session: &Session,
         (prefix, value): (&str, Bytes),
         conditions: &[Compare],
@@ -111,7 +111,7 @@ impl SessionKey {
 
     /// Like [`create`](Self::create), for an entry of the queue below `prefix`. Also tells whether
     /// the transaction has found at most `room` entries there, with the new one.
-    pub(super) async fn enqueue(
+    pub(crate) async fn enqueue(
         session: &Session,
         (prefix, value): (&str, Bytes),
         conditions: &[Compare],
@@ -126,33 +126,33 @@ impl SessionKey {
     }
 
     /// The operation that writes the key.
-    pub(super) fn put(&self, value: Bytes) -> Op {
+    pub(crate) fn put(&self, value: Bytes) -> Op {
         Op::put(&self.key, value).lease(self.session.lease_id())
     }
 
     /// The operation that writes a second key, which is later deleted together with this one.
-    pub(super) fn put_note(&mut self, key: Bytes, value: Bytes) -> Op {
+    pub(crate) fn put_note(&mut self, key: Bytes, value: Bytes) -> Op {
         Op::put(self.note.insert(key), value).lease(self.session.lease_id())
     }
 
     /// Records the outcome of the caller's only attempt to write the key: its revision, or `None` if it had no effect.
-    pub(super) fn set_created(&mut self, created: Option<Revision>) {
+    pub(crate) fn set_created(&mut self, created: Option<Revision>) {
         (self.created, self.in_doubt) = (created, false);
         self.removed.store(created.is_none(), Ordering::Relaxed);
     }
 
     /// Records that a transaction has deleted the key.
-    pub(super) fn set_removed(&self) {
+    pub(crate) fn set_removed(&self) {
         self.removed.store(!self.in_doubt, Ordering::Relaxed);
     }
 
     /// Makes the key count as [lost](Self::lost) from now on, without deleting it.
-    pub(super) fn set_lost(&self) {
+    pub(crate) fn set_lost(&self) {
         self.taken.send_modify(|taken| *taken = taken.take().or(Some(Reason::SessionLost.into())));
     }
 
     /// Makes the key count as lost, and deletes it in the background.
-    pub(super) fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         // In a forked child, a thread of the parent may have held the lock of `taken`.
         if !self.session.client().is_forked() {
             self.set_lost();
@@ -162,12 +162,12 @@ impl SessionKey {
 
     /// Starts the watch that tells the holder if another client takes the key away. Fails if the session has expired by
     /// the local clock, because the process may have been paused since its last answer from the group.
-    pub(super) fn watched(mut self) -> Result<Self> {
+    pub(crate) fn watched(mut self) -> Result<Self> {
         self.watch().map(|()| self)
     }
 
     /// Like [`watched`](Self::watched), for a caller that needs the key after a failure.
-    pub(super) fn watch(&mut self) -> Result<()> {
+    pub(crate) fn watch(&mut self) -> Result<()> {
         if !self.session.is_alive() {
             return Err(loss_of(&self.session));
         }
@@ -179,12 +179,12 @@ impl SessionKey {
     }
 
     /// Completes when the session is lost, or another client has taken the key away, for example by deleting it.
-    pub(super) async fn lost(&self) {
+    pub(crate) async fn lost(&self) {
         select(pin!(self.session.lost()), pin!(self.until_taken())).await;
     }
 
     /// Like [`Self::lost`], but the future borrows nothing, and does not keep the session alive.
-    pub(super) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
         let (lost, mut taken) = (self.session.lost_owned(), self.taken.subscribe());
         async move {
             let taken = async { drop(taken.wait_for(Option::is_some).await) };
@@ -193,13 +193,13 @@ impl SessionKey {
     }
 
     /// Whether the key is not [lost](Self::lost) at this moment.
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.session.is_alive() && self.taken.borrow().is_none()
     }
 
     /// Runs the application's `work` until it ends or the key is [lost](Self::lost). The error says whether the work
     /// has begun.
-    pub(super) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
+    pub(crate) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
         if !self.is_held() {
             return Err(self.loss());
         }
@@ -207,7 +207,7 @@ impl SessionKey {
     }
 
     /// Like [`run`](Self::run), but the error does not say that anything may have been applied.
-    pub(super) async fn unless_lost<F: Future>(&self, work: F) -> Result<F::Output> {
+    pub(crate) async fn unless_lost<F: Future>(&self, work: F) -> Result<F::Output> {
         select_biased! {
             error = self.until_taken().fuse() => Err(error),
             // Check again: the key may have been deleted or taken over during the last poll of `work`.
@@ -233,12 +233,12 @@ impl SessionKey {
         }
     }
 
-    pub(super) fn token(&self) -> FencingToken {
+    pub(crate) fn token(&self) -> FencingToken {
         FencingToken::from(self.created().get())
     }
 
     /// The condition that the key still exists.
-    pub(super) fn held(&self) -> Compare {
+    pub(crate) fn held(&self) -> Compare {
         Compare::create_revision(&self.key).equals(self.created())
     }
 
@@ -259,7 +259,7 @@ impl SessionKey {
     }
 
     /// Replaces the value of the key.
-    pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
+    pub(crate) async fn set_value(&self, value: Bytes) -> Result<()> {
         // Keep the key's current lease: `Client::force_out` may have attached the key to another lease to evict us.
         let put = Op::put(&self.key, value).ignore_lease();
         let done = self.client_for(&[]).txn().when(self.held()).then(put).await?;
@@ -267,7 +267,7 @@ impl SessionKey {
     }
 
     /// Deletes the key. Fails if the key no longer exists, or another client has taken it away.
-    pub(super) async fn remove(&self) -> Result<()> {
+    pub(crate) async fn remove(&self) -> Result<()> {
         // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
         let taken = self.taken();
         match self.remove_with(Vec::new()).await {
@@ -277,7 +277,7 @@ impl SessionKey {
     }
 
     /// Deletes the key, and runs `also` in the same transaction. If the key is gone, fails with `SessionLost` instead.
-    pub(super) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
+    pub(crate) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
         let client = self.client_for(&also);
         let mut txn = client.txn().when(self.held()).then(Op::delete(&self.key));
         if let Some(note) = &self.note {
@@ -291,7 +291,7 @@ impl SessionKey {
 
     /// Like [`Self::remove`], but also lets the session reuse the key. If each contender had a new key, a busy lock would
     /// leave a tombstone for each contender, and each insertion would have to scan past the recent tombstones.
-    pub(super) async fn release(mut self) -> Result<()> {
+    pub(crate) async fn release(mut self) -> Result<()> {
         self.remove().await?;
         if let Some(suffix) = self.suffix.take().filter(|_| !self.in_doubt) {
             suffix.reuse();
@@ -301,19 +301,19 @@ impl SessionKey {
 
     /// Deletes the key after work under it has ended. It has no result, because the work's result stands whatever becomes
     /// of the deletion. After a failure, or after [`RELEASE_WAIT_MAX`], the deletion goes on in the background.
-    pub(super) async fn remove_after_work(&self) {
+    pub(crate) async fn remove_after_work(&self) {
         within_a_moment(self.session.client(), self.remove()).await;
         self.remove_later();
     }
 
     /// Like [`Self::remove_after_work`], but also lets the session [reuse](Self::release) the key.
-    pub(super) async fn release_after_work(self) {
+    pub(crate) async fn release_after_work(self) {
         let client = self.session.client().clone();
         within_a_moment(&client, self.release()).await;
     }
 
     /// Removes the key in the background.
-    pub(super) fn remove_later(&self) {
+    pub(crate) fn remove_later(&self) {
         if !self.removed.swap(true, Ordering::Relaxed) {
             // If an unanswered write may still create the key again, delete the key whatever its create revision is.
             // That is safe, because such a key is never used again.
@@ -324,11 +324,11 @@ impl SessionKey {
         }
     }
 
-    pub(super) fn is_created(&self) -> bool {
+    pub(crate) fn is_created(&self) -> bool {
         self.created.is_some()
     }
 
-    pub(super) fn created(&self) -> Revision {
+    pub(crate) fn created(&self) -> Revision {
         // The application gets a guard only after `created` is set, so the fallback is never used. It is `u64::MAX` and
         // not 0 to be safe: a missing key has create revision 0, so with 0 `held()` would be true for a missing key.
         self.created.unwrap_or_else(|| Revision::from(u64::MAX))
@@ -337,7 +337,7 @@ impl SessionKey {
     /// Sends the transaction that creates the key, and retries until the group answers. If the conditions hold and the
     /// key does not exist, the transaction runs the operations in `then`, which write the key. Otherwise it reads the
     /// key.
-    pub(super) async fn insert(
+    pub(crate) async fn insert(
         &mut self,
         conditions: &[Compare],
         then: Vec<Op>,
@@ -406,20 +406,20 @@ async fn within_a_moment(client: &Client, deletion: impl Future<Output = Result<
 }
 
 /// Reads up to `wanted` keys of the queue below `prefix`, in a transaction that inserts an entry.
-pub(super) fn first_entries(prefix: &str, wanted: u32) -> Op {
+pub(crate) fn first_entries(prefix: &str, wanted: u32) -> Op {
     let limit = wanted.min(READ_ON_INSERT_MAX);
     Op::range(KeyRange::prefix(prefix)).limit(limit).keys_only().without_count()
 }
 
 /// Returns the error that says why `session` is lost. [`Session::unless_lost`] fails at once with that error on a lost session.
-pub(super) fn loss_of(session: &Session) -> Error {
+pub(crate) fn loss_of(session: &Session) -> Error {
     let ran = session.unless_lost(pending::<()>()).now_or_never();
     ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
 }
 
 /// Extracts a contender's own key-value from the result of reading it. The key is missing if its lease has ended or
 /// another client has deleted it. Both cases are reported as `SessionLost`.
-pub(super) fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
+pub(crate) fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     match result {
         Some(OpResult::Get(kv)) => kv.as_ref(),
         Some(OpResult::Range(page)) => page.entries.first(),

@@ -6,7 +6,7 @@
 
 mod copy;
 
-pub(super) use copy::{Admits, QueueCopy, READER, ReleaseMark};
+pub(crate) use copy::{Admits, QueueCopy, READER, ReleaseMark};
 
 use super::range_watch::{RangeUpdate, RangeWatch};
 use super::retry::repeat_until_answered;
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::Notify;
 
 /// Counts one waiter of this process, until it is dropped.
-pub(super) struct LocalWaiter {
+pub(crate) struct LocalWaiter {
     client: Client,
     prefix: String,
     admits: Admits,
@@ -33,7 +33,7 @@ pub(super) struct LocalWaiter {
 struct QueueSlot(Mutex<Weak<SharedQueue>>);
 
 /// The task ends when the last waiter drops this.
-pub(super) struct SharedQueue {
+pub(crate) struct SharedQueue {
     followed: Arc<FollowedQueue>,
     _task: Task,
 }
@@ -56,7 +56,7 @@ struct QueueState {
 
 /// When a waiter looks at the copy again.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wake {
+pub(crate) enum Wake {
     /// When its own entry has changed, or may go on.
     ForOwnEntry,
     ForAnyChange,
@@ -64,18 +64,18 @@ pub(super) enum Wake {
 
 impl LocalWaiter {
     /// For the queue of all keys below `prefix`.
-    pub(super) fn new(client: &Client, prefix: &str, admits: Admits) -> Self {
+    pub(crate) fn new(client: &Client, prefix: &str, admits: Admits) -> Self {
         let slot = client.local_state(&format!("{prefix}{admits:?}"));
         Self { client: client.clone(), prefix: prefix.to_owned(), admits, slot }
     }
 
     /// The waiters of this queue in this process.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         // The client's table of states has the further reference.
         Arc::strong_count(&self.slot) - 1
     }
 
-    pub(super) fn queue(&self) -> Arc<SharedQueue> {
+    pub(crate) fn queue(&self) -> Arc<SharedQueue> {
         let mut slot = self.slot.0.lock().ignore_poison();
         if let Some(queue) = slot.upgrade().filter(|queue| queue.followed.state().failure.is_none())
         {
@@ -103,24 +103,24 @@ impl LocalWaiter {
     }
 
     /// Waits until `own` may go on.
-    pub(super) async fn until_admitted(&self, own: &SessionKey) -> Result<()> {
+    pub(crate) async fn until_admitted(&self, own: &SessionKey) -> Result<()> {
         self.queue().until_admitted(own).await
     }
 
     /// Whether `own` may go on now.
-    pub(super) async fn is_admitted(&self, own: &SessionKey) -> Result<bool> {
+    pub(crate) async fn is_admitted(&self, own: &SessionKey) -> Result<bool> {
         self.queue().until(own, Wake::ForOwnEntry, |copy| Some(copy.has_admitted(own))).await
     }
 }
 
 impl SharedQueue {
-    pub(super) async fn until_admitted(&self, own: &SessionKey) -> Result<()> {
+    pub(crate) async fn until_admitted(&self, own: &SessionKey) -> Result<()> {
         self.until(own, Wake::ForOwnEntry, |copy| copy.has_admitted(own).then_some(())).await
     }
 
     /// Waits until the copy has `own`, and `decide` returns a result for it. Fails with
     /// `SessionLost` if the session or the entry is lost.
-    pub(super) async fn until<T>(
+    pub(crate) async fn until<T>(
         &self,
         own: &SessionKey,
         wake: Wake,

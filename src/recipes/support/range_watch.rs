@@ -23,7 +23,7 @@ const READS_MAX: usize = 3;
 
 /// Follows one or more disjoint ranges, as if they were one.
 #[derive(Debug)]
-pub(super) struct RangeWatch {
+pub(crate) struct RangeWatch {
     client: Client,
     ranges: Vec<KeyRange>,
     deletes_only: bool,
@@ -46,7 +46,7 @@ struct OpenWatch {
 }
 
 #[derive(Debug)]
-pub(super) enum RangeUpdate {
+pub(crate) enum RangeUpdate {
     Changes(Changes),
     /// A compaction made the watch miss changes, so the range was read again. Holds all entries and the read's
     /// revision.
@@ -56,14 +56,14 @@ pub(super) enum RangeUpdate {
 impl RangeWatch {
     /// For a local copy: reads all entries, and watches for later changes. Also returns the
     /// revision of the read.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         client: &Client,
         range: KeyRange,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
         Self::open_all(client, vec![range], Consistency::Linearizable).await
     }
 
-    pub(super) async fn open_all(
+    pub(crate) async fn open_all(
         client: &Client,
         ranges: Vec<KeyRange>,
         consistency: Consistency,
@@ -80,7 +80,7 @@ impl RangeWatch {
     }
 
     /// For a call that waits for the changes from revision `first` on. Opens no watch yet.
-    pub(super) fn for_caller(client: &Client, ranges: Vec<KeyRange>, first: Revision) -> Self {
+    pub(crate) fn for_caller(client: &Client, ranges: Vec<KeyRange>, first: Revision) -> Self {
         Self {
             client: client.clone(),
             ranges,
@@ -94,14 +94,14 @@ impl RangeWatch {
     }
 
     /// Opens the watches at once, and only for deletions.
-    pub(super) async fn of_deletions(mut self) -> Result<Self> {
+    pub(crate) async fn of_deletions(mut self) -> Result<Self> {
         self.deletes_only = true;
         self.watch_from(self.first).await?;
         Ok(self)
     }
 
     /// The first revision whose changes have not been returned.
-    pub(super) fn position(&self) -> Revision {
+    pub(crate) fn position(&self) -> Revision {
         let position = |it: &OpenWatch| match &it.received {
             Some(changes) => changes.revision,
             None => it.watch.position(),
@@ -112,7 +112,7 @@ impl RangeWatch {
     /// Waits for the next update. A returned error is permanent: no more updates follow.
     ///
     /// Cancel safe: no update is lost if the future is dropped.
-    pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
+    pub(crate) async fn next(&mut self) -> Result<RangeUpdate> {
         loop {
             let error = match self.receive().await {
                 Ok(changes) => return Ok(RangeUpdate::Changes(changes)),
@@ -126,7 +126,7 @@ impl RangeWatch {
 
     /// Like [`next`](Self::next). But if the future of `pause` completes first, asks the member how
     /// far the ranges are unchanged, and returns that revision without events.
-    pub(super) async fn next_or_progress<F: Future<Output = ()>>(
+    pub(crate) async fn next_or_progress<F: Future<Output = ()>>(
         &mut self,
         pause: impl Fn() -> F,
     ) -> Result<RangeUpdate> {
@@ -159,7 +159,7 @@ impl RangeWatch {
 
     /// Waits for the next revision that changes a range, and returns its changes in all ranges.
     /// After an error, call [`resume`](Self::resume). Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<Changes> {
+    pub(crate) async fn receive(&mut self) -> Result<Changes> {
         if self.watches.is_empty() {
             self.watch_from(self.first).await?;
         }
@@ -200,7 +200,7 @@ impl RangeWatch {
     /// If a compaction has removed changes, reads the ranges again, and returns that read.
     ///
     /// Cancel safe: the failed watch stays, and returns its error again.
-    pub(super) async fn resume(
+    pub(crate) async fn resume(
         &mut self,
         mut error: Error,
     ) -> Result<Option<(Vec<KeyValue>, Revision)>> {
@@ -232,7 +232,7 @@ impl RangeWatch {
     }
 
     /// Reads all ranges at one revision, and watches them from the next one.
-    pub(super) async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
+    pub(crate) async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
         let mut reads = 0;
         'again: loop {
             reads += 1;
@@ -266,7 +266,7 @@ impl RangeWatch {
 
 /// Runs `updates`, the future that keeps a local copy current, and returns the error that has ended it. Also logs that
 /// the updates have ended. The application might not notice otherwise, because reads still return the old data.
-pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
+pub(crate) async fn until_end(updates: impl Future<Output = Error>) -> Error {
     // A panic here must come from the destructor of an application's value: the codec catches panics in decoding.
     let error = AssertUnwindSafe(updates).catch_unwind().await.unwrap_or_else(|_| {
         let detail = "the destructor of a replaced value has panicked".to_owned();
@@ -281,7 +281,7 @@ pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
 
 /// Returns why a local copy is no longer updated, or `None` while it is. The reason is the error that the updating task
 /// has stored in `state`, or `Closed` if the task is gone without an error.
-pub(super) fn end_of_copy<S>(
+pub(crate) fn end_of_copy<S>(
     state: &watch::Receiver<S>,
     client: &Client,
     end: impl Fn(&S) -> &Option<Error>,
@@ -295,7 +295,7 @@ pub(super) fn end_of_copy<S>(
 
 /// Waits until the updating task has changed `state`, and marks the change as seen. Returns the result of `read`, or
 /// the error that has ended the updates.
-pub(super) async fn next_change<S, T>(
+pub(crate) async fn next_change<S, T>(
     state: &mut watch::Receiver<S>,
     client: &Client,
     end: fn(&S) -> &Option<Error>,

@@ -19,7 +19,7 @@ const UNRELATED_AFTER: Duration = Duration::from_secs(20);
 
 /// Runs `work`, but fails with `SessionLost` as soon as the application closes `session`. That holds even if this
 /// session was lost earlier and `work` now uses a new one.
-pub(super) async fn unless_closed<T>(
+pub(crate) async fn unless_closed<T>(
     session: &Session,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -30,7 +30,7 @@ pub(super) async fn unless_closed<T>(
 }
 
 /// Decides whether a running recipe tries again after an error.
-pub(super) struct Recovery {
+pub(crate) struct Recovery {
     /// The name of the recipe, for the log.
     recipe: String,
     pauses: Backoff,
@@ -41,7 +41,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(session: &Session, recipe: &str) -> Self {
+    pub(crate) fn new(session: &Session, recipe: &str) -> Self {
         Self {
             recipe: recipe.to_owned(),
             pauses: Backoff::outage(),
@@ -54,7 +54,7 @@ impl Recovery {
 
     /// Waits before the next attempt, and replaces `session` if it is lost. Returns a permanent
     /// error.
-    pub(super) async fn after(&mut self, error: Error, session: &mut Session) -> Result<()> {
+    pub(crate) async fn after(&mut self, error: Error, session: &mut Session) -> Result<()> {
         session.client().sleep(self.pause_after(error)?).await;
         if !session.is_alive() {
             *session = self.replacement(session).boxed().await?;
@@ -64,12 +64,12 @@ impl Recovery {
         Ok(())
     }
 
-    pub(super) fn note_success(&mut self) {
+    pub(crate) fn note_success(&mut self) {
         self.pauses.reset();
         self.denied_since = None;
     }
 
-    pub(super) fn pause_after(&mut self, error: Error) -> Result<Duration> {
+    pub(crate) fn pause_after(&mut self, error: Error) -> Result<Duration> {
         let now = Instant::now();
         if now - std::mem::replace(&mut self.last_failure, now) > UNRELATED_AFTER {
             self.note_success();

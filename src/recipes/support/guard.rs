@@ -81,4 +81,4 @@ macro_rules! guard_methods {
     };
 }
 
-pub(super) use guard_methods;
+pub(crate) use guard_methods;

@@ -5,7 +5,7 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::util::backoff::Backoff;
 
 /// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
-pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn until_answered<T, F: Future<Output = Result<T>>>(
     session: &Session,
     call: impl FnMut() -> F,
 ) -> Result<T> {
@@ -13,7 +13,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
 }
 
 /// Like [`until_answered`], for work that belongs to no single session.
-pub(super) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
     client: &Client,
     mut call: impl FnMut() -> F,
 ) -> Result<T> {
@@ -33,7 +33,7 @@ pub(super) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
 
 /// Logs why a request is repeated. The client logs a lost session itself, and a compaction is no
 /// failure. A successor group does not know the client, which then registers again by itself.
-pub(super) fn report_retry(client: &Client, error: &Error) {
+pub(crate) fn report_retry(client: &Client, error: &Error) {
     let is_expected = matches!(error.kind(), ErrorKind::Compacted | ErrorKind::LeaseExpired)
         || *error.reason() == Reason::ClientForgotten;
     if !is_expected {

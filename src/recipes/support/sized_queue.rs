@@ -3,31 +3,31 @@
 //! The size is a part of each key, `<prefix><size>/<suffix>`, and a key is created only if no key has another size. So
 //! the size can change whenever the queue is empty, and an unused name leaves no key behind.
 
-use super::bad_option;
 use super::retry::until_answered;
 use super::session_key::SessionKey;
 use crate::client::Session;
 use crate::error::Result;
+use crate::recipes::bad_option;
 use crate::types::{Compare, KeyRange};
 
 #[derive(Clone, Debug)]
-pub(super) struct SizedQueue {
-    pub(super) session: Session,
+pub(crate) struct SizedQueue {
+    pub(crate) session: Session,
     /// Ends in a slash.
-    pub(super) prefix: String,
-    pub(super) size: u32,
+    pub(crate) prefix: String,
+    pub(crate) size: u32,
     /// For errors: the recipe with its name, and what the size counts.
-    pub(super) words: (String, &'static str),
+    pub(crate) words: (String, &'static str),
 }
 
 impl SizedQueue {
-    pub(super) fn prefix_of_size(&self) -> String {
+    pub(crate) fn prefix_of_size(&self) -> String {
         format!("{}{}/", self.prefix, self.size)
     }
 
     /// Creates an entry at the end of the queue. Fails with `BadOption` if the queue has entries of another size.
     /// Also tells whether the queue was seen with at most `room` entries.
-    pub(super) async fn join(&self, value: bytes::Bytes, room: u32) -> Result<(SessionKey, bool)> {
+    pub(crate) async fn join(&self, value: bytes::Bytes, room: u32) -> Result<(SessionKey, bool)> {
         let Self { session, prefix, size, words: (recipe, unit) } = self;
         if *size == 0 {
             return Err(bad_option(format!("{recipe} cannot have 0 {unit}: give it at least 1")));

@@ -16,14 +16,14 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-pub(super) struct RangeCopy {
+pub(crate) struct RangeCopy {
     session: Session,
     entries: BTreeMap<Bytes, KeyValue>,
     watch: RangeWatch,
 }
 
 impl RangeCopy {
-    pub(super) async fn read(session: &Session, range: KeyRange) -> Result<Self> {
+    pub(crate) async fn read(session: &Session, range: KeyRange) -> Result<Self> {
         let read = || session.client().range(range.clone()).read_all();
         let (entries, revision) = until_answered(session, read).await?;
         let watch = RangeWatch::for_caller(session.client(), vec![range], revision.next());
@@ -33,7 +33,7 @@ impl RangeCopy {
     /// Waits for the next change, and applies it. After a compaction, there may have been none.
     ///
     /// Cancel safe: no change is lost if the future is dropped.
-    pub(super) async fn changed(&mut self) -> Result<()> {
+    pub(crate) async fn changed(&mut self) -> Result<()> {
         let changes = match self.session.unless_lost(Box::pin(self.watch.next())).await?? {
             RangeUpdate::Changes(changes) => changes,
             RangeUpdate::Reread(entries, _) => {
@@ -50,39 +50,39 @@ impl RangeCopy {
         Ok(())
     }
 
-    pub(super) fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
+    pub(crate) fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
         self.entries.get(key.as_ref())
     }
 
     /// The entries whose keys begin with `prefix`, in the order of their keys.
-    pub(super) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a KeyValue> {
+    pub(crate) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a KeyValue> {
         let from =
             self.entries.range::<[u8], _>((Bound::Included(prefix.as_bytes()), Bound::Unbounded));
         from.map(|(_, kv)| kv).take_while(|kv| kv.key.starts_with(prefix.as_bytes()))
     }
 
     /// The condition that `key` is still as in this copy.
-    pub(super) fn unchanged(&self, key: &str) -> Compare {
+    pub(crate) fn unchanged(&self, key: &str) -> Compare {
         Compare::mod_revision(key).equals(self.get(key).map_or(0, |kv| kv.mod_revision.get()))
     }
 }
 
-pub(super) fn by_key(entries: Vec<KeyValue>) -> BTreeMap<Bytes, KeyValue> {
+pub(crate) fn by_key(entries: Vec<KeyValue>) -> BTreeMap<Bytes, KeyValue> {
     entries.into_iter().map(|kv| (kv.key.clone(), kv)).collect()
 }
 
 /// Whether `entries` has `own`, under the lease of its session.
-pub(super) fn is_stored(own: &SessionKey, entries: &BTreeMap<Bytes, KeyValue>) -> bool {
+pub(crate) fn is_stored(own: &SessionKey, entries: &BTreeMap<Bytes, KeyValue>) -> bool {
     let stored = entries.get(own.key()).map(|kv| (kv.create_revision, kv.lease));
     stored == Some((own.created(), Some(own.session().lease_id())))
 }
 
 /// Decodes the JSON value of an entry.
-pub(super) fn from_json<T: DeserializeOwned>(kv: &KeyValue) -> Result<T> {
+pub(crate) fn from_json<T: DeserializeOwned>(kv: &KeyValue) -> Result<T> {
     Codec::Json.decode(&kv.key, &kv.value)
 }
 
 /// The decimal number that follows `prefix` in `key`, up to a slash or the end of the key.
-pub(super) fn number_after<T: std::str::FromStr>(prefix: &str, key: &[u8]) -> Option<T> {
+pub(crate) fn number_after<T: std::str::FromStr>(prefix: &str, key: &[u8]) -> Option<T> {
     str::from_utf8(key).ok()?.strip_prefix(prefix)?.split('/').next()?.parse().ok()
 }

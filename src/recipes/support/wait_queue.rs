@@ -41,44 +41,44 @@ use std::collections::BTreeSet;
 const COPY_FROM_WAITERS: usize = 8;
 
 #[derive(Clone, Debug)]
-pub(super) struct WaitQueue {
+pub(crate) struct WaitQueue {
     prefix: String,
     /// The prefix of the notes, if the queue has any.
     notes: Option<String>,
 }
 
 impl WaitQueue {
-    pub(super) fn new(kind: &str, name: &str) -> Self {
+    pub(crate) fn new(kind: &str, name: &str) -> Self {
         Self { prefix: recipe_prefix(kind, name), notes: None }
     }
 
-    pub(super) fn with_notes(self, kind: &str, name: &str) -> Self {
+    pub(crate) fn with_notes(self, kind: &str, name: &str) -> Self {
         Self { notes: Some(recipe_prefix(kind, name)), ..self }
     }
 
     /// The key range of the notes, or `None` if the queue has none.
-    pub(super) fn notes(&self) -> Option<KeyRange> {
+    pub(crate) fn notes(&self) -> Option<KeyRange> {
         self.notes.as_ref().map(KeyRange::prefix)
     }
 
     /// The key of the entry that a note belongs to.
-    pub(super) fn entry_of(&self, note: &[u8]) -> Bytes {
+    pub(crate) fn entry_of(&self, note: &[u8]) -> Bytes {
         let suffix = note.get(self.notes.as_ref().map_or(0, String::len)..).unwrap_or_default();
         [self.prefix.as_bytes(), suffix].concat().into()
     }
 
     /// The key range that contains all entries of this queue.
-    pub(super) fn keys(&self) -> KeyRange {
+    pub(crate) fn keys(&self) -> KeyRange {
         KeyRange::prefix(&self.prefix)
     }
 
     /// The operation that reads the entry at the head.
-    pub(super) fn head(&self) -> Op {
+    pub(crate) fn head(&self) -> Op {
         Op::range(self.keys()).sort(SortBy::CreateRevision).limit(1)
     }
 
     /// Inserts an entry with this value at the end of the queue, and waits until the entry is at the head.
-    pub(super) async fn wait_for_head(
+    pub(crate) async fn wait_for_head(
         &self,
         session: &Session,
         value: Bytes,
@@ -88,7 +88,7 @@ impl WaitQueue {
 
     /// Like `wait_for_head`, for an entry that may have a note. Also returns the notes that the queue had when the entry
     /// reached the head, which costs no further request. There are no notes if the queue was empty, or the user may not read them.
-    pub(super) async fn wait_with_note(
+    pub(crate) async fn wait_with_note(
         &self,
         session: &Session,
         value: Bytes,
@@ -141,7 +141,7 @@ impl WaitQueue {
     }
 
     /// Whether the queue has an entry with one of these keys. Retries for as long as the session of `own` is alive.
-    pub(super) async fn has_any(&self, own: &SessionKey, keys: &BTreeSet<Bytes>) -> Result<bool> {
+    pub(crate) async fn has_any(&self, own: &SessionKey, keys: &BTreeSet<Bytes>) -> Result<bool> {
         let (client, all) = (own.session().client(), Op::range(self.keys()).keys_only());
         let outcome =
             until_answered(own.session(), || client.txn().then(all.clone()).into_future()).await?;
@@ -150,7 +150,7 @@ impl WaitQueue {
     }
 
     /// Inserts an entry and returns it if the queue is empty. Otherwise returns `None`.
-    pub(super) async fn insert_if_empty(
+    pub(crate) async fn insert_if_empty(
         &self,
         session: &Session,
         value: Bytes,

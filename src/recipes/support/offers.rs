@@ -14,22 +14,22 @@ const OFFER_TIME: Duration = Duration::from_secs(1);
 
 /// The open offers, by the number of what they offer.
 #[derive(Default)]
-pub(super) struct Offers(Mutex<BTreeMap<u64, (Weak<()>, Instant)>>);
+pub(crate) struct Offers(Mutex<BTreeMap<u64, (Weak<()>, Instant)>>);
 
 /// Drop it when the claim is answered.
-pub(super) struct Offer {
+pub(crate) struct Offer {
     _open: Arc<()>,
 }
 
 impl Offers {
     /// Call this before the read of a search: that read sees the claims of all other offers.
-    pub(super) fn open(&self) -> BTreeSet<u64> {
+    pub(crate) fn open(&self) -> BTreeSet<u64> {
         let mut offers = self.0.lock().ignore_poison();
         offers.retain(|_, (offer, made)| offer.strong_count() > 0 && made.elapsed() < OFFER_TIME);
         offers.keys().copied().collect()
     }
 
-    pub(super) fn make(&self, number: u64) -> Offer {
+    pub(crate) fn make(&self, number: u64) -> Offer {
         let _open = Arc::new(());
         self.0.lock().ignore_poison().insert(number, (Arc::downgrade(&_open), Instant::now()));
         Offer { _open }

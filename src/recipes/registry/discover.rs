@@ -3,7 +3,7 @@
 //! A tower load balancer stops working if its stream of changes fails or ends, so this stream never fails or ends.
 //! During an outage, and after the client was shut down, the balancer keeps the last known instances.
 
-use super::mirror::{Mirror, Snapshot};
+use crate::recipes::mirror::{Mirror, Snapshot};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use std::collections::VecDeque;

@@ -7,18 +7,18 @@
 //! writer that has become a reader, but it cannot miss an older entry.
 
 use crate::error::Result;
-use crate::recipes::range_copy::{from_json, is_stored};
-use crate::recipes::session_key::SessionKey;
+use crate::recipes::support::range_copy::{from_json, is_stored};
+use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, Event, KeyValue, Revision};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How the value of a reader's entry begins.
-pub(in crate::recipes) const READER: &[u8] = b"read ";
+pub(crate) const READER: &[u8] = b"read ";
 
 /// Which entries of a queue may go on.
 #[derive(Clone, Debug)]
-pub(in crate::recipes) enum Admits {
+pub(crate) enum Admits {
     /// This many of the oldest ones.
     Oldest(u32),
     /// The oldest one, and if that is a reader, all readers before the next writer.
@@ -32,10 +32,10 @@ pub(in crate::recipes) enum Admits {
 /// The create revision and the key of an entry.
 pub(super) type QueuePlace = (Revision, Bytes);
 
-pub(in crate::recipes) struct QueueCopy {
+pub(crate) struct QueueCopy {
     admits: Admits,
     /// 0 until the queue has been read.
-    pub(in crate::recipes) revision: Revision,
+    pub(crate) revision: Revision,
     entries: BTreeMap<Bytes, KeyValue>,
     admitted: BTreeSet<QueuePlace>,
     waiting: BTreeSet<QueuePlace>,
@@ -44,15 +44,15 @@ pub(in crate::recipes) struct QueueCopy {
 }
 
 /// The key `released` of a barrier, as a copy has it.
-pub(in crate::recipes) struct ReleaseMark {
-    pub(in crate::recipes) key: Bytes,
+pub(crate) struct ReleaseMark {
+    pub(crate) key: Bytes,
     /// The create revision of the newest party that may go on.
-    pub(in crate::recipes) up_to: u64,
+    pub(crate) up_to: u64,
     pub(super) written: u64,
 }
 
 impl ReleaseMark {
-    pub(in crate::recipes) fn is_unchanged(&self) -> Compare {
+    pub(crate) fn is_unchanged(&self) -> Compare {
         Compare::mod_revision(&self.key).equals(self.written)
     }
 }
@@ -96,19 +96,19 @@ impl QueueCopy {
         self.admitted.contains(place) || self.waiting.contains(place)
     }
 
-    pub(in crate::recipes) fn has_admitted(&self, own: &SessionKey) -> bool {
+    pub(crate) fn has_admitted(&self, own: &SessionKey) -> bool {
         self.admitted.contains(&(own.created(), own.key().clone()))
     }
 
     /// `None` unless this is the queue of a barrier.
-    pub(in crate::recipes) fn release_mark(&self) -> Result<Option<ReleaseMark>> {
+    pub(crate) fn release_mark(&self) -> Result<Option<ReleaseMark>> {
         let Admits::Parties { released: key, .. } = &self.admits else { return Ok(None) };
         let stored = self.entries.get(key);
         let written = stored.map_or(0, |kv| kv.mod_revision.get());
         Ok(Some(ReleaseMark { key: key.clone(), up_to: stored.map_or(Ok(0), from_json)?, written }))
     }
 
-    pub(in crate::recipes) fn is_release_due(&self) -> bool {
+    pub(crate) fn is_release_due(&self) -> bool {
         let waiting = self.waiting_values.len();
         matches!(self.admits, Admits::Parties { count, .. } if waiting >= count as usize)
     }

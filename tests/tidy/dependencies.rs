@@ -20,20 +20,20 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
         &["node", "replica", "anchor", "wire", "mvcc", "raft", "member", "recipes", "types"],
     ),
     ("croner", &["recipes"]),
-    ("encoding_rs", &["text"]),
+    ("encoding_rs", &["util"]),
     (
         "futures",
         &[
-            "anchor", "app", "erased", "world", "testing", "logging", "wire", "client", "raft",
-            "member", "node", "replica", "recipes",
+            "anchor", "app", "util", "testing", "logging", "wire", "client", "raft", "member",
+            "node", "replica", "recipes",
         ],
     ),
-    ("getrandom", &["anchor", "backoff", "member"]), // besides `backoff` only for keys and salts
+    ("getrandom", &["anchor", "util", "member"]), // besides `util/backoff` only for keys and salts
     ("heed", &["lmdb", "mvcc"]),
     ("humantime", &["node", "recipes"]),
     ("immutable_chunkmap", &["recipes"]),
     ("jiff", &["recipes"]),
-    ("metrics", &["meters", "telemetry", "node"]), // in `node` only the tests use it
+    ("metrics", &["util", "telemetry", "node"]), // in `node` only the tests use it
     ("openraft", &["raft", "member"]),
     ("openraft_macros", &[]), // a dependency of openraft, pinned
     ("openraft_rt", &[]),     // likewise
@@ -41,7 +41,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("ring", &["anchor", "wire", "member", "node"]),
     ("rustix", &["lmdb"]),
     ("rustls", &["wire"]),
-    ("rustls_pki_types", &["text"]),
+    ("rustls_pki_types", &["util"]),
     (
         "serde",
         &[
@@ -69,8 +69,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
         &[
             "anchor",
             "app",
-            "erased",
-            "world",
+            "util",
             "testing",
             "logging",
             "wire",

@@ -7,26 +7,20 @@ use std::collections::BTreeMap;
 
 /// For each module, the modules that it may import. Lower modules come first.
 const MAY_NAME: &[(&str, &[&str])] = &[
-    ("poison", &[]),  // every module may import it
-    ("erased", &[]),  // likewise
-    ("vec_map", &[]), // likewise
-    ("world", &[]),   // likewise
-    ("meters", &[]),  // likewise
-    ("text", &[]),    // likewise
+    ("util", &[]), // every module may import it
     ("types", &[]),
-    ("backoff", &[]),
     ("fault", &["sim"]), // with its feature only
     ("error", &["types"]),
     ("logging", &[]),
     ("codec", &[]),
     ("api", &["types", "error", "codec"]),
     ("lmdb", &["error", "fault", "sim"]),
-    ("wire", &["types", "error", "logging", "codec", "api", "fault", "backoff", "sim"]),
+    ("wire", &["types", "error", "logging", "codec", "api", "fault", "sim"]),
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
     // Of `lmdb`, the client uses only `process_id`.
-    ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb", "backoff"]),
+    ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb"]),
     // Of `wire`, the anchor uses only the secrets.
-    ("anchor", &["types", "error", "codec", "api", "wire", "mvcc", "fault", "backoff"]),
+    ("anchor", &["types", "error", "codec", "api", "wire", "mvcc", "fault"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",
@@ -41,7 +35,6 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "mvcc",
             "telemetry",
             "fault",
-            "backoff",
             "sim",
         ],
     ),
@@ -60,7 +53,6 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "telemetry",
             "raft",
             "fault",
-            "backoff",
             "sim",
         ],
     ),
@@ -80,7 +72,6 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "raft",
             "member",
             "fault",
-            "backoff",
             "sim",
         ],
     ),
@@ -101,16 +92,15 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "member",
             "node",
             "fault",
-            "backoff",
         ],
     ),
-    ("recipes", &["types", "error", "client", "fault", "backoff"]),
+    ("recipes", &["types", "error", "client", "fault"]),
     // Of `lmdb` and `wire`, it uses only `panic_text` and `check_runtime`.
     (
         "app",
         &[
-            "anchor", "types", "error", "logging", "backoff", "lmdb", "wire", "client", "node",
-            "replica", "recipes",
+            "anchor", "types", "error", "logging", "lmdb", "wire", "client", "node", "replica",
+            "recipes",
         ],
     ),
     ("admin", &["types", "node"]),                   // only exports
@@ -134,10 +124,7 @@ fn modules_import_only_from_lower_layers() {
                 // Unit tests may start a test group or a replica, as applications do.
                 if named != source.module
                     && !(source.is_test && ["testing", "replica"].contains(&named.as_str()))
-                    && !["poison", "erased", "vec_map", "world", "meters", "text"]
-                        .iter()
-                        .chain(*allowed)
-                        .any(|it| *it == named)
+                    && !["util"].iter().chain(*allowed).any(|it| *it == named)
                 {
                     let module = &source.module;
                     faults.add(&source.path, line, format!("`{module}` names crate::{named}"));

@@ -55,7 +55,7 @@ lints:
 ## Run the tests of all crates
 test:
 	$(TIMED) cargo test --locked --workspace
-	python3 -B tests/two_leaders_test.py
+	python3 -B tests/python/two_leaders_test.py
 
 ## Run the examples
 run-examples:
@@ -64,7 +64,7 @@ run-examples:
 			transactions typed_map replicas shards jobs semaphore migration; do \
 		$(DEBUG)/examples/$$example > target/$$example.log || exit 1; \
 	done
-	tests/first-program $(DEBUG)/examples/first_program
+	tests/outside/first-program $(DEBUG)/examples/first_program
 	$(DEBUG)/examples/takeover 1 > target/takeover.log
 	$(DEBUG_PROGRAMS)
 	$(DEBUG)/quorate-example-balance > target/balance.log
@@ -341,7 +341,7 @@ builds:
 # Installs the library, the adapters and both programs from packages and from git, and follows the tutorial.
 builds.package.run = .ci/package
 # The README's program in a new project.
-builds.first-program.run = tests/first-program
+builds.first-program.run = tests/outside/first-program
 # The head of .ci/platforms lists the names, as in PLATFORMS='musl arm64'. This script and the next
 # one compile what they run, so they have a build stage only on request.
 builds.platforms.build = $(if $(STAGE),.ci/platforms --build $(PLATFORMS))

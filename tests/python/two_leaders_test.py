@@ -1,4 +1,4 @@
-"""Shows that the judge finds two leaders. Run it with `python3 tests/two_leaders_test.py`."""
+"""Shows that the judge finds two leaders. Run it with `python3 tests/python/two_leaders_test.py`."""
 import sys
 import unittest
 

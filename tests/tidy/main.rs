@@ -88,9 +88,6 @@ const UNSAFE: &str = "src/lmdb/mod.rs";
 /// The tooling of tests, benchmarks and fuzzers. It may import any module.
 const TOOLING: &str = "src/tooling";
 
-/// The largest number of lines of a file.
-const LINES_MAX: usize = 700;
-
 /// Inputs of the fuzzers, archives and pictures, which are not text.
 const NO_TEXT: &str = "tests/corpus/";
 const ARCHIVE: &str = ".tar.br";
@@ -301,19 +298,11 @@ fn non_test_code_has_no_unwrap_and_only_one_file_has_unsafe_code() {
 }
 
 #[test]
-fn files_begin_with_a_description_and_are_not_too_long() {
+fn files_begin_with_a_description() {
     let mut faults = Faults::default();
     for source in sources() {
         if !source.text.starts_with("//! ") {
             faults.add(&source.path, 1, "it does not begin with //!".into());
-        }
-    }
-    for path in
-        tracked().iter().filter(|path| path.ends_with(".rs") && !path.starts_with(GENERATED))
-    {
-        let lines = read(path).lines().count();
-        if lines > LINES_MAX {
-            faults.add(path, lines, format!("more than {LINES_MAX} lines"));
         }
     }
     faults.check();

@@ -25,7 +25,7 @@
 //! updating call is never interrupted. Otherwise a program that opens watches fast enough would interrupt every call,
 //! and never get an answer. A [prompt](super::prompts) (progress request) also causes an updating call.
 //!
-//! A remote member may also *push* steps to a waiting call, which then goes on (`member/requests/watch_calls`).
+//! A remote member may also *push* steps to a waiting call, which then goes on (`member/requests/watches`).
 //!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the

@@ -23,7 +23,7 @@
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
 use super::forwarding::{self, Attempt};
-use super::record::{
+use super::measurements::{
     RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
     record_immediate, record_invalid,
 };

@@ -3,7 +3,7 @@
 
 use super::auth::checks::{Rule, rule};
 use super::gateway::{Gateway, ResponseFuture};
-use super::record::RequestTimes;
+use super::measurements::RequestTimes;
 use crate::api::auth::AuthRequest;
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};

@@ -5,7 +5,7 @@
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
-use super::record::RequestRecord;
+use super::measurements::RequestRecord;
 use crate::api::{Query, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};

@@ -15,7 +15,7 @@
 use super::anchored::{before_timeout, cause_of_failure};
 use super::forwarding::Attempt;
 use super::gateway::Gateway;
-use super::record::WriteProgress;
+use super::measurements::WriteProgress;
 use crate::anchor::link::AnchorLink;
 use crate::api::auth::PolicyChange;
 use crate::api::level::Level;

@@ -9,7 +9,7 @@ use crate::api::{Applied, Command, CommandKind, EncodedProposal};
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::requests::gateway::Gateway;
-use crate::member::requests::record::RequestTimes;
+use crate::member::requests::measurements::RequestTimes;
 use crate::mvcc::PolicyState;
 use crate::telemetry::audit;
 use crate::util::vec_map::VecMap;

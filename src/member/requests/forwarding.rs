@@ -8,13 +8,21 @@
 //!   again when it knows the next leader.
 //! - If a proposal was sent and not answered, its outcome is unknown. The gateway never sends it a second time.
 
+use super::gateway::Gateway;
 use crate::api::{Applied, Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::{LeaderTracker, LeadershipTerm};
+use crate::types::NodeId;
 use crate::wire::RpcClient;
-use tokio::time::Instant;
+use futures::future::BoxFuture;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The shortest and the longest pause before the next attempt of a request.
+const RETRY_MIN: Duration = Duration::from_millis(1);
+const RETRY_MAX: Duration = Duration::from_millis(25);
 
 /// The result of one attempt to have a proposal appended.
 #[derive(Debug)]
@@ -22,6 +30,92 @@ pub(crate) enum Attempt {
     Answered(Result<Applied, Error>),
     /// The proposal is certainly in no log, so it can be tried again.
     NotAppended(Error),
+}
+
+impl Gateway {
+    /// Turns the leader's error for a forwarded write into the error for this member's client.
+    pub(super) fn convert_forwarded(&self, tried: Attempt) -> Attempt {
+        match tried {
+            Attempt::Answered(Err(error)) => {
+                classify(Err(self.context.leader.convert_leader_error(error)))
+            }
+            tried => tried,
+        }
+    }
+
+    /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
+    pub(crate) fn on_leader<'a>(
+        &'a self,
+        own: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
+        to_leader: Request,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let mut is_unknown = false;
+            loop {
+                let leadership = self.context.leader.current();
+                let leader = leadership.leader.map(NodeId::from);
+                let answer = if leadership.is_me {
+                    own().await
+                } else {
+                    match self.context.leader.client(&leadership) {
+                        Some(_) if forwarded => Err(Reason::NotLeader { leader }.into()),
+                        Some(client) => {
+                            point(Point::ForwardCall);
+                            let timeout = deadline.saturating_duration_since(Instant::now());
+                            let call = Call { request: to_leader.clone(), timeout };
+                            let replaced = self.context.leader.wait_until_replaced(&leadership);
+                            let answer = client.call_until(call, replaced).await;
+                            answer.map_err(|error| self.context.leader.convert_leader_error(error))
+                        }
+                        None => Err(Reason::NoLeader.into()),
+                    }
+                };
+                match answer {
+                    Err(error) if error.reason().is_of_anchor() => {
+                        return Err(error);
+                    }
+                    // All requests that use `on_leader` are idempotent, so retry even if the
+                    // outcome is unknown.
+                    Err(error) if error.is_retryable() && !forwarded => {
+                        is_unknown |= error.may_have_applied();
+                        if !self.wait_for_change(&leadership, deadline).await {
+                            let error = out_of_time(&error, started);
+                            return Err(if is_unknown { error.unknown_outcome() } else { error });
+                        }
+                    }
+                    // An earlier attempt may have succeeded, and this error may be a consequence of
+                    // it.
+                    Err(error) if is_unknown => return Err(error.unknown_outcome()),
+                    answer => return answer,
+                }
+            }
+        })
+    }
+
+    /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
+    /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
+    pub(super) fn wait_for_change<'a>(
+        &'a self,
+        before: &'a LeadershipTerm,
+        deadline: Instant,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            self.context.leader.request_probe();
+            let deadline = self.before_answer(deadline);
+            let mut changes = self.context.leader.changes();
+            // Retry soon if the leader has just changed, because a new leader is ready after one
+            // round trip to a quorum. The pause grows with the time since the change, so that a
+            // long outage does not cause constant retries.
+            let pause = self.context.leader.changed_at().elapsed().clamp(RETRY_MIN, RETRY_MAX);
+            let retry_at = (Instant::now() + pause).min(deadline);
+            let changed = changes.wait_for(|now| now != before && now.leader.is_some());
+            let _ = timeout_at(retry_at, changed).await;
+            Instant::now() < deadline && !*self.context.waits_ended.borrow()
+        })
+    }
 }
 
 /// Sends proposals to the gateway of the leader in one call, and returns the result of each. Stops waiting when another
@@ -77,5 +171,19 @@ pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
         // The leader has stopped, or there was no connection: the proposal did not reach its log.
         Err(error) if error.is_retryable() => Attempt::NotAppended(error),
         outcome => Attempt::Answered(outcome),
+    }
+}
+
+pub(super) fn late(started: Instant) -> Error {
+    Reason::DeadlinePassed { waited: started.elapsed() }.into()
+}
+
+/// The error for a request that has no time left for a retry. It keeps the cause of the last attempt's failure, such as
+/// a missing leader, which tells the client more than a timeout does.
+pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
+    match error.reason() {
+        Reason::NotLeader { .. } => Reason::NoLeader.into(),
+        Reason::DeadlinePassed { .. } => late(started),
+        _ => error.clone(),
     }
 }

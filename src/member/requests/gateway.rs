@@ -22,40 +22,31 @@
 //!   bytes of all running writes.
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
-use super::forwarding::{self, Attempt};
+use super::auth::rules::{Rule, rule};
 use super::measurements::{
-    RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
-    record_immediate, record_invalid,
+    RequestRecord, RequestTimes, kind_at_leader, kind_of_txn, record_invalid,
 };
-use crate::api::{self, Applied, Call, CommandKind, EncodedProposal, Request, Response};
+use crate::api::auth::AuthRequest;
+use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, Point, bug, point};
-use crate::member::admission::run_in_task;
 use crate::member::autopilot::manager;
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::{CallerProof, range_check};
 use crate::member::elections::hand_over;
 use crate::member::membership::changes;
-use crate::member::raise_level::wait_for_served_level;
-use crate::raft::Payload;
-use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::state::watches::WatchStreams;
 use crate::telemetry::meters::names::RequestKind;
-use crate::types::{Consistency, LeaseId, NodeId, limits};
+use crate::types::limits;
 use crate::wire::Shown;
 use arc_swap::ArcSwap;
+use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use futures::{FutureExt, StreamExt};
-use openraft::errors::ClientWriteError;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-/// The shortest and the longest pause before the next attempt of a request.
-const RETRY_MIN: Duration = Duration::from_millis(1);
-const RETRY_MAX: Duration = Duration::from_millis(25);
 /// Bounds for `answer_ahead`, which is a tenth of a remote request's timeout. If the member waited for a leader until
 /// the deadline, the client would time out before the answer arrives, and not learn that its write was not applied.
 const ANSWER_AHEAD_MIN: Duration = Duration::from_millis(20);
@@ -76,7 +67,7 @@ pub(crate) struct Gateway {
     /// How the gateway knows its caller. `None` for a client of this node, which may do everything.
     pub(crate) proof: Option<Arc<ArcSwap<CallerProof>>>,
     /// Whether a write fails at once if it would have to wait for a leader or for capacity. See `for_batches`.
-    returns_writes: bool,
+    pub(super) returns_writes: bool,
     /// How long before its deadline the current request stops waiting for a leader.
     answer_ahead: Duration,
 }
@@ -188,21 +179,62 @@ impl Gateway {
         deadline.checked_sub(self.answer_ahead).unwrap_or(deadline)
     }
 
-    /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
-    /// thread of its own. Returns `None` for all other requests, and for a read that the policy denies.
-    fn try_immediately(&self, request: &Request) -> Option<Result<Response, Error>> {
-        let Request::Query(query) = request else { return None };
-        let has_revision = || {
-            let revision = self.context.progress().revision;
-            query.revision_min.is_none_or(|min| revision >= min)
+    /// Whether a request has to wait until this member [has joined](Self::has_joined).
+    fn waits_for_join(&self, request: &Request) -> bool {
+        self.proof.is_some()
+            && !self.has_joined()
+            && !self.is_trusted()
+            && !matches!(request, Request::Propose { .. })
+            && !matches!(rule(request), Rule::Open | Rule::MembersOnly)
+    }
+
+    /// Whether this member is [closed](super::auth::protecting) to the request.
+    fn is_shut_out(&self, request: &Request) -> bool {
+        let is_exempt = || match request {
+            Request::Auth(it) => matches!(**it, AuthRequest::Login(_) | AuthRequest::Status),
+            // In this process each write names its own caller, and `admit_writes` decides.
+            Request::Propose { .. } => !self.is_remote,
+            _ => matches!(rule(request), Rule::Open | Rule::MembersOnly),
         };
-        let is_long = self.is_long_read(query);
-        if query.consistency != Consistency::Serializable || is_long || !has_revision() {
-            return None;
+        self.context.present_closure().is_some() && !self.is_trusted() && !is_exempt()
+    }
+
+    /// Catches up first, because this member may lack the entry that has switched
+    /// authentication on.
+    async fn handle_unless_closed(self, call: Call) -> Result<Response, Error> {
+        let deadline = Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX);
+        let is_current = self.context.catch_up_with_policy(deadline).await?;
+        if let Some(reason) = self.context.present_closure() {
+            return Err(if is_current { reason } else { Reason::NoLeader }.into());
         }
-        record_immediate(&self.context, &query.txn, || {
-            api::check(request)?;
-            self.read(query).map(Response::Query)
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.handle(Call { timeout, ..call }).await
+    }
+
+    /// Answers a request within the rights of the caller.
+    fn answer_guarded(self, request: Request, times: RequestTimes) -> ResponseFuture {
+        let is_on = self.context.state.version().is_ok_and(|it| it.policy().is_enabled());
+        // The leader does not record denials again that it sends to the first member. A login records its own.
+        let is_login =
+            matches!(&request, Request::Auth(it) if matches!(**it, AuthRequest::Login(_)));
+        let is_audited = is_on && !self.is_of_member && !is_login;
+        let audit = is_audited.then(|| (self.clone(), request.name()));
+        let answer: ResponseFuture = match rule(&request) {
+            Rule::Needs(permission) if !self.is_trusted() => Box::pin(async move {
+                self.require_for(&request, &permission, self.before_answer(times.deadline)).await?;
+                self.answer(request, times).await
+            }),
+            Rule::Leases if is_on && !self.is_trusted() => Box::pin(self.renew_own(request, times)),
+            _ if matches!(request, Request::Leases { .. }) && !self.is_trusted() => {
+                Box::pin(self.readable_leases(request, times))
+            }
+            _ => self.answer(request, times),
+        };
+        let Some((gateway, call)) = audit else { return answer };
+        Box::pin(async move {
+            let answer = answer.await;
+            gateway.audit_answer(call, &answer);
+            answer
         })
     }
 
@@ -310,354 +342,10 @@ impl Gateway {
             }
         }
     }
-
-    // ------------------------------------------------------------------------------------------------ writes
-
-    /// Appends proposals if this member leads, or forwards them to the leader. Returns one outcome for each, in order.
-    pub(crate) async fn propose(
-        &self,
-        proposals: Vec<EncodedProposal>,
-        forwarded: bool,
-        times: RequestTimes,
-    ) -> Result<Vec<Result<Applied, Error>>, Error> {
-        // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
-        let is_of_leader = |it: &EncodedProposal| it.summary.kind == CommandKind::OfLeader;
-        let mut is_forbidden = proposals.iter().any(is_of_leader);
-        if bug(Bug::ExpireOutlivesTerm) {
-            is_forbidden = false;
-        }
-        if is_forbidden {
-            return Err(Reason::Malformed {
-                what: "proposal: only the leader may expire leases, clients and history".into(),
-            }
-            .into());
-        }
-        let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
-        writes.may_be_returned = self.returns_writes;
-        if let Some(_admitted) = self.context.admission.at_once(&writes.payloads) {
-            let outcomes = Ok(self.write_until_deadline(&mut writes).await);
-            writes.end(&outcomes);
-            return outcomes;
-        }
-        if self.returns_writes {
-            let outcomes = Err(Reason::TooManyRequests.into());
-            writes.end(&outcomes);
-            return outcomes;
-        }
-        let gateway = self.clone();
-        run_in_task(Box::pin(async move {
-            let outcomes =
-                match gateway.context.admission.wait(&writes.payloads, times.deadline).await {
-                    Ok(_admitted) => Ok(gateway.write_until_deadline(&mut writes).await),
-                    Err(error) => Err(error),
-                };
-            writes.end(&outcomes);
-            outcomes
-        }))
-        .await
-    }
-
-    /// Appends or forwards each proposal, and retries until the deadline those that the leader has not appended.
-    async fn write_until_deadline(&self, writes: &mut WriteRecord) -> Vec<Result<Applied, Error>> {
-        let (payloads, progress) = (&writes.payloads, &mut writes.progress);
-        let (forwarded, RequestTimes { arrived: started, deadline }) =
-            (writes.forwarded, writes.times);
-        // The latest attempt of each proposal. Empty as long as no proposal was tried or refused.
-        let mut attempts = self.refuse_without_space(payloads);
-        let is_open = |attempt: &Attempt| matches!(attempt, Attempt::NotAppended(_));
-        let mut batch = Vec::with_capacity(payloads.len());
-        loop {
-            let all = payloads.iter().enumerate();
-            batch
-                .extend(all.filter(|(at, _)| attempts.get(*at).is_none_or(is_open)).map(|it| it.1));
-            if batch.is_empty() {
-                break;
-            }
-            let leadership = self.context.leader.current();
-            (progress.attempt, progress.is_at_leader) = (Some(Instant::now()), !leadership.is_me);
-            let tried = self.try_once(&leadership, &batch, forwarded, deadline, progress).await;
-            batch.clear();
-            if attempts.is_empty() {
-                attempts = tried;
-            } else {
-                attempts
-                    .iter_mut()
-                    .filter(|it| is_open(it))
-                    .zip(tried)
-                    .for_each(|(old, new)| *old = new);
-            }
-            if !attempts.iter().any(is_open) {
-                break;
-            }
-            progress.attempt = None;
-            if forwarded
-                || self.returns_writes
-                || !self.wait_for_change(&leadership, deadline).await
-            {
-                break;
-            }
-        }
-        let outcome = |attempt| match attempt {
-            Attempt::Answered(outcome) => outcome,
-            // The proposal was not appended, so the error does not say that the outcome is unknown.
-            Attempt::NotAppended(error) if forwarded => Err(error),
-            Attempt::NotAppended(error) => Err(out_of_time(&error, started)),
-        };
-        attempts.into_iter().map(outcome).collect()
-    }
-
-    /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. The other proposals
-    /// are marked `NotAppended`, so that the caller goes on to try them. Returns an empty list if space is not short.
-    fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Attempt> {
-        if !self.context.space.is_short_of_room() {
-            return Vec::new();
-        }
-        let attempt = |Payload { proposal, .. }: &Payload| {
-            // Let a retried proposal through, because its first attempt may have been applied before the space ran out.
-            // The state then recognizes the duplicate and returns the stored response.
-            let may_be_applied = proposal.origin().is_some_and(|origin| origin.again);
-            match proposal.summary.needs_space && !may_be_applied {
-                true => Attempt::Answered(Err(Reason::NoSpace.into())),
-                false => Attempt::NotAppended(Reason::NoLeader.into()),
-            }
-        };
-        payloads.iter().map(attempt).collect()
-    }
-
-    async fn try_once(
-        &self,
-        leadership: &LeadershipTerm,
-        batch: &[&Payload],
-        forwarded: bool,
-        deadline: Instant,
-        progress: &mut WriteProgress,
-    ) -> Vec<Attempt> {
-        let refuse = |reason: Reason| {
-            let error = Error::from(reason);
-            batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
-        };
-        if leadership.is_me {
-            if !self.context.has_permit() || !self.has_served_level(deadline).await {
-                return refuse(Reason::NoLeader);
-            }
-            let mut tried = match self.context.anchor() {
-                Some(anchor) => {
-                    self.append_saved(anchor, batch, forwarded, deadline, progress).await
-                }
-                None => self.append(batch, forwarded, deadline, progress).await,
-            };
-            self.spread_protection(batch, &mut tried, deadline).await;
-            return tried;
-        }
-        let leader = leadership.leader.map(NodeId::from);
-        match self.context.leader.client(leadership) {
-            Some(_) if forwarded => refuse(Reason::NotLeader { leader }),
-            Some(client) => {
-                let leader = (leadership, &client);
-                let tried =
-                    forwarding::forward(&self.context.leader, leader, batch, deadline).await;
-                tried.into_iter().map(|it| self.convert_forwarded(it)).collect()
-            }
-            None => refuse(Reason::NoLeader),
-        }
-    }
-
-    /// Whether this leader may append, as far as the format level decides. A follower does not wait
-    /// for the level: a leader of an older release may hold a lower one for ever.
-    async fn has_served_level(&self, deadline: Instant) -> bool {
-        // After a fault the append fails, and gives the caller the cause.
-        if self.context.level.is_served() || self.context.fault().is_some() {
-            return true;
-        }
-        !self.returns_writes && wait_for_served_level(&self.context, deadline).await
-    }
-
-    /// Turns the leader's error for a forwarded write into the error for this member's client.
-    fn convert_forwarded(&self, tried: Attempt) -> Attempt {
-        match tried {
-            Attempt::Answered(Err(error)) => {
-                forwarding::classify(Err(self.context.leader.convert_leader_error(error)))
-            }
-            tried => tried,
-        }
-    }
-
-    /// Appends proposals to this leader's log and waits until they are applied.
-    pub(super) async fn append(
-        &self,
-        batch: &[&Payload],
-        forwarded: bool,
-        deadline: Instant,
-        progress: &mut WriteProgress,
-    ) -> Vec<Attempt> {
-        let started = Instant::now();
-        let leases: Vec<_> = batch.iter().flat_map(|it| it.proposal.named_leases()).collect();
-        if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
-            self.wait_for_expiry(&leases, deadline).await;
-        }
-        let late = || {
-            let waited = started.elapsed();
-            let error = Error::from(Reason::DeadlinePassed { waited });
-            if bug(Bug::RefusedMayHaveHappened) {
-                return Attempt::Answered(Err(error));
-            }
-            Attempt::Answered(Err(error.unknown_outcome()))
-        };
-        let stopped = || Attempt::Answered(Err(self.context.stopped().unknown_outcome()));
-        point(Point::Proposed);
-        let sent = self.context.group_commit.append(&self.context.raft, batch);
-        let sent = timeout_at(deadline, sent).await;
-        let (mut answers, _in_round) = match sent {
-            Ok(Some(appended)) => appended,
-            // openraft has ended, and nothing was appended. A member that has forwarded the write gets `NoLeader`, and
-            // looks for another leader. A client of this member gets the reason why openraft has ended.
-            Ok(None) if forwarded => {
-                let no_leader = || Attempt::NotAppended(Reason::NoLeader.into());
-                return batch.iter().map(|_| no_leader()).collect();
-            }
-            Ok(None) => {
-                let stopped = || Attempt::Answered(Err(self.context.stopped()));
-                return batch.iter().map(|_| stopped()).collect();
-            }
-            Err(_) => return batch.iter().map(|_| late()).collect(),
-        };
-        let mut tried = Vec::with_capacity(batch.len());
-        let receive = async {
-            for _ in batch {
-                point(Point::ProposalApplied);
-                tried.push(match answers.next().await {
-                    Some(Ok(Ok(written))) => {
-                        progress.index = Some(written.log_id.index);
-                        Attempt::Answered(written.response.map_or_else(
-                            || Err(Reason::Malformed { what: "command".to_owned() }.into()),
-                            |outcome| outcome.map_err(Error::from),
-                        ))
-                    }
-                    Some(Ok(Err(error))) => refused(&self.context, &error),
-                    // The stream ends after its first error, and must not be polled again.
-                    Some(Err(_)) | None => return,
-                });
-            }
-        };
-        match timeout_at(deadline, receive).await {
-            Ok(()) => tried.resize_with(batch.len(), stopped),
-            Err(_) => tried.resize_with(batch.len(), late),
-        }
-        tried
-    }
-
-    /// If any of `leases` is past its deadline, waits until the entry that expires it is applied. Without this wait, a
-    /// write could use a lease after its deadline.
-    fn wait_for_expiry<'a>(
-        &'a self,
-        leases: &'a [LeaseId],
-        deadline: Instant,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let mut progress = self.context.state.progress_changes();
-            while self.context.state.lessor.any_due(leases) {
-                if !matches!(timeout_at(deadline, progress.changed()).await, Ok(Ok(()))) {
-                    return;
-                }
-            }
-        })
-    }
-
-    /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
-    /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
-    pub(super) fn wait_for_change<'a>(
-        &'a self,
-        before: &'a LeadershipTerm,
-        deadline: Instant,
-    ) -> BoxFuture<'a, bool> {
-        Box::pin(async move {
-            self.context.leader.request_probe();
-            let deadline = self.before_answer(deadline);
-            let mut changes = self.context.leader.changes();
-            // Retry soon if the leader has just changed, because a new leader is ready after one
-            // round trip to a quorum. The pause grows with the time since the change, so that a
-            // long outage does not cause constant retries.
-            let pause = self.context.leader.changed_at().elapsed().clamp(RETRY_MIN, RETRY_MAX);
-            let retry_at = (Instant::now() + pause).min(deadline);
-            let changed = changes.wait_for(|now| now != before && now.leader.is_some());
-            let _ = timeout_at(retry_at, changed).await;
-            Instant::now() < deadline && !*self.context.waits_ended.borrow()
-        })
-    }
-
-    // -------------------------------------------------------------------------------- requests that only the leader answers
-
-    /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
-    pub(crate) fn on_leader<'a>(
-        &'a self,
-        own: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
-        to_leader: Request,
-        forwarded: bool,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<Response, Error>> {
-        Box::pin(async move {
-            let started = Instant::now();
-            let mut is_unknown = false;
-            loop {
-                let leadership = self.context.leader.current();
-                let leader = leadership.leader.map(NodeId::from);
-                let answer = if leadership.is_me {
-                    own().await
-                } else {
-                    match self.context.leader.client(&leadership) {
-                        Some(_) if forwarded => Err(Reason::NotLeader { leader }.into()),
-                        Some(client) => {
-                            point(Point::ForwardCall);
-                            let timeout = deadline.saturating_duration_since(Instant::now());
-                            let call = Call { request: to_leader.clone(), timeout };
-                            let replaced = self.context.leader.wait_until_replaced(&leadership);
-                            let answer = client.call_until(call, replaced).await;
-                            answer.map_err(|error| self.context.leader.convert_leader_error(error))
-                        }
-                        None => Err(Reason::NoLeader.into()),
-                    }
-                };
-                match answer {
-                    Err(error) if error.reason().is_of_anchor() => {
-                        return Err(error);
-                    }
-                    // All requests that use `on_leader` are idempotent, so retry even if the
-                    // outcome is unknown.
-                    Err(error) if error.is_retryable() && !forwarded => {
-                        is_unknown |= error.may_have_applied();
-                        if !self.wait_for_change(&leadership, deadline).await {
-                            let error = out_of_time(&error, started);
-                            return Err(if is_unknown { error.unknown_outcome() } else { error });
-                        }
-                    }
-                    // An earlier attempt may have succeeded, and this error may be a consequence of
-                    // it.
-                    Err(error) if is_unknown => return Err(error.unknown_outcome()),
-                    answer => return answer,
-                }
-            }
-        })
-    }
 }
 
 /// How many long reads (of ranges or of many keys) one caller may run at the same time.
 const OWN_READS_MAX: usize = 2;
-
-/// Decides from openraft's error whether a write may be retried, has an unknown outcome, or has failed for good.
-fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>) -> Attempt {
-    match error {
-        ClientWriteError::ForwardToLeader(forward) => {
-            Attempt::NotAppended(context.leader.not_leader(forward))
-        }
-        // The outcome is unknown: this member has discarded the entry, but the next leader may have it and commit it.
-        ClientWriteError::LogEntryDiscarded(_) => {
-            Attempt::Answered(Err(Error::from(Reason::LeaderChanged).unknown_outcome()))
-        }
-        ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
-            Attempt::Answered(Err(Reason::Malformed { what: "command".to_owned() }.into()))
-        }
-    }
-}
 
 /// Runs `change`, a request about the members or the leadership, until the deadline. After a timeout the outcome is
 /// reported as unknown: dropping the future does not undo what it has already passed to openraft.
@@ -666,19 +354,7 @@ async fn within<T>(
     change: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     let started = Instant::now();
-    timeout_at(deadline, change).await.map_err(|_| late(started).unknown_outcome())?
-}
-
-pub(super) fn late(started: Instant) -> Error {
-    Reason::DeadlinePassed { waited: started.elapsed() }.into()
-}
-
-/// The error for a request that has no time left for a retry. It keeps the cause of the last attempt's failure, such as
-/// a missing leader, which tells the client more than a timeout does.
-pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
-    match error.reason() {
-        Reason::NotLeader { .. } => Reason::NoLeader.into(),
-        Reason::DeadlinePassed { .. } => late(started),
-        _ => error.clone(),
-    }
+    timeout_at(deadline, change).await.map_err(|_| {
+        Error::from(Reason::DeadlinePassed { waited: started.elapsed() }).unknown_outcome()
+    })?
 }

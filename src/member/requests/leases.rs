@@ -4,13 +4,15 @@
 //! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
 
 use super::gateway::Gateway;
+use super::measurements::RequestTimes;
 use crate::api::{Call, Command, CommandKind, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
-use crate::raft::lessor::Renewed;
+use crate::mvcc::LISTED_KEY_BYTES;
+use crate::raft::lessor::{Remaining, Renewed};
 use crate::telemetry::meters::names::Count;
-use crate::types::LeaseId;
+use crate::types::{LeaseId, LeaseStatus, limits};
 use crate::util::erased::Unordered;
 use futures::future::BoxFuture;
 use futures::future::ready;
@@ -24,6 +26,8 @@ const RELAY_HEARTBEATS: u32 = 3;
 /// A member stops relaying renewals after this many heartbeats without a direct answer from the leader. Its clients can
 /// neither write nor learn that they hold a lock, so more renewals would keep other clients locked out for ever.
 const RELAY_HEARTBEATS_MAX: u32 = 150;
+/// The approximate size of a lease in a response.
+const LEASE_BYTES: usize = 48;
 
 impl Gateway {
     /// Refuses a request that grants a lease whose time to live is too short for the timing of the group.
@@ -40,6 +44,27 @@ impl Gateway {
             }
         }
         Ok(())
+    }
+
+    /// Renews the leases that the caller may use, and puts a refusal in the place of each other one.
+    pub(super) async fn renew_own(
+        self,
+        mut request: Request,
+        times: RequestTimes,
+    ) -> Result<Response, Error> {
+        let Request::KeepAlive { leases, .. } = &mut request else {
+            return Err(Reason::Malformed { what: "renewal".to_owned() }.into());
+        };
+        let refusals = self.check_renewals(leases, times.deadline).await?;
+        let all = leases.iter().zip(&refusals);
+        *leases = all.filter(|(_, it)| it.is_none()).map(|it| *it.0).collect::<Vec<LeaseId>>();
+        let mut response = self.answer(request, times).await?;
+        if let Response::KeepAlive(renewed) = &mut response {
+            let mut own = std::mem::take(renewed).into_iter();
+            let each = refusals.into_iter().filter_map(|it| it.map(Err).or_else(|| own.next()));
+            renewed.extend(each);
+        }
+        Ok(response)
     }
 
     /// Renews leases, on this member or through the leader.
@@ -172,5 +197,80 @@ impl Gateway {
         let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
         Ok(Response::KeepAlive(results))
+    }
+
+    /// Answers a request about leases if the caller may read all keys that it concerns.
+    pub(super) async fn readable_leases(
+        self,
+        request: Request,
+        times: RequestTimes,
+    ) -> Result<Response, Error> {
+        let Request::Leases { only, keys: shows_keys, forwarded } = request else {
+            return Err(Reason::Malformed { what: "request about leases".to_owned() }.into());
+        };
+        let deadline = self.before_answer(times.deadline);
+        let is_list = only.is_none();
+        let keys =
+            self.check(deadline, |it| self.needs_lease_keys(it, is_list)).await? || shows_keys;
+        let mut response =
+            self.clone().answer(Request::Leases { only, keys, forwarded }, times).await?;
+        if let Response::Leases { leases, .. } = &mut response {
+            // The answer is the leader's. Check it by a policy that is at least as new.
+            self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
+            if !keys && self.needs_lease_keys(self.context.version()?.policy(), is_list)? {
+                // The policy has changed meanwhile. The client asks again.
+                return Err(Reason::LeaderChanged.into());
+            }
+            self.check_lease_keys(leases)?;
+            leases.iter_mut().flatten().filter(|_| !shows_keys).for_each(|it| it.keys.clear());
+        }
+        Ok(response)
+    }
+
+    pub(super) fn leases<'a>(
+        &'a self,
+        only: Option<&'a [LeaseId]>,
+        keys: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            let confirmed = self.confirm_leader(deadline).await?;
+            self.applied(confirmed.index, deadline).await?;
+            let lessor = &self.context.state.lessor;
+            let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
+            let gateway = self.clone();
+            let read = move || gateway.lease_status(remaining, keys);
+            if self.is_remote { self.run_long_read(read, deadline).await? } else { read() }
+        })
+    }
+
+    /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.
+    fn lease_status(
+        &self,
+        remaining: Vec<(LeaseId, Option<Remaining>)>,
+        keys: bool,
+    ) -> Result<Response, Error> {
+        let fail = |fault| self.context.state.fail(fault);
+        let view = self.view()?;
+        let limit = limits::ANSWER_BYTES_MAX;
+        let too_large = || Error::from(Reason::ResultTooLarge { limit: limit as u64 });
+        let (mut leases, mut bytes_left) = (Vec::with_capacity(remaining.len()), limit);
+        for (id, remaining) in remaining {
+            bytes_left = bytes_left.checked_sub(LEASE_BYTES).ok_or_else(too_large)?;
+            let exists = view.has_lease(id).map_err(fail)?;
+            let Some(Remaining { ttl, left }) = remaining.filter(|_| exists) else {
+                leases.push(None);
+                continue;
+            };
+            let keys = match keys {
+                true => {
+                    view.lease_keys_within(id, bytes_left).map_err(fail)?.ok_or_else(too_large)?
+                }
+                false => Vec::new(),
+            };
+            bytes_left -= keys.iter().map(|key| LISTED_KEY_BYTES + key.len()).sum::<usize>();
+            leases.push(Some(LeaseStatus { id, ttl, remaining: left, keys }));
+        }
+        Ok(Response::Leases { leases, revision: view.revision() })
     }
 }

@@ -3,7 +3,6 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`gateway`] | checks each request, and passes it to its handler |
-//! | [`guarded`] | applies the rule of a request if the caller is not a member |
 //! | [`forwarding`] | sends a follower's writes to the leader |
 //! | [`reads`] | answers reads from this member's state |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
@@ -18,9 +17,9 @@ mod anchored;
 pub(crate) mod auth;
 mod forwarding;
 pub(crate) mod gateway;
-mod guarded;
 mod leases;
 mod measurements;
 mod reads;
 mod saved_writes;
 mod watches;
+mod writes;

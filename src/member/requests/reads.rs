@@ -4,32 +4,45 @@
 //! ([`read_index`](crate::raft::leadership::read_index)). A serializable read skips this step. A *long read* covers a
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
-use super::gateway::{Gateway, late, out_of_time};
-use super::measurements::RequestRecord;
-use crate::api::{Query, Response};
+use super::forwarding::{late, out_of_time};
+use super::gateway::Gateway;
+use super::measurements::{RequestRecord, record_immediate};
+use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::mvcc::{self, LISTED_KEY_BYTES, View};
-use crate::raft::lessor::Remaining;
+use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
-use crate::types::{
-    Consistency, LeaseId, LeaseStatus, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome, limits,
-};
-use futures::future::BoxFuture;
+use crate::types::{Consistency, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 /// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. The last result
 /// can overshoot this number by one value, and the response still stays below the size limit for responses.
 const QUERIES_BYTES: usize = 4 << 20;
-/// The approximate size of a lease in a response.
-const LEASE_BYTES: usize = 48;
 /// A read of more keys than this counts as a long read, like the read of a range.
 const SHORT_READ_KEYS: usize = 8;
 /// A batch of queries yields to other tasks each time it has answered this many queries.
 const QUERIES_PER_POLL: usize = 32;
 
 impl Gateway {
+    /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
+    /// thread of its own. Returns `None` for all other requests, and for a read that the policy denies.
+    pub(super) fn try_immediately(&self, request: &Request) -> Option<Result<Response, Error>> {
+        let Request::Query(query) = request else { return None };
+        let has_revision = || {
+            let revision = self.context.progress().revision;
+            query.revision_min.is_none_or(|min| revision >= min)
+        };
+        let is_long = self.is_long_read(query);
+        if query.consistency != Consistency::Serializable || is_long || !has_revision() {
+            return None;
+        }
+        record_immediate(&self.context, &query.txn, || {
+            api::check(request)?;
+            self.read(query).map(Response::Query)
+        })
+    }
+
     pub(super) async fn query(
         &self,
         query: Query,
@@ -126,7 +139,7 @@ impl Gateway {
         self.is_remote && is_scan(&query.txn)
     }
 
-    fn view(&self) -> Result<View, Error> {
+    pub(super) fn view(&self) -> Result<View, Error> {
         self.context.state.view().map_err(|fault| self.context.state.fail(fault))
     }
 
@@ -191,57 +204,10 @@ impl Gateway {
         Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
     }
 
-    pub(super) fn leases<'a>(
-        &'a self,
-        only: Option<&'a [LeaseId]>,
-        keys: bool,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<Response, Error>> {
-        Box::pin(async move {
-            let confirmed = self.confirm_leader(deadline).await?;
-            self.applied(confirmed.index, deadline).await?;
-            let lessor = &self.context.state.lessor;
-            let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
-            let gateway = self.clone();
-            let read = move || gateway.lease_status(remaining, keys);
-            if self.is_remote { self.run_long_read(read, deadline).await? } else { read() }
-        })
-    }
-
-    /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.
-    fn lease_status(
-        &self,
-        remaining: Vec<(LeaseId, Option<Remaining>)>,
-        keys: bool,
-    ) -> Result<Response, Error> {
-        let fail = |fault| self.context.state.fail(fault);
-        let view = self.view()?;
-        let limit = limits::ANSWER_BYTES_MAX;
-        let too_large = || Error::from(Reason::ResultTooLarge { limit: limit as u64 });
-        let (mut leases, mut bytes_left) = (Vec::with_capacity(remaining.len()), limit);
-        for (id, remaining) in remaining {
-            bytes_left = bytes_left.checked_sub(LEASE_BYTES).ok_or_else(too_large)?;
-            let exists = view.has_lease(id).map_err(fail)?;
-            let Some(Remaining { ttl, left }) = remaining.filter(|_| exists) else {
-                leases.push(None);
-                continue;
-            };
-            let keys = match keys {
-                true => {
-                    view.lease_keys_within(id, bytes_left).map_err(fail)?.ok_or_else(too_large)?
-                }
-                false => Vec::new(),
-            };
-            bytes_left -= keys.iter().map(|key| LISTED_KEY_BYTES + key.len()).sum::<usize>();
-            leases.push(Some(LeaseStatus { id, ttl, remaining: left, keys }));
-        }
-        Ok(Response::Leases { leases, revision: view.revision() })
-    }
-
     /// Runs a long read on a thread for blocking work. Semaphores limit the number of such reads, in total and for each
     /// caller, because each read can hold a full response in memory. A read keeps its permits until it has ended, even
     /// if this future is dropped.
-    async fn run_long_read<T: Send + 'static>(
+    pub(super) async fn run_long_read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
         deadline: Instant,

@@ -8,7 +8,8 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`checks`] | the rule for each request, and the checks in the gateway |
+//! | [`rules`] | says which right each request needs |
+//! | [`checks`] | checks the caller's rights, and records denials in the audit log |
 //! | [`writes`] | names the caller in each proposal, and refuses forbidden writes before the log |
 //! | [`users`] | answers the requests about users and roles |
 //! | [`login`] | verifies [credentials](crate::member::credentials) |
@@ -21,9 +22,10 @@
 //! - A change of the members or of the leader is checked by a policy that a quorum has confirmed since the call began.
 //! - While authentication is off, a write is not changed, and its log entry names no caller.
 
-pub(crate) mod checks;
+mod checks;
 pub(crate) mod login;
 pub(crate) mod protecting;
+pub(crate) mod rules;
 pub(crate) mod token_ticks;
 mod users;
 mod writes;

@@ -8,7 +8,7 @@ use crate::api::{
     WatchRequest, WatchResponse,
 };
 use crate::codec::layout::Layout;
-use crate::member::requests::auth::checks::{Rule, rule};
+use crate::member::requests::auth::rules::{Rule, rule};
 use crate::types::{LeaseId, MemberProfile, Secret};
 use std::collections::BTreeSet;
 

@@ -23,6 +23,7 @@
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
 use super::auth::rules::{Rule, rule};
+use super::caller::CallerKind;
 use super::measurements::{
     RequestRecord, RequestTimes, kind_at_leader, kind_of_txn, record_invalid,
 };
@@ -59,15 +60,7 @@ pub(crate) struct Gateway {
     pub(super) watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
-    /// Whether the caller is remote. A remote caller's requests run on the node's runtime, whereas
-    /// those of a caller in this process run on the application's runtime.
-    pub(crate) is_remote: bool,
-    /// Whether the caller is another member.
-    pub(crate) is_of_member: bool,
-    /// How the gateway knows its caller. `None` for a client of this node, which may do everything.
-    pub(crate) proof: Option<Arc<ArcSwap<CallerProof>>>,
-    /// Whether a write fails at once if it would have to wait for a leader or for capacity. See `for_batches`.
-    pub(super) returns_writes: bool,
+    pub(super) caller: CallerKind,
     /// How long before its deadline the current request stops waiting for a leader.
     answer_ahead: Duration,
 }
@@ -90,6 +83,46 @@ impl tower::Service<Call> for Gateway {
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
 
 impl Gateway {
+    /// Creates the gateway for a client in this process.
+    pub(crate) fn new(context: Arc<MemberContext>) -> Self {
+        Self::for_caller(context, CallerKind::Local)
+    }
+
+    /// Creates the gateway for the batched writes of the clients in this process. It refuses writes
+    /// that [cannot be appended now](CallerKind::lets_writes_wait).
+    pub(crate) fn for_batches(context: Arc<MemberContext>) -> Self {
+        Self::for_caller(context, CallerKind::LocalBatches)
+    }
+
+    /// Creates a gateway in this process that serves only what the policy allows this caller.
+    pub(crate) fn as_caller(context: Arc<MemberContext>, proof: CallerProof) -> Self {
+        Self::for_caller(context, CallerKind::LocalUser(Arc::new(ArcSwap::from_pointee(proof))))
+    }
+
+    /// Creates the gateway for a connection. `from` is the member id in its preamble, or 0 for a client.
+    pub(crate) fn remote(context: Arc<MemberContext>, from: u64, shown: &Shown) -> Self {
+        let proof = Arc::new(ArcSwap::from_pointee(CallerProof::of_connection(shown, from)));
+        let caller = match from {
+            0 => CallerKind::RemoteClient(proof),
+            _ => CallerKind::RemoteMember(proof),
+        };
+        Self::for_caller(context, caller)
+    }
+
+    fn for_caller(context: Arc<MemberContext>, caller: CallerKind) -> Self {
+        let mut watch_streams = context.state.watch_streams();
+        if let Some(proof) = caller.proof() {
+            watch_streams = watch_streams.checked(range_check(Arc::clone(proof)));
+        }
+        Self {
+            context,
+            watch_streams: Arc::new(watch_streams),
+            own_reads: Arc::new(Semaphore::new(OWN_READS_MAX)),
+            caller,
+            answer_ahead: Duration::ZERO,
+        }
+    }
+
     /// Checks a call, and passes it to its handler.
     pub(crate) fn handle(&self, call: Call) -> ResponseFuture {
         if self.waits_for_join(&call.request) {
@@ -123,7 +156,7 @@ impl Gateway {
         let mut gateway = self.clone();
         // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
         let is_renewal = matches!(request, Request::KeepAlive { .. });
-        if self.is_remote && !self.is_of_member && !is_renewal {
+        if self.caller.is_remote_client() && !is_renewal {
             let tenth = (times.deadline - times.arrived) / 10;
             gateway.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
         }
@@ -136,44 +169,6 @@ impl Gateway {
         Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
 
-    /// Creates the gateway for a client in this process.
-    pub(crate) fn new(context: Arc<MemberContext>) -> Self {
-        let watch_streams = Arc::new(context.state.watch_streams());
-        let own_reads = Arc::new(Semaphore::new(OWN_READS_MAX));
-        Self {
-            context,
-            watch_streams,
-            own_reads,
-            is_remote: false,
-            is_of_member: false,
-            proof: None,
-            returns_writes: false,
-            answer_ahead: Duration::ZERO,
-        }
-    }
-
-    /// Creates the gateway for the batched writes of the clients in this process. It rejects writes that cannot be
-    /// appended now, and each caller then sends its write alone. If a batch waited here for a leader, a write in it
-    /// could be applied long after its caller had dropped it. A batch does wait if one of its writes uses a lease whose
-    /// deadline has passed, until that lease has expired.
-    pub(crate) fn for_batches(context: Arc<MemberContext>) -> Self {
-        Self { returns_writes: true, ..Self::new(context) }
-    }
-
-    /// Creates the gateway for the connection of a remote caller.
-    /// `from` is the member id in its preamble, or 0.
-    pub(crate) fn remote(context: Arc<MemberContext>, from: u64, shown: &Shown) -> Self {
-        let proof = CallerProof::of_connection(shown, from);
-        Self { is_remote: true, is_of_member: from != 0, ..Self::as_caller(context, proof) }
-    }
-
-    /// Creates a gateway that serves only what the policy allows this caller.
-    pub(crate) fn as_caller(context: Arc<MemberContext>, proof: CallerProof) -> Self {
-        let proof = Arc::new(ArcSwap::from_pointee(proof));
-        let watch_streams = context.state.watch_streams().checked(range_check(Arc::clone(&proof)));
-        Self { proof: Some(proof), watch_streams: Arc::new(watch_streams), ..Self::new(context) }
-    }
-
     /// The time until which a request with this deadline may wait, so that its answer still arrives.
     pub(crate) fn before_answer(&self, deadline: Instant) -> Instant {
         deadline.checked_sub(self.answer_ahead).unwrap_or(deadline)
@@ -181,9 +176,9 @@ impl Gateway {
 
     /// Whether a request has to wait until this member [has joined](Self::has_joined).
     fn waits_for_join(&self, request: &Request) -> bool {
-        self.proof.is_some()
+        self.caller.proof().is_some()
             && !self.has_joined()
-            && !self.is_trusted()
+            && !self.caller.is_trusted()
             && !matches!(request, Request::Propose { .. })
             && !matches!(rule(request), Rule::Open | Rule::MembersOnly)
     }
@@ -193,10 +188,10 @@ impl Gateway {
         let is_exempt = || match request {
             Request::Auth(it) => matches!(**it, AuthRequest::Login(_) | AuthRequest::Status),
             // In this process each write names its own caller, and `admit_writes` decides.
-            Request::Propose { .. } => !self.is_remote,
+            Request::Propose { .. } => !self.caller.is_remote(),
             _ => matches!(rule(request), Rule::Open | Rule::MembersOnly),
         };
-        self.context.present_closure().is_some() && !self.is_trusted() && !is_exempt()
+        self.context.present_closure().is_some() && !self.caller.is_trusted() && !is_exempt()
     }
 
     /// Catches up first, because this member may lack the entry that has switched
@@ -217,15 +212,17 @@ impl Gateway {
         // The leader does not record denials again that it sends to the first member. A login records its own.
         let is_login =
             matches!(&request, Request::Auth(it) if matches!(**it, AuthRequest::Login(_)));
-        let is_audited = is_on && !self.is_of_member && !is_login;
+        let is_audited = is_on && !self.caller.is_remote_member() && !is_login;
         let audit = is_audited.then(|| (self.clone(), request.name()));
         let answer: ResponseFuture = match rule(&request) {
-            Rule::Needs(permission) if !self.is_trusted() => Box::pin(async move {
+            Rule::Needs(permission) if !self.caller.is_trusted() => Box::pin(async move {
                 self.require_for(&request, &permission, self.before_answer(times.deadline)).await?;
                 self.answer(request, times).await
             }),
-            Rule::Leases if is_on && !self.is_trusted() => Box::pin(self.renew_own(request, times)),
-            _ if matches!(request, Request::Leases { .. }) && !self.is_trusted() => {
+            Rule::Leases if is_on && !self.caller.is_trusted() => {
+                Box::pin(self.renew_own(request, times))
+            }
+            _ if matches!(request, Request::Leases { .. }) && !self.caller.is_trusted() => {
                 Box::pin(self.readable_leases(request, times))
             }
             _ => self.answer(request, times),

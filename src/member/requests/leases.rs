@@ -87,8 +87,7 @@ impl Gateway {
     /// Whether a renewal may wait for those of other clients. An application waits for the renewal of a plain lease,
     /// whereas sessions are renewed in the background.
     fn may_gather(&self, leases: &[LeaseId], deadline: Instant) -> bool {
-        self.is_remote
-            && !self.is_of_member
+        self.caller.is_remote_client()
             && self.context.observation.loads.is_crowded()
             && Instant::now() + TIME_LEFT_MIN <= deadline
             && leases.iter().copied().all(self.context.sessions())
@@ -115,7 +114,7 @@ impl Gateway {
             let direct = self.on_leader(&own, to_leader, forwarded, deadline);
             // Do not relay another member's renewal, or it could loop among members that cannot
             // reach the leader.
-            if forwarded || self.is_of_member {
+            if forwarded || self.caller.is_remote_member() {
                 return direct.await;
             }
             let (answer, is_relayed) = select_biased! {
@@ -240,7 +239,7 @@ impl Gateway {
             let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
             let gateway = self.clone();
             let read = move || gateway.lease_status(remaining, keys);
-            if self.is_remote { self.run_long_read(read, deadline).await? } else { read() }
+            if self.caller.is_remote() { self.run_long_read(read, deadline).await? } else { read() }
         })
     }
 

@@ -15,6 +15,7 @@
 mod admin;
 mod anchored;
 pub(crate) mod auth;
+mod caller;
 mod forwarding;
 pub(crate) mod gateway;
 mod leases;

@@ -136,7 +136,7 @@ impl Gateway {
     /// Whether a read needs a thread of its own. Long reads of remote clients would block the node's runtime, and with
     /// it the heartbeats of the group.
     pub(super) fn is_long_read(&self, query: &Query) -> bool {
-        self.is_remote && is_scan(&query.txn)
+        self.caller.is_remote() && is_scan(&query.txn)
     }
 
     pub(super) fn view(&self) -> Result<View, Error> {

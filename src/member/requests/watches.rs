@@ -31,10 +31,10 @@ impl Gateway {
         mut watch: WatchRequest,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        if !watch.added.is_empty() && !self.is_trusted() {
+        if !watch.added.is_empty() && !self.caller.is_trusted() {
             self.check_new_watches(&watch, deadline).await?;
         }
-        let mut pusher = if self.is_remote { Pusher::of(&mut watch) } else { None };
+        let mut pusher = if self.caller.is_remote() { Pusher::of(&mut watch) } else { None };
         let mut push = |step: &WatchResponse| {
             pusher
                 .as_mut()

@@ -39,13 +39,13 @@ impl Gateway {
             .into());
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
-        writes.may_be_returned = self.returns_writes;
+        writes.may_be_returned = !self.caller.lets_writes_wait();
         if let Some(_admitted) = self.context.admission.at_once(&writes.payloads) {
             let outcomes = Ok(self.write_until_deadline(&mut writes).await);
             writes.end(&outcomes);
             return outcomes;
         }
-        if self.returns_writes {
+        if !self.caller.lets_writes_wait() {
             let outcomes = Err(Reason::TooManyRequests.into());
             writes.end(&outcomes);
             return outcomes;
@@ -97,7 +97,7 @@ impl Gateway {
             }
             progress.attempt = None;
             if forwarded
-                || self.returns_writes
+                || !self.caller.lets_writes_wait()
                 || !self.wait_for_change(&leadership, deadline).await
             {
                 break;
@@ -175,7 +175,7 @@ impl Gateway {
         if self.context.level.is_served() || self.context.fault().is_some() {
             return true;
         }
-        !self.returns_writes && wait_for_served_level(&self.context, deadline).await
+        self.caller.lets_writes_wait() && wait_for_served_level(&self.context, deadline).await
     }
 
     /// Appends proposals to this leader's log and waits until they are applied.

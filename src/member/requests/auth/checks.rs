@@ -14,15 +14,9 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl Gateway {
-    /// Whether the caller is a member, and so needs no check.
-    pub(crate) fn is_trusted(&self) -> bool {
-        self.proof.as_ref().is_none_or(|proof| {
-            matches!(&**proof.load(), CallerProof::Login(it) if it.caller == Caller::Member)
-        })
-    }
-
-    pub(super) fn caller(&self, policy: &PolicyState) -> Result<Caller, Reason> {
-        let Some(proof) = &self.proof else { return Ok(Caller::Member) };
+    /// Who the caller is under this policy. Asking counts as a use of the caller's token.
+    pub(super) fn identity(&self, policy: &PolicyState) -> Result<Caller, Reason> {
+        let Some(proof) = self.caller.proof() else { return Ok(Caller::Member) };
         let proof = proof.load();
         if let CallerProof::Login(verified) = &**proof {
             verified.token.into_iter().for_each(|it| self.context.auth.used_tokens.note(it));
@@ -31,10 +25,10 @@ impl Gateway {
     }
 
     pub(super) fn rights<'a>(&self, policy: &'a PolicyState) -> Result<Rights<'a>, Reason> {
-        if let Some(reason) = self.context.closure(policy).filter(|_| !self.is_trusted()) {
+        if let Some(reason) = self.context.closure(policy).filter(|_| !self.caller.is_trusted()) {
             return Err(reason);
         }
-        let caller = if policy.is_enabled() { self.caller(policy)? } else { Caller::Member };
+        let caller = if policy.is_enabled() { self.identity(policy)? } else { Caller::Member };
         Ok(policy.rights(caller)?.outside_log())
     }
 
@@ -63,7 +57,7 @@ impl Gateway {
     #[cfg(feature = "tls")]
     pub(crate) fn identify(&self, deadline: Instant) -> BoxFuture<'_, Result<Caller, Error>> {
         Box::pin(async move {
-            self.audited("login", self.check(deadline, |policy| self.caller(policy)).await)
+            self.audited("login", self.check(deadline, |policy| self.identity(policy)).await)
         })
     }
 
@@ -163,7 +157,7 @@ impl Gateway {
     pub(crate) fn check_login(&self) -> Result<(), Error> {
         let Ok(version) = self.context.state.version() else { return Ok(()) };
         match self.rights(version.policy()) {
-            Err(reason) if reason == LoginRefusal::Ended.into() && self.is_remote => {
+            Err(reason) if reason == LoginRefusal::Ended.into() && self.caller.is_remote() => {
                 Err(reason.into())
             }
             _ => Ok(()),

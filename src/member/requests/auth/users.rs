@@ -25,10 +25,12 @@ impl Gateway {
                     LoginRequest::Replica => Verified::of(Caller::Member),
                     _ => login::verify(&self.context, login, deadline).await?,
                 };
-                self.proof.iter().for_each(|it| it.store(Arc::new(CallerProof::Login(verified))));
+                if let Some(proof) = self.caller.proof() {
+                    proof.store(Arc::new(CallerProof::Login(verified)));
+                }
                 return Ok(AuthResponse::Done);
             }
-            if self.is_of_member && matches!(request, AuthRequest::Status) {
+            if self.caller.is_remote_member() && matches!(request, AuthRequest::Status) {
                 return self.confirmed_status(deadline).await;
             }
             self.context.catch_up_if_possible(deadline).await?;
@@ -63,7 +65,7 @@ impl Gateway {
                         }
                         _ => drop(rights()?),
                     }
-                    let own = self.caller(policy).ok().and_then(|it| policy.user_of(it)).cloned();
+                    let own = self.identity(policy).ok().and_then(|it| policy.user_of(it)).cloned();
                     drop(version);
                     self.answer_with_secrets(request, own, deadline).await?
                 }
@@ -86,7 +88,7 @@ impl Gateway {
     }
 
     fn auth_status(&self, policy: &PolicyState) -> AuthStatus {
-        let caller = self.caller(policy).ok();
+        let caller = self.identity(policy).ok();
         AuthStatus {
             is_enabled: policy.is_enabled(),
             revision: policy.revision(),
@@ -122,7 +124,7 @@ impl Gateway {
                 (Command::Policy(Box::new(change)), AuthResponse::Done)
             }
             // Only a password gives a token. Otherwise a certificate or a token could be exchanged for one that outlasts it.
-            _ => match self.proof.as_ref().map(|proof| CallerProof::clone(&proof.load())) {
+            _ => match self.caller.proof().map(|proof| CallerProof::clone(&proof.load())) {
                 Some(CallerProof::Login(Verified {
                     caller: caller @ Caller::User { proof: Proof::Password(_), .. },
                     token: None,

@@ -130,14 +130,14 @@ impl Gateway {
 
     fn is_from_member(&self, proposal: &EncodedProposal) -> bool {
         // All clients of a node share its client id.
-        (!self.is_remote && proposal.summary.kind == CommandKind::Register)
-            || (self.is_trusted() && proposal.caller.is_none_or(|it| it == Caller::Member))
+        (!self.caller.is_remote() && proposal.summary.kind == CommandKind::Register)
+            || (self.caller.is_trusted() && proposal.caller.is_none_or(|it| it == Caller::Member))
     }
 
     /// Whether another member has received the writes from their clients. They then keep the callers that it has named,
     /// or none.
     fn is_forwarded_by_member(&self, policy: &PolicyState, forwarded: bool) -> bool {
-        forwarded && self.caller(policy) == Ok(Caller::Member)
+        forwarded && self.identity(policy) == Ok(Caller::Member)
     }
 
     fn name_callers(
@@ -145,8 +145,8 @@ impl Gateway {
         policy: &PolicyState,
         proposals: &mut [EncodedProposal],
     ) -> Result<(), Reason> {
-        let own = self.caller(policy)?;
-        if self.is_remote {
+        let own = self.identity(policy)?;
+        if self.caller.is_remote() {
             policy.rights(own)?;
             proposals.iter_mut().for_each(|proposal| proposal.caller = Some(own));
             return Ok(());

@@ -24,19 +24,14 @@
 
 use super::auth::rules::{Rule, rule};
 use super::caller::CallerKind;
-use super::measurements::{
-    RequestRecord, RequestTimes, kind_at_leader, kind_of_txn, record_invalid,
-};
+use super::measurements::{RequestRecord, RequestTimes, kind_at_leader, record_invalid};
 use crate::api::auth::AuthRequest;
 use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::member::autopilot::manager;
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::{CallerProof, range_check};
-use crate::member::elections::hand_over;
-use crate::member::membership::changes;
 use crate::raft::state::watches::WatchStreams;
-use crate::telemetry::meters::names::RequestKind;
 use crate::types::limits;
 use crate::wire::Shown;
 use arc_swap::ArcSwap;
@@ -46,7 +41,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// Bounds for `answer_ahead`, which is a tenth of a remote request's timeout. If the member waited for a leader until
 /// the deadline, the client would time out before the answer arrives, and not learn that its write was not applied.
@@ -235,80 +230,52 @@ impl Gateway {
         })
     }
 
-    /// Handles a request. Each kind of request gets its own boxed future. A single future for all kinds would have the
-    /// size of the largest, so frequent requests would allocate as much memory as rare, large ones.
+    /// Passes a request to its handler.
+    ///
+    /// Each kind of request gets its own boxed future. A single future for all kinds would have the size of the
+    /// largest, so frequent requests would allocate as much memory as rare, large ones.
     pub(super) fn answer(self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
         match request {
-            Request::Propose { mut proposals, forwarded } => Box::pin(async move {
-                let outcomes = match self.admit_writes(&mut proposals, forwarded) {
-                    true => self.propose(proposals, forwarded, times).await,
-                    false => self.propose_checked(proposals, forwarded, times).await,
-                };
-                outcomes.map(Response::Propose)
-            }),
-            Request::Query(query) => Box::pin(async move {
-                let mut record =
-                    RequestRecord::begin(&self.context, (kind_of_txn(&query.txn), 1), times);
-                let outcome = self.query(query, &mut record).await;
-                record.end(outcome.map(Response::Query))
-            }),
-            Request::Queries(queries) => Box::pin(async move {
-                let mut record =
-                    RequestRecord::begin(&self.context, (RequestKind::Get, queries.len()), times);
-                let outcomes = self.queries(queries, &mut record).await;
-                record.end(outcomes.map(Response::Queries))
-            }),
-            Request::Watch(watch) => Box::pin(async move { self.watch(watch, deadline).await }),
+            // writes.rs
+            Request::Propose { proposals, forwarded } => self.write(proposals, forwarded, times),
+
+            // reads.rs
+            Request::Query(query) => self.answer_query(query, times),
+            Request::Queries(queries) => self.answer_queries(queries, times),
+            Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
+
+            // leases.rs
             Request::KeepAlive { leases, forwarded } => {
                 Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
             }
-            Request::Leases { only, keys, forwarded } => Box::pin(async move {
-                let to_leader = Request::Leases { only: only.clone(), keys, forwarded: true };
-                let own = || self.leases(only.as_deref(), keys, deadline).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
-            Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
-            Request::Status => ready(Ok(Response::Status(Arc::new(self.context.status())))).boxed(),
-            Request::Load => {
-                let context = &self.context;
-                let load = context.observation.loads.report(context, context.health().is_ready);
-                ready(Ok(Response::Load(load.into()))).boxed()
+            Request::Leases { only, keys, forwarded } => {
+                self.leases(only, keys, forwarded, deadline)
             }
+
+            // watches.rs
+            Request::Watch(watch) => Box::pin(async move { self.watch(watch, deadline).await }),
+
+            // admin.rs
+            Request::Join { join, forwarded } => self.admit_member(join, forwarded, deadline),
+            Request::Members { forwarded } => self.list_members(forwarded, deadline),
+            Request::ChangeMembers { change, forwarded } => {
+                self.change_members(change, forwarded, deadline)
+            }
+            Request::MoveLeader { to, forwarded } => self.move_leader(to, forwarded, deadline),
+            Request::Auth(request) => self.answer_auth(request, deadline),
+            Request::Backup { transfer, offset } => self.backup(transfer, offset),
+            Request::Status => ready(Ok(self.status())).boxed(),
+            Request::Load => ready(Ok(self.load())).boxed(),
+            Request::Events => ready(Ok(self.events())).boxed(),
+            Request::RevisionMarks => ready(Ok(self.revision_marks())).boxed(),
+            Request::GroupName => ready(Ok(self.group_name())).boxed(),
+            Request::Introduce(profile) => ready(Ok(self.exchange_profiles(profile))).boxed(),
             Request::Bootstrap(question) => {
                 ready(self.context.bootstrap.answer(&question).map(Response::Bootstrap)).boxed()
             }
-            Request::Join { join, forwarded } => Box::pin(async move {
-                let to_leader = Request::Join { join: join.clone(), forwarded: true };
-                let own = || within(deadline, changes::admit(&self.context, &join)).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
-            Request::Members { forwarded } => Box::pin(async move {
-                let to_leader = Request::Members { forwarded: true };
-                let own = || within(deadline, changes::list(&self.context)).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
-            Request::ChangeMembers { change, forwarded } => Box::pin(async move {
-                let to_leader = Request::ChangeMembers { change, forwarded: true };
-                let own = || within(deadline, changes::change(&self.context, change)).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
-            Request::MoveLeader { to, forwarded } => Box::pin(async move {
-                let to_leader = Request::MoveLeader { to, forwarded: true };
-                let own = || within(deadline, hand_over::move_leader(&self.context, to)).boxed();
-                self.on_leader(&own, to_leader, forwarded, deadline).await
-            }),
-            Request::Events => {
-                ready(Ok(Response::Events(self.context.observation.events.recent()))).boxed()
-            }
-            Request::RevisionMarks => {
-                let times = &self.context.observation.revision_times;
-                times.note(self.context.progress().revision, self.context.health().is_ready);
-                ready(Ok(Response::RevisionMarks(times.marks()))).boxed()
-            }
-            Request::GroupName => {
-                ready(Ok(Response::GroupName(self.context.bootstrap.name()))).boxed()
-            }
+
+            // Requests about replicas and their anchor.
             Request::Locate(locate) => {
                 Box::pin(async move { manager::answer_locate(&self.context, &locate).await })
             }
@@ -318,40 +285,13 @@ impl Gateway {
                 self.on_leader(&own, Request::Autopilot { forwarded: true }, forwarded, deadline)
                     .await
             }),
-            Request::Auth(request) => Box::pin(async move {
-                let response = self
-                    .answer_auth(Arc::unwrap_or_clone(request), self.before_answer(deadline))
-                    .await?;
-                Ok(Response::Auth(Arc::new(response)))
-            }),
             Request::Anchor { save, forwarded } => {
                 Box::pin(async move { self.answer_anchor(save, forwarded, deadline).await })
             }
             Request::Refound => ready(manager::refound(&self.context)).boxed(),
-            Request::Backup { transfer, offset } => {
-                Box::pin(async move { self.backup(transfer, offset).await })
-            }
-            Request::Introduce(profile) => {
-                let (profiles, members) =
-                    (&self.context.observation.profiles, self.context.membership());
-                profiles.learn(profile.id, Arc::unwrap_or_clone(profile), &members);
-                ready(Ok(Response::Profiles(profiles.of(&members)))).boxed()
-            }
         }
     }
 }
 
 /// How many long reads (of ranges or of many keys) one caller may run at the same time.
 const OWN_READS_MAX: usize = 2;
-
-/// Runs `change`, a request about the members or the leadership, until the deadline. After a timeout the outcome is
-/// reported as unknown: dropping the future does not undo what it has already passed to openraft.
-async fn within<T>(
-    deadline: Instant,
-    change: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let started = Instant::now();
-    timeout_at(deadline, change).await.map_err(|_| {
-        Error::from(Reason::DeadlinePassed { waited: started.elapsed() }).unknown_outcome()
-    })?
-}

@@ -3,7 +3,7 @@
 //! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
 //! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
 
-use super::gateway::Gateway;
+use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::RequestTimes;
 use crate::api::{Call, Command, CommandKind, Request, Response};
 use crate::error::{Error, Reason};
@@ -226,7 +226,22 @@ impl Gateway {
         Ok(response)
     }
 
-    pub(super) fn leases<'a>(
+    /// Returns the status of the leases in `only`, or of all. The leader answers, because it has the deadlines.
+    pub(super) fn leases(
+        self,
+        only: Option<Vec<LeaseId>>,
+        keys: bool,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let to_leader = Request::Leases { only: only.clone(), keys, forwarded: true };
+            let own = || self.leases_as_leader(only.as_deref(), keys, deadline);
+            self.on_leader(&own, to_leader, forwarded, deadline).await
+        })
+    }
+
+    fn leases_as_leader<'a>(
         &'a self,
         only: Option<&'a [LeaseId]>,
         keys: bool,

@@ -5,13 +5,14 @@
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
 use super::forwarding::{late, out_of_time};
-use super::gateway::Gateway;
-use super::measurements::{RequestRecord, record_immediate};
+use super::gateway::{Gateway, ResponseFuture};
+use super::measurements::{RequestRecord, RequestTimes, kind_of_txn, record_immediate};
 use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
+use crate::telemetry::meters::names::RequestKind;
 use crate::types::{Consistency, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -43,7 +44,16 @@ impl Gateway {
         })
     }
 
-    pub(super) async fn query(
+    pub(super) fn answer_query(self, query: Query, times: RequestTimes) -> ResponseFuture {
+        Box::pin(async move {
+            let mut record =
+                RequestRecord::begin(&self.context, (kind_of_txn(&query.txn), 1), times);
+            let outcome = self.query(query, &mut record).await;
+            record.end(outcome.map(Response::Query))
+        })
+    }
+
+    async fn query(
         &self,
         query: Query,
         record: &mut RequestRecord<'_>,
@@ -61,8 +71,17 @@ impl Gateway {
         self.read(&query)
     }
 
+    pub(super) fn answer_queries(self, queries: Vec<Query>, times: RequestTimes) -> ResponseFuture {
+        Box::pin(async move {
+            let mut record =
+                RequestRecord::begin(&self.context, (RequestKind::Get, queries.len()), times);
+            let outcomes = self.queries(queries, &mut record).await;
+            record.end(outcomes.map(Response::Queries))
+        })
+    }
+
     /// Answers a batch of queries. Once the results exceed [`QUERIES_BYTES`], the remaining queries get an error.
-    pub(super) async fn queries(
+    async fn queries(
         &self,
         queries: Vec<Query>,
         record: &mut RequestRecord<'_>,

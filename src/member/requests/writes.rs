@@ -1,9 +1,9 @@
 //! Handles writes: appends them to the log on the leader, and forwards them on a follower.
 
 use super::forwarding::{self, Attempt, out_of_time};
-use super::gateway::Gateway;
+use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
-use crate::api::{Applied, CommandKind, EncodedProposal};
+use crate::api::{Applied, CommandKind, EncodedProposal, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::admission::run_in_task;
@@ -19,6 +19,22 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 impl Gateway {
+    /// Authorizes the writes of one call, and proposes those that the caller may make.
+    pub(super) fn write(
+        self,
+        mut proposals: Vec<EncodedProposal>,
+        forwarded: bool,
+        times: RequestTimes,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let outcomes = match self.admit_writes(&mut proposals, forwarded) {
+                true => self.propose(proposals, forwarded, times).await,
+                false => self.propose_checked(proposals, forwarded, times).await,
+            };
+            outcomes.map(Response::Propose)
+        })
+    }
+
     /// Appends proposals if this member leads, or forwards them to the leader. Returns one outcome for each, in order.
     pub(crate) async fn propose(
         &self,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 impl Gateway {
-    pub(crate) fn answer_auth(
+    pub(crate) fn answer_users(
         &self,
         request: AuthRequest,
         deadline: Instant,

@@ -41,12 +41,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// Bounds for `answer_ahead`, which is a tenth of a remote request's timeout. If the member waited for a leader until
 /// the deadline, the client would time out before the answer arrives, and not learn that its write was not applied.
 const ANSWER_AHEAD_MIN: Duration = Duration::from_millis(20);
 const ANSWER_AHEAD_MAX: Duration = Duration::from_millis(200);
+/// How many long reads (of ranges or of many keys) one caller may run at the same time.
+const OWN_READS_MAX: usize = 2;
 
 /// The gateway for one caller: a connection, or a client in this process. Clones share their watch streams.
 #[derive(Clone, Debug)]
@@ -76,6 +78,15 @@ impl tower::Service<Call> for Gateway {
 
 /// The future response to a request.
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
+
+/// A state of this member in which its policy may allow more than the group's does.
+#[derive(Clone, Copy)]
+enum Obstacle {
+    /// The member has not [applied the entry that added it](Gateway::has_joined) to the group.
+    NotJoined,
+    /// Authentication should be on and is off, so the member is [closed to clients](super::auth::protecting).
+    ClosedToClients,
+}
 
 impl Gateway {
     /// Creates the gateway for a client in this process.
@@ -118,108 +129,119 @@ impl Gateway {
         }
     }
 
-    /// Checks a call, and passes it to its handler.
+    /// The time until which a request with this deadline may wait, so that its answer still arrives.
+    pub(crate) fn before_answer(&self, deadline: Instant) -> Instant {
+        deadline.checked_sub(self.answer_ahead).unwrap_or(deadline)
+    }
+
+    /// Handles a call. Every request of a client or of another member begins here.
     pub(crate) fn handle(&self, call: Call) -> ResponseFuture {
-        if self.waits_for_join(&call.request) {
-            let (gateway, deadline) =
-                (self.clone(), Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX));
-            return Box::pin(async move {
-                // Leave half of the time for the request, or for another member.
-                let joined = gateway.context.reached(|_| gateway.has_joined());
-                tokio::time::timeout(call.timeout / 2, joined)
-                    .await
-                    .map_err(|_| Reason::Starting)??;
-                let timeout = deadline.saturating_duration_since(Instant::now());
-                gateway.handle(Call { timeout, ..call }).await
-            });
+        match self.obstacle(&call.request) {
+            None => self.serve(call),
+            Some(obstacle) => self.clone().serve_later(call, obstacle),
         }
-        if self.is_shut_out(&call.request) {
-            return Box::pin(self.clone().handle_unless_closed(call));
+    }
+
+    /// What keeps this member from judging the caller's right to this request, if anything does.
+    fn obstacle(&self, request: &Request) -> Option<Obstacle> {
+        let needs_right = || !matches!(rule(request), Rule::Open | Rule::MembersOnly);
+        // A write need not wait for the join, because apply decides about it by the group's policy.
+        if self.caller.proof().is_some()
+            && !self.has_joined()
+            && !self.caller.is_trusted()
+            && !matches!(request, Request::Propose { .. })
+            && needs_right()
+        {
+            return Some(Obstacle::NotJoined);
         }
+        if self.context.present_closure().is_none() || self.caller.is_trusted() {
+            return None;
+        }
+        let is_shut_out = match request {
+            Request::Auth(auth) => !matches!(**auth, AuthRequest::Login(_) | AuthRequest::Status),
+            // In this process each write names its own caller, and `admit_writes` decides.
+            Request::Propose { .. } => self.caller.is_remote(),
+            _ => needs_right(),
+        };
+        is_shut_out.then_some(Obstacle::ClosedToClients)
+    }
+
+    /// Waits until no obstacle is left, and serves the call in the time that remains.
+    fn serve_later(self, mut call: Call, first: Obstacle) -> ResponseFuture {
+        let deadline = Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX);
+        Box::pin(async move {
+            let mut next = Some(first);
+            while let Some(obstacle) = next {
+                match obstacle {
+                    // Leave half of the time for the request, or for another member.
+                    Obstacle::NotJoined => {
+                        let joined = self.context.reached(|_| self.has_joined());
+                        timeout(call.timeout / 2, joined).await.map_err(|_| Reason::Starting)??;
+                    }
+                    // This member may only lack the entry that has switched authentication on.
+                    Obstacle::ClosedToClients => {
+                        let is_current = self.context.catch_up_with_policy(deadline).await?;
+                        if let Some(reason) = self.context.present_closure() {
+                            return Err(if is_current { reason } else { Reason::NoLeader }.into());
+                        }
+                    }
+                }
+                call.timeout = deadline.saturating_duration_since(Instant::now());
+                next = self.obstacle(&call.request);
+            }
+            self.serve(call).await
+        })
+    }
+
+    /// Checks a call, and then has it authorized and dispatched.
+    fn serve(&self, Call { request, timeout }: Call) -> ResponseFuture {
         // Reads that need not wait are answered here, without a timer or a large future.
-        if let Some(answer) = self.try_immediately(&call.request) {
+        if let Some(answer) = self.try_immediately(&request) {
             return ready(answer).boxed();
         }
-        let Call { request, timeout } = call;
         let arrived = Instant::now();
-        let times =
-            RequestTimes { arrived, deadline: arrived + timeout.min(limits::CALL_TIMEOUT_MAX) };
+        let timeout = timeout.min(limits::CALL_TIMEOUT_MAX);
+        let times = RequestTimes { arrived, deadline: arrived + timeout };
         if let Err(reason) = api::check(&request).and_then(|()| self.check_grants(&request)) {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
         let mut gateway = self.clone();
         // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
-        let is_renewal = matches!(request, Request::KeepAlive { .. });
-        if self.caller.is_remote_client() && !is_renewal {
-            let tenth = (times.deadline - times.arrived) / 10;
-            gateway.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
+        if self.caller.is_remote_client() && !matches!(request, Request::KeepAlive { .. }) {
+            gateway.answer_ahead = (timeout / 10).clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
         }
         // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded by
         // their own handlers, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
             return gateway.answer_guarded(request, times);
         };
-        let (context, answer) = (Arc::clone(&self.context), gateway.answer_guarded(request, times));
+        let context = Arc::clone(&self.context);
+        let answer = gateway.answer_guarded(request, times);
         Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
 
-    /// The time until which a request with this deadline may wait, so that its answer still arrives.
-    pub(crate) fn before_answer(&self, deadline: Instant) -> Instant {
-        deadline.checked_sub(self.answer_ahead).unwrap_or(deadline)
-    }
-
-    /// Whether a request has to wait until this member [has joined](Self::has_joined).
-    fn waits_for_join(&self, request: &Request) -> bool {
-        self.caller.proof().is_some()
-            && !self.has_joined()
-            && !self.caller.is_trusted()
-            && !matches!(request, Request::Propose { .. })
-            && !matches!(rule(request), Rule::Open | Rule::MembersOnly)
-    }
-
-    /// Whether this member is [closed](super::auth::protecting) to the request.
-    fn is_shut_out(&self, request: &Request) -> bool {
-        let is_exempt = || match request {
-            Request::Auth(it) => matches!(**it, AuthRequest::Login(_) | AuthRequest::Status),
-            // In this process each write names its own caller, and `admit_writes` decides.
-            Request::Propose { .. } => !self.caller.is_remote(),
-            _ => matches!(rule(request), Rule::Open | Rule::MembersOnly),
-        };
-        self.context.present_closure().is_some() && !self.caller.is_trusted() && !is_exempt()
-    }
-
-    /// Catches up first, because this member may lack the entry that has switched
-    /// authentication on.
-    async fn handle_unless_closed(self, call: Call) -> Result<Response, Error> {
-        let deadline = Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX);
-        let is_current = self.context.catch_up_with_policy(deadline).await?;
-        if let Some(reason) = self.context.present_closure() {
-            return Err(if is_current { reason } else { Reason::NoLeader }.into());
-        }
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        self.handle(Call { timeout, ..call }).await
-    }
-
-    /// Answers a request within the rights of the caller.
+    /// Dispatches a request if its [`rule`] allows the caller to make it, and records denials in the audit log.
     fn answer_guarded(self, request: Request, times: RequestTimes) -> ResponseFuture {
-        let is_on = self.context.state.version().is_ok_and(|it| it.policy().is_enabled());
-        // The leader does not record denials again that it sends to the first member. A login records its own.
+        let has_auth =
+            self.context.state.version().is_ok_and(|version| version.policy().is_enabled());
+        // The member that has forwarded a request records its denial. A login records its own.
         let is_login =
-            matches!(&request, Request::Auth(it) if matches!(**it, AuthRequest::Login(_)));
-        let is_audited = is_on && !self.caller.is_remote_member() && !is_login;
+            matches!(&request, Request::Auth(auth) if matches!(**auth, AuthRequest::Login(_)));
+        let is_audited = has_auth && !self.caller.is_remote_member() && !is_login;
         let audit = is_audited.then(|| (self.clone(), request.name()));
         let answer: ResponseFuture = match rule(&request) {
             Rule::Needs(permission) if !self.caller.is_trusted() => Box::pin(async move {
                 self.require_for(&request, &permission, self.before_answer(times.deadline)).await?;
                 self.answer(request, times).await
             }),
-            Rule::Leases if is_on && !self.caller.is_trusted() => {
+            Rule::Leases if has_auth && !self.caller.is_trusted() => {
                 Box::pin(self.renew_own(request, times))
             }
             _ if matches!(request, Request::Leases { .. }) && !self.caller.is_trusted() => {
                 Box::pin(self.readable_leases(request, times))
             }
+            // The caller needs no right, or the handler checks it, as for reads, writes and watches.
             _ => self.answer(request, times),
         };
         let Some((gateway, call)) = audit else { return answer };
@@ -292,6 +314,3 @@ impl Gateway {
         }
     }
 }
-
-/// How many long reads (of ranges or of many keys) one caller may run at the same time.
-const OWN_READS_MAX: usize = 2;

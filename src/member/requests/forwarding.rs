@@ -13,7 +13,7 @@ use crate::api::{Applied, Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::raft::Payload;
-use crate::raft::leadership::tracker::{LeaderTracker, LeadershipTerm};
+use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::types::NodeId;
 use crate::wire::RpcClient;
 use futures::future::BoxFuture;
@@ -32,15 +32,64 @@ pub(crate) enum Attempt {
     NotAppended(Error),
 }
 
+impl Attempt {
+    pub(super) fn is_answered(&self) -> bool {
+        matches!(self, Self::Answered(_))
+    }
+}
+
 impl Gateway {
+    /// Sends proposals to the gateway of the leader in one call, and returns the result of each. Stops waiting when
+    /// another member becomes the leader.
+    ///
+    /// # Cancel safety
+    /// If this is dropped before the proposals were sent, they are never sent.
+    pub(super) async fn forward(
+        &self,
+        leadership: &LeadershipTerm,
+        batch: &[&Payload],
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Vec<Attempt> {
+        let leader = match self.client_of_leader(leadership, forwarded) {
+            Ok(leader) => leader,
+            Err(reason) => return not_appended(batch, reason),
+        };
+        let proposals = batch.iter().map(|payload| payload.proposal.clone()).collect();
+        let started = Instant::now();
+        let timeout = deadline.saturating_duration_since(started);
+        let request = Request::Propose { proposals, forwarded: true };
+        point(Point::ForwardProposals);
+        let call = Call { request, timeout };
+        let answer =
+            leader.call_until(call, self.context.leader.wait_until_replaced(leadership)).await;
+        point(Point::ForwardAnswered);
+        let tried = attempts_in(answer, batch, started, deadline);
+        tried.into_iter().map(|attempt| self.convert_forwarded(attempt)).collect()
+    }
+
     /// Turns the leader's error for a forwarded write into the error for this member's client.
-    pub(super) fn convert_forwarded(&self, tried: Attempt) -> Attempt {
+    fn convert_forwarded(&self, tried: Attempt) -> Attempt {
         match tried {
             Attempt::Answered(Err(error)) => {
                 classify(Err(self.context.leader.convert_leader_error(error)))
             }
             tried => tried,
         }
+    }
+
+    /// On a follower: the client through which to forward a request.
+    fn client_of_leader(
+        &self,
+        leadership: &LeadershipTerm,
+        forwarded: bool,
+    ) -> Result<RpcClient, Reason> {
+        let client = self.context.leader.client(leadership).ok_or(Reason::NoLeader)?;
+        // Members that take each other for the leader would pass the request round in a circle.
+        if forwarded {
+            return Err(Reason::NotLeader { leader: leadership.leader.map(NodeId::from) });
+        }
+        Ok(client)
     }
 
     /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
@@ -56,13 +105,11 @@ impl Gateway {
             let mut is_unknown = false;
             loop {
                 let leadership = self.context.leader.current();
-                let leader = leadership.leader.map(NodeId::from);
                 let answer = if leadership.is_me {
                     own().await
                 } else {
-                    match self.context.leader.client(&leadership) {
-                        Some(_) if forwarded => Err(Reason::NotLeader { leader }.into()),
-                        Some(client) => {
+                    match self.client_of_leader(&leadership, forwarded) {
+                        Ok(client) => {
                             point(Point::ForwardCall);
                             let timeout = deadline.saturating_duration_since(Instant::now());
                             let call = Call { request: to_leader.clone(), timeout };
@@ -70,7 +117,7 @@ impl Gateway {
                             let answer = client.call_until(call, replaced).await;
                             answer.map_err(|error| self.context.leader.convert_leader_error(error))
                         }
-                        None => Err(Reason::NoLeader.into()),
+                        Err(reason) => Err(reason.into()),
                     }
                 };
                 match answer {
@@ -118,25 +165,13 @@ impl Gateway {
     }
 }
 
-/// Sends proposals to the gateway of the leader in one call, and returns the result of each. Stops waiting when another
-/// member becomes the leader.
-///
-/// # Cancel safety
-/// If this is dropped before the proposals were sent, they are never sent.
-pub(crate) async fn forward(
-    tracker: &LeaderTracker,
-    (leadership, leader): (&LeadershipTerm, &RpcClient),
+/// Splits the leader's answer to a forwarded call into one result for each write of `batch`.
+fn attempts_in(
+    answer: Result<Response, Error>,
     batch: &[&Payload],
+    started: Instant,
     deadline: Instant,
 ) -> Vec<Attempt> {
-    let proposals = batch.iter().map(|payload| payload.proposal.clone()).collect();
-    let started = Instant::now();
-    let timeout = deadline.saturating_duration_since(started);
-    let request = Request::Propose { proposals, forwarded: true };
-    point(Point::ForwardProposals);
-    let call = Call { request, timeout };
-    let answer = leader.call_until(call, tracker.wait_until_replaced(leadership)).await;
-    point(Point::ForwardAnswered);
     match answer {
         Ok(Response::Propose(outcomes)) if outcomes.len() == batch.len() => {
             outcomes.into_iter().map(classify).collect()
@@ -149,8 +184,7 @@ pub(crate) async fn forward(
         Err(error) => {
             let attempt = || match classify(Err(error.clone())) {
                 Attempt::NotAppended(_) if Instant::now() >= deadline => {
-                    let waited = started.elapsed();
-                    Attempt::NotAppended(Reason::DeadlinePassed { waited }.into())
+                    Attempt::NotAppended(late(started))
                 }
                 attempt => attempt,
             };
@@ -159,9 +193,15 @@ pub(crate) async fn forward(
     }
 }
 
+/// The results for a batch of which no write has reached a log.
+pub(super) fn not_appended(batch: &[&Payload], reason: Reason) -> Vec<Attempt> {
+    let error = Error::from(reason);
+    batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
+}
+
 /// Decides from its outcome whether a proposal may be retried. The result is [`Attempt::NotAppended`] only if the error
 /// proves that the leader has not appended the proposal.
-pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
+fn classify(outcome: Result<Applied, Error>) -> Attempt {
     match outcome {
         Err(error) if error.may_have_applied() || error.reason().is_of_clients() => {
             Attempt::Answered(Err(error))

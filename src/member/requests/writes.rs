@@ -1,6 +1,6 @@
 //! Handles writes: appends them to the log on the leader, and forwards them on a follower.
 
-use super::forwarding::{self, Attempt, out_of_time};
+use super::forwarding::{Attempt, not_appended, out_of_time};
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
 use crate::api::{Applied, CommandKind, EncodedProposal, Response};
@@ -11,7 +11,7 @@ use crate::member::context::MemberContext;
 use crate::member::raise_level::wait_for_served_level;
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::LeadershipTerm;
-use crate::types::{LeaseId, NodeId};
+use crate::types::LeaseId;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
@@ -66,6 +66,8 @@ impl Gateway {
             writes.end(&outcomes);
             return outcomes;
         }
+        // The member is busy. The writes wait in a task, so that they give their capacity back even
+        // if the caller stops polling.
         let gateway = self.clone();
         run_in_task(Box::pin(async move {
             let outcomes =
@@ -79,60 +81,44 @@ impl Gateway {
         .await
     }
 
-    /// Appends or forwards each proposal, and retries until the deadline those that the leader has not appended.
+    /// Tries the writes, and repeats until the deadline those that are certainly in no log.
     async fn write_until_deadline(&self, writes: &mut WriteRecord) -> Vec<Result<Applied, Error>> {
-        let (payloads, progress) = (&writes.payloads, &mut writes.progress);
-        let (forwarded, RequestTimes { arrived: started, deadline }) =
-            (writes.forwarded, writes.times);
-        // The latest attempt of each proposal. Empty as long as no proposal was tried or refused.
-        let mut attempts = self.refuse_without_space(payloads);
-        let is_open = |attempt: &Attempt| matches!(attempt, Attempt::NotAppended(_));
-        let mut batch = Vec::with_capacity(payloads.len());
-        loop {
-            let all = payloads.iter().enumerate();
-            batch
-                .extend(all.filter(|(at, _)| attempts.get(*at).is_none_or(is_open)).map(|it| it.1));
-            if batch.is_empty() {
-                break;
-            }
+        let mut attempts = self.refuse_without_space(&writes.payloads);
+        while let Some(batch) = attempts.unanswered(&writes.payloads) {
             let leadership = self.context.leader.current();
-            (progress.attempt, progress.is_at_leader) = (Some(Instant::now()), !leadership.is_me);
-            let tried = self.try_once(&leadership, &batch, forwarded, deadline, progress).await;
-            batch.clear();
-            if attempts.is_empty() {
-                attempts = tried;
-            } else {
-                attempts
-                    .iter_mut()
-                    .filter(|it| is_open(it))
-                    .zip(tried)
-                    .for_each(|(old, new)| *old = new);
-            }
-            if !attempts.iter().any(is_open) {
+            let progress = &mut writes.progress;
+            progress.attempt = Some(Instant::now());
+            progress.is_at_leader = !leadership.is_me;
+            let tried = self
+                .try_once(&leadership, &batch, writes.forwarded, writes.times.deadline, progress)
+                .await;
+            attempts.update(tried);
+            if attempts.are_answered() {
                 break;
             }
-            progress.attempt = None;
-            if forwarded
-                || !self.caller.lets_writes_wait()
-                || !self.wait_for_change(&leadership, deadline).await
-            {
+            writes.progress.attempt = None;
+            // The member that has forwarded a write looks for the next leader itself.
+            if writes.forwarded || !self.caller.lets_writes_wait() {
+                break;
+            }
+            if !self.wait_for_change(&leadership, writes.times.deadline).await {
                 break;
             }
         }
         let outcome = |attempt| match attempt {
             Attempt::Answered(outcome) => outcome,
             // The proposal was not appended, so the error does not say that the outcome is unknown.
-            Attempt::NotAppended(error) if forwarded => Err(error),
-            Attempt::NotAppended(error) => Err(out_of_time(&error, started)),
+            Attempt::NotAppended(error) if writes.forwarded => Err(error),
+            Attempt::NotAppended(error) => Err(out_of_time(&error, writes.times.arrived)),
         };
-        attempts.into_iter().map(outcome).collect()
+        attempts.0.into_iter().map(outcome).collect()
     }
 
     /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. The other proposals
-    /// are marked `NotAppended`, so that the caller goes on to try them. Returns an empty list if space is not short.
-    fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Attempt> {
+    /// are marked `NotAppended`, so that they are still tried.
+    fn refuse_without_space(&self, payloads: &[Payload]) -> Attempts {
         if !self.context.space.is_short_of_room() {
-            return Vec::new();
+            return Attempts::default();
         }
         let attempt = |Payload { proposal, .. }: &Payload| {
             // Let a retried proposal through, because its first attempt may have been applied before the space ran out.
@@ -143,9 +129,10 @@ impl Gateway {
                 false => Attempt::NotAppended(Reason::NoLeader.into()),
             }
         };
-        payloads.iter().map(attempt).collect()
+        Attempts(payloads.iter().map(attempt).collect())
     }
 
+    /// Makes one attempt for each write of `batch`: appends it if this member leads, and otherwise forwards it.
     async fn try_once(
         &self,
         leadership: &LeadershipTerm,
@@ -154,34 +141,18 @@ impl Gateway {
         deadline: Instant,
         progress: &mut WriteProgress,
     ) -> Vec<Attempt> {
-        let refuse = |reason: Reason| {
-            let error = Error::from(reason);
-            batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
+        if !leadership.is_me {
+            return self.forward(leadership, batch, forwarded, deadline).await;
+        }
+        if !self.context.has_permit() || !self.has_served_level(deadline).await {
+            return not_appended(batch, Reason::NoLeader);
+        }
+        let mut tried = match self.context.anchor() {
+            Some(anchor) => self.append_saved(anchor, batch, forwarded, deadline, progress).await,
+            None => self.append(batch, forwarded, deadline, progress).await,
         };
-        if leadership.is_me {
-            if !self.context.has_permit() || !self.has_served_level(deadline).await {
-                return refuse(Reason::NoLeader);
-            }
-            let mut tried = match self.context.anchor() {
-                Some(anchor) => {
-                    self.append_saved(anchor, batch, forwarded, deadline, progress).await
-                }
-                None => self.append(batch, forwarded, deadline, progress).await,
-            };
-            self.spread_protection(batch, &mut tried, deadline).await;
-            return tried;
-        }
-        let leader = leadership.leader.map(NodeId::from);
-        match self.context.leader.client(leadership) {
-            Some(_) if forwarded => refuse(Reason::NotLeader { leader }),
-            Some(client) => {
-                let leader = (leadership, &client);
-                let tried =
-                    forwarding::forward(&self.context.leader, leader, batch, deadline).await;
-                tried.into_iter().map(|it| self.convert_forwarded(it)).collect()
-            }
-            None => refuse(Reason::NoLeader),
-        }
+        self.spread_protection(batch, &mut tried, deadline).await;
+        tried
     }
 
     /// Whether this leader may append, as far as the format level decides. A follower does not wait
@@ -223,10 +194,7 @@ impl Gateway {
             Ok(Some(appended)) => appended,
             // openraft has ended, and nothing was appended. A member that has forwarded the write gets `NoLeader`, and
             // looks for another leader. A client of this member gets the reason why openraft has ended.
-            Ok(None) if forwarded => {
-                let no_leader = || Attempt::NotAppended(Reason::NoLeader.into());
-                return batch.iter().map(|_| no_leader()).collect();
-            }
+            Ok(None) if forwarded => return not_appended(batch, Reason::NoLeader),
             Ok(None) => {
                 let stopped = || Attempt::Answered(Err(self.context.stopped()));
                 return batch.iter().map(|_| stopped()).collect();
@@ -273,6 +241,42 @@ impl Gateway {
                 }
             }
         })
+    }
+}
+
+/// The latest attempt of each write of a call, in the order of the writes.
+///
+/// The list is empty until a write has been tried or refused. Most calls are answered at their first
+/// attempt, whose results then become the list without another allocation.
+#[derive(Default)]
+struct Attempts(Vec<Attempt>);
+
+impl Attempts {
+    /// The writes that are still to be tried, or `None` if there is none.
+    fn unanswered<'a>(&self, payloads: &'a [Payload]) -> Option<Vec<&'a Payload>> {
+        let mut batch = Vec::with_capacity(payloads.len());
+        for (at, payload) in payloads.iter().enumerate() {
+            if !self.0.get(at).is_some_and(Attempt::is_answered) {
+                batch.push(payload);
+            }
+        }
+        (!batch.is_empty()).then_some(batch)
+    }
+
+    /// Stores the results of trying the [unanswered](Self::unanswered) writes.
+    fn update(&mut self, tried: Vec<Attempt>) {
+        if self.0.is_empty() {
+            self.0 = tried;
+            return;
+        }
+        let unanswered = self.0.iter_mut().filter(|attempt| !attempt.is_answered());
+        for (attempt, result) in unanswered.zip(tried) {
+            *attempt = result;
+        }
+    }
+
+    fn are_answered(&self) -> bool {
+        self.0.iter().all(Attempt::is_answered)
     }
 }
 

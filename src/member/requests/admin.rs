@@ -3,6 +3,7 @@
 //! The leader answers the requests about members and leadership, so a follower forwards them. Each
 //! member answers the others from its own state.
 
+use super::auth::users;
 use super::forwarding::late;
 use super::gateway::{Gateway, ResponseFuture};
 use crate::api::auth::AuthRequest;
@@ -80,7 +81,7 @@ impl Gateway {
     ) -> ResponseFuture {
         Box::pin(async move {
             let request = Arc::unwrap_or_clone(request);
-            let response = self.answer_users(request, self.before_answer(deadline)).await?;
+            let response = users::answer(&self, request, self.before_answer(deadline)).await?;
             Ok(Response::Auth(Arc::new(response)))
         })
     }

@@ -1,5 +1,7 @@
 //! Handles writes: appends them to the log on the leader, and forwards them on a follower.
 
+use super::auth::protecting::spread_protection;
+use super::auth::writes::{admit_writes, propose_checked};
 use super::forwarding::{Attempt, not_appended, out_of_time};
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
@@ -27,9 +29,9 @@ impl Gateway {
         times: RequestTimes,
     ) -> ResponseFuture {
         Box::pin(async move {
-            let outcomes = match self.admit_writes(&mut proposals, forwarded) {
+            let outcomes = match admit_writes(&self, &mut proposals, forwarded) {
                 true => self.propose(proposals, forwarded, times).await,
-                false => self.propose_checked(proposals, forwarded, times).await,
+                false => propose_checked(&self, proposals, forwarded, times).await,
             };
             outcomes.map(Response::Propose)
         })
@@ -151,7 +153,7 @@ impl Gateway {
             Some(anchor) => self.append_saved(anchor, batch, forwarded, deadline, progress).await,
             None => self.append(batch, forwarded, deadline, progress).await,
         };
-        self.spread_protection(batch, &mut tried, deadline).await;
+        spread_protection(self, batch, &mut tried, deadline).await;
         tried
     }
 

@@ -1,5 +1,6 @@
 //! The checks with which the gateway enforces the [rules](super::rules).
 
+use super::users::confirmed_status;
 use crate::api::auth::{AuthRequest, AuthResponse, Caller};
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
@@ -119,7 +120,7 @@ impl Gateway {
     /// was removed need not catch up.
     async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
         let own = || {
-            async { Ok(Response::Auth(Arc::new(self.confirmed_status(deadline).await?))) }.boxed()
+            async { Ok(Response::Auth(Arc::new(confirmed_status(self, deadline).await?))) }.boxed()
         };
         let request = Request::Auth(Arc::new(AuthRequest::Status));
         match self.on_leader(&own, request, false, deadline).await {

@@ -27,5 +27,5 @@ pub(crate) mod login;
 pub(crate) mod protecting;
 pub(crate) mod rules;
 pub(crate) mod token_ticks;
-mod users;
-mod writes;
+pub(super) mod users;
+pub(super) mod writes;

@@ -35,42 +35,44 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(5);
 /// for [`keep_protected`], and for a replica that has to find a new leader first.
 const SPREADING_HEARTBEATS: u32 = 2 * REPORT_HEARTBEATS;
 
-impl Gateway {
-    /// On the leader of replicas: delays the answers to `batch` if it has switched authentication
-    /// on. A client replica has no log, and would refound an open group if it had not heard of it.
-    ///
-    /// The leader waits for a time, and not for confirmations: a new leader does not know the
-    /// client replicas, and a dead one must not make the call fail.
-    pub(in crate::member::requests) async fn spread_protection(
-        &self,
-        batch: &[&Payload],
-        answers: &mut [Attempt],
-        deadline: Instant,
-    ) {
-        let Some(roster) = &self.context.roster else { return };
-        let mut waited = None;
-        for (payload, answer) in batch.iter().zip(answers) {
-            if !is_enable(payload) || !is_in_force(answer) {
-                continue;
-            }
-            if waited.is_none() {
-                waited =
-                    Some(self.serve_for(roster.heartbeats(SPREADING_HEARTBEATS), deadline).await);
-            }
-            if let Some(Err(error)) = &waited {
-                *answer = Attempt::Answered(Err(error.clone().unknown_outcome()));
-            }
+/// On the leader of replicas: delays the answers to `batch` if it has switched authentication
+/// on. A client replica has no log, and would refound an open group if it had not heard of it.
+///
+/// The leader waits for a time, and not for confirmations: a new leader does not know the
+/// client replicas, and a dead one must not make the call fail.
+pub(crate) async fn spread_protection(
+    gateway: &Gateway,
+    batch: &[&Payload],
+    answers: &mut [Attempt],
+    deadline: Instant,
+) {
+    let Some(roster) = &gateway.context.roster else { return };
+    let mut waited = None;
+    for (payload, answer) in batch.iter().zip(answers) {
+        if !is_enable(payload) || !is_in_force(answer) {
+            continue;
+        }
+        if waited.is_none() {
+            waited =
+                Some(serve_for(gateway, roster.heartbeats(SPREADING_HEARTBEATS), deadline).await);
+        }
+        if let Some(Err(error)) = &waited {
+            *answer = Attempt::Answered(Err(error.clone().unknown_outcome()));
         }
     }
+}
 
-    /// Waits for `time`, as far as the deadline allows. Fails if the group was lost meanwhile.
-    fn serve_for(&self, time: Duration, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let left = deadline.saturating_duration_since(Instant::now());
-            tokio::time::sleep(time.min(left / 4 * 3)).await;
-            self.confirm_leader(deadline).await.map(drop)
-        })
-    }
+/// Waits for `time`, as far as the deadline allows. Fails if the group was lost meanwhile.
+fn serve_for(
+    gateway: &Gateway,
+    time: Duration,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let left = deadline.saturating_duration_since(Instant::now());
+        tokio::time::sleep(time.min(left / 4 * 3)).await;
+        gateway.confirm_leader(deadline).await.map(drop)
+    })
 }
 
 fn is_in_force(answer: &Attempt) -> bool {

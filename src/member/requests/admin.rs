@@ -34,16 +34,16 @@ impl Gateway {
     ) -> ResponseFuture {
         Box::pin(async move {
             let to_leader = Request::Join { join: join.clone(), forwarded: true };
-            let own = || within(deadline, changes::admit(&self.context, &join)).boxed();
-            self.on_leader(&own, to_leader, forwarded, deadline).await
+            let as_leader = || within(deadline, changes::admit(&self.context, &join)).boxed();
+            self.on_leader(&as_leader, to_leader, forwarded, deadline).await
         })
     }
 
     pub(super) fn list_members(self, forwarded: bool, deadline: Instant) -> ResponseFuture {
         Box::pin(async move {
             let to_leader = Request::Members { forwarded: true };
-            let own = || within(deadline, changes::list(&self.context)).boxed();
-            self.on_leader(&own, to_leader, forwarded, deadline).await
+            let as_leader = || within(deadline, changes::list(&self.context)).boxed();
+            self.on_leader(&as_leader, to_leader, forwarded, deadline).await
         })
     }
 
@@ -55,8 +55,8 @@ impl Gateway {
     ) -> ResponseFuture {
         Box::pin(async move {
             let to_leader = Request::ChangeMembers { change, forwarded: true };
-            let own = || within(deadline, changes::change(&self.context, change)).boxed();
-            self.on_leader(&own, to_leader, forwarded, deadline).await
+            let as_leader = || within(deadline, changes::change(&self.context, change)).boxed();
+            self.on_leader(&as_leader, to_leader, forwarded, deadline).await
         })
     }
 
@@ -68,8 +68,8 @@ impl Gateway {
     ) -> ResponseFuture {
         Box::pin(async move {
             let to_leader = Request::MoveLeader { to, forwarded: true };
-            let own = || within(deadline, hand_over::move_leader(&self.context, to)).boxed();
-            self.on_leader(&own, to_leader, forwarded, deadline).await
+            let as_leader = || within(deadline, hand_over::move_leader(&self.context, to)).boxed();
+            self.on_leader(&as_leader, to_leader, forwarded, deadline).await
         })
     }
 

@@ -92,10 +92,10 @@ impl Gateway {
         Ok(client)
     }
 
-    /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
+    /// Handles a leader-only request: calls `as_leader` if this member leads, and otherwise sends `to_leader` to the leader.
     pub(crate) fn on_leader<'a>(
         &'a self,
-        own: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
+        as_leader: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
         to_leader: Request,
         forwarded: bool,
         deadline: Instant,
@@ -106,7 +106,7 @@ impl Gateway {
             loop {
                 let leadership = self.context.leader.current();
                 let answer = if leadership.is_me {
-                    own().await
+                    as_leader().await
                 } else {
                     match self.client_of_leader(&leadership, forwarded) {
                         Ok(client) => {

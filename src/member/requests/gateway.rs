@@ -214,15 +214,15 @@ impl Gateway {
         // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded by
         // their own handlers, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
-            return gateway.answer_guarded(request, times);
+            return gateway.authorize(request, times);
         };
         let context = Arc::clone(&self.context);
-        let answer = gateway.answer_guarded(request, times);
+        let answer = gateway.authorize(request, times);
         Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
 
     /// Dispatches a request if its [`rule`] allows the caller to make it, and records denials in the audit log.
-    fn answer_guarded(self, request: Request, times: RequestTimes) -> ResponseFuture {
+    fn authorize(self, request: Request, times: RequestTimes) -> ResponseFuture {
         let has_auth =
             self.context.state.version().is_ok_and(|version| version.policy().is_enabled());
         // The member that has forwarded a request records its denial. A login records its own.
@@ -233,16 +233,16 @@ impl Gateway {
         let answer: ResponseFuture = match rule(&request) {
             Rule::Needs(permission) if !self.caller.is_trusted() => Box::pin(async move {
                 self.require_for(&request, &permission, self.before_answer(times.deadline)).await?;
-                self.answer(request, times).await
+                self.dispatch(request, times).await
             }),
             Rule::Leases if has_auth && !self.caller.is_trusted() => {
-                Box::pin(self.renew_own(request, times))
+                Box::pin(self.renew_permitted(request, times))
             }
             _ if matches!(request, Request::Leases { .. }) && !self.caller.is_trusted() => {
                 Box::pin(self.readable_leases(request, times))
             }
             // The caller needs no right, or the handler checks it, as for reads, writes and watches.
-            _ => self.answer(request, times),
+            _ => self.dispatch(request, times),
         };
         let Some((gateway, call)) = audit else { return answer };
         Box::pin(async move {
@@ -256,7 +256,7 @@ impl Gateway {
     ///
     /// Each kind of request gets its own boxed future. A single future for all kinds would have the size of the
     /// largest, so frequent requests would allocate as much memory as rare, large ones.
-    pub(super) fn answer(self, request: Request, times: RequestTimes) -> ResponseFuture {
+    pub(super) fn dispatch(self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
         match request {
             // writes.rs

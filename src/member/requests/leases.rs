@@ -47,7 +47,7 @@ impl Gateway {
     }
 
     /// Renews the leases that the caller may use, and puts a refusal in the place of each other one.
-    pub(super) async fn renew_own(
+    pub(super) async fn renew_permitted(
         self,
         mut request: Request,
         times: RequestTimes,
@@ -58,7 +58,7 @@ impl Gateway {
         let refusals = self.check_renewals(leases, times.deadline).await?;
         let all = leases.iter().zip(&refusals);
         *leases = all.filter(|(_, it)| it.is_none()).map(|it| *it.0).collect::<Vec<LeaseId>>();
-        let mut response = self.answer(request, times).await?;
+        let mut response = self.dispatch(request, times).await?;
         if let Response::KeepAlive(renewed) = &mut response {
             let mut own = std::mem::take(renewed).into_iter();
             let each = refusals.into_iter().filter_map(|it| it.map(Err).or_else(|| own.next()));
@@ -110,8 +110,8 @@ impl Gateway {
     ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
             let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
-            let own = || self.renew_as_leader(&leases, deadline).boxed();
-            let direct = self.on_leader(&own, to_leader, forwarded, deadline);
+            let as_leader = || self.renew_as_leader(&leases, deadline).boxed();
+            let direct = self.on_leader(&as_leader, to_leader, forwarded, deadline);
             // Do not relay another member's renewal, or it could loop among members that cannot
             // reach the leader.
             if forwarded || self.caller.is_remote_member() {
@@ -212,7 +212,7 @@ impl Gateway {
         let keys =
             self.check(deadline, |it| self.needs_lease_keys(it, is_list)).await? || shows_keys;
         let mut response =
-            self.clone().answer(Request::Leases { only, keys, forwarded }, times).await?;
+            self.clone().dispatch(Request::Leases { only, keys, forwarded }, times).await?;
         if let Response::Leases { leases, .. } = &mut response {
             // The answer is the leader's. Check it by a policy that is at least as new.
             self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
@@ -236,8 +236,8 @@ impl Gateway {
     ) -> ResponseFuture {
         Box::pin(async move {
             let to_leader = Request::Leases { only: only.clone(), keys, forwarded: true };
-            let own = || self.leases_as_leader(only.as_deref(), keys, deadline);
-            self.on_leader(&own, to_leader, forwarded, deadline).await
+            let as_leader = || self.leases_as_leader(only.as_deref(), keys, deadline);
+            self.on_leader(&as_leader, to_leader, forwarded, deadline).await
         })
     }
 

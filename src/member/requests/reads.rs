@@ -219,8 +219,8 @@ impl Gateway {
             return Err(Reason::NotLeader { leader: leadership.leader.map(Into::into) }.into());
         }
         let started = Instant::now();
-        let round = timeout_at(deadline, self.confirm_once()).await;
-        Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
+        let confirmed = timeout_at(deadline, self.confirm_once()).await;
+        Ok(Response::ReadIndex(confirmed.map_err(|_| late(started))??.index))
     }
 
     /// Runs a long read on a thread for blocking work. Semaphores limit the number of such reads, in total and for each

@@ -119,11 +119,11 @@ impl Gateway {
     /// Whether authentication is on, according to a leader that a quorum confirms. If it is off, a follower that lags or
     /// was removed need not catch up.
     async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
-        let own = || {
+        let as_leader = || {
             async { Ok(Response::Auth(Arc::new(confirmed_status(self, deadline).await?))) }.boxed()
         };
         let request = Request::Auth(Arc::new(AuthRequest::Status));
-        match self.on_leader(&own, request, false, deadline).await {
+        match self.on_leader(&as_leader, request, false, deadline).await {
             Ok(Response::Auth(it)) => {
                 Ok(!matches!(&*it, AuthResponse::Status(it) if !it.is_enabled))
             }

@@ -122,9 +122,9 @@ fn check_writes(
 ) -> Result<VecMap<usize, Reason>, Reason> {
     let mut refusals = VecMap::new();
     if !policy.is_enabled() {
-        let closure = gateway.context.closure(policy);
+        let why_closed = gateway.context.closure(policy);
         for (at, proposal) in proposals.iter_mut().enumerate() {
-            match closure.as_ref().filter(|_| !is_from_member(gateway, proposal)) {
+            match why_closed.as_ref().filter(|_| !is_from_member(gateway, proposal)) {
                 Some(reason) => drop(refusals.insert(at, reason.clone())),
                 // If authentication is on when the entry is applied, the client has to
                 // repeat it.

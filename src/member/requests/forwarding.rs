@@ -1,9 +1,13 @@
-//! Forwards proposals from a follower to the leader. A member's *gateway* is its handler of client requests.
+//! Forwards requests from a follower to the Raft leader, and paces the retries while no leader answers.
+//!
+//! Writes use [`Gateway::forward`], which makes one attempt. All other requests for the leader are idempotent, and use
+//! [`Gateway::on_leader`], which repeats them even if their outcome is unknown.
 //!
 //! [`RpcClient`] sends the small proposals of many callers in one call, because on both the follower and the leader,
 //! the overhead of a call is about as large as the cost of one write.
 //!
 //! Invariants
+//! - A forwarded request is not forwarded again.
 //! - If the leader has certainly not appended a proposal, the result is [`Attempt::NotAppended`], and the gateway tries
 //!   again when it knows the next leader.
 //! - If a proposal was sent and not answered, its outcome is unknown. The gateway never sends it a second time.
@@ -27,6 +31,7 @@ const RETRY_MAX: Duration = Duration::from_millis(25);
 /// The result of one attempt to have a proposal appended.
 #[derive(Debug)]
 pub(crate) enum Attempt {
+    /// The final outcome for the client, which may be that the outcome is unknown.
     Answered(Result<Applied, Error>),
     /// The proposal is certainly in no log, so it can be tried again.
     NotAppended(Error),
@@ -85,7 +90,7 @@ impl Gateway {
         forwarded: bool,
     ) -> Result<RpcClient, Reason> {
         let client = self.context.leader.client(leadership).ok_or(Reason::NoLeader)?;
-        // Members that take each other for the leader would pass the request round in a circle.
+        // Members that take each other for the leader would pass the request back and forth.
         if forwarded {
             return Err(Reason::NotLeader { leader: leadership.leader.map(NodeId::from) });
         }
@@ -214,6 +219,7 @@ fn classify(outcome: Result<Applied, Error>) -> Attempt {
     }
 }
 
+/// The error for a wait that began at `started`, and has lasted until the deadline.
 pub(super) fn late(started: Instant) -> Error {
     Reason::DeadlinePassed { waited: started.elapsed() }.into()
 }

@@ -1,26 +1,15 @@
-//! The gateway: handles all requests of clients, on the node that they are connected to.
+//! The gateway: checks, authorizes and dispatches each request that reaches this member.
 //!
 //! ```text
-//!           ┌─ check(): refuses invalid requests before anything happens
-//! Call ─────┤
-//!           ├─ write ─┬─ this member leads ─▶ openraft ─▶ applied ─▶ response
-//!           │         └─ another member leads ─▶ its gateway, marked as forwarded
-//!           ├─ read ──── read index (unless serializable) ─▶ wait until applied ─▶ local view
-//!           ├─ lease ─── the leader, after a read index ─▶ memory
-//!           └─ watch ─── local history
+//! handle ─▶ serve ───────▶ authorize ─────▶ dispatch ─┬─ writes    openraft, or the leader's gateway
+//!  │          refuses an     applies the              ├─ reads     ReadIndex, then this member's state
+//!  │          invalid        rule of the              ├─ leases    the leader's memory
+//!  │          request        request                  ├─ watches   this member's history
+//!  ╰─ rarely: serve_later                             └─ admin     members, users, backups, status
 //! ```
 //!
-//! Clients need not know the leader, because every member forwards to it. While there is no leader, the gateway waits
-//! up to the timeout of the request.
-//!
-//! Invariants
-//! - The gateway never repeats a write that may have been appended to the log, and the write's error says so. It
-//!   repeats a write that no leader has appended, until the deadline. Other requests for the leader (`on_leader`) are
-//!   idempotent, so the gateway repeats them even if their outcome is unknown.
-//! - A forwarded request is not forwarded again.
-//! - No request is kept after its deadline, and [`Admission`](crate::member::admission::Admission) limits the
-//!   bytes of all running writes.
-//! - If a caller in this process stops polling a request, no other request is blocked.
+//! The handlers rely on these checks, and do not repeat them. The rights to keys are an exception: they must be checked
+//! by the policy of the state that is read or written, so the handlers of reads, writes and watches do that.
 
 use super::auth::rules::{Rule, rule};
 use super::caller::CallerKind;

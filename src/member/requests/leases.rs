@@ -1,7 +1,8 @@
-//! How the gateway, which handles client requests, checks and renews leases.
+//! Renews leases, and reports their status. Grants and revocations are [writes](super::writes).
 //!
-//! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
-//! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
+//! The Raft leader keeps the deadlines of all leases in memory, so every other member forwards these requests. If the
+//! leader does not answer a renewal soon, the member also *relays* it through the other voters, which may still reach
+//! the leader.
 
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::RequestTimes;
@@ -158,7 +159,7 @@ impl Gateway {
     }
 
     /// Renews leases, after a quorum has confirmed that this member leads. Without that check, a leader that was just
-    /// replaced could acknowledge a renewal, and its successor, unaware of the renewal, would end the lease too early.
+    /// replaced could acknowledge a renewal, and the next leader, unaware of it, would end the lease too early.
     async fn renew_as_leader(
         &self,
         leases: &[LeaseId],

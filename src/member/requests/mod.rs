@@ -1,16 +1,26 @@
-//! The requests of clients. Any member accepts them, and involves the leader where Raft needs it.
+//! The requests of clients. Any member accepts them, and involves the Raft leader where that is needed.
+//!
+//! So clients need not know which member leads. While none does, a request waits up to its timeout. Each request begins
+//! at [`Gateway::handle`](gateway::Gateway::handle), and a put continues in [`writes`].
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`gateway`] | checks each request, and passes it to its handler |
-//! | [`forwarding`] | sends a follower's writes to the leader |
-//! | [`reads`] | answers reads from this member's state |
+//! | [`gateway`] | checks, authorizes and dispatches each request |
+//! | [`caller`] | says who calls: a client in this process, a remote client, or another member |
+//! | [`writes`] | appends writes to the log, and repeats those that no leader has appended |
+//! | [`reads`] | answers reads from this member's state, after a ReadIndex round if they are linearizable |
+//! | [`leases`] | renews leases, and reports their status |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
-//! | [`leases`] | handles the requests that renew leases |
-//! | [`anchored`] | keeps answers within the anchor's permit, and waits for saves |
-//! | [`admin`] | answers a client that fetches a backup in chunks |
+//! | [`admin`] | answers the requests about members, leadership, users, backups and status |
+//! | [`forwarding`] | sends a follower's requests to the leader, and waits while there is none |
 //! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`measurements`] | counts each request, measures its duration, and traces it |
+//! | [`anchored`] | with an anchor (an external store): keeps answers within its permit (the group's lease) |
+//! | [`saved_writes`] | with an anchor: answers a write only when the anchor has it |
+//!
+//! Invariants
+//! - No request is kept after its deadline.
+//! - If a caller in this process stops polling a request, no other request is blocked.
 
 mod admin;
 mod anchored;

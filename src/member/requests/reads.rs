@@ -1,4 +1,4 @@
-//! Answers reads: queries of this member's state, and of the leases that the leader keeps in memory.
+//! Answers reads from this member's state.
 //!
 //! A linearizable read first asks for the index up to which this member must have applied the log
 //! ([`read_index`](crate::raft::leadership::read_index)). A serializable read skips this step. A *long read* covers a
@@ -180,7 +180,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Confirms the leader with a quorum, and retries until the deadline.
+    /// Gets a read index from a ReadIndex round, in which a quorum confirms the leader. Retries until the deadline.
     pub(crate) async fn confirm_leader(
         &self,
         deadline: Instant,
@@ -208,11 +208,13 @@ impl Gateway {
         if may_serve { Ok(position) } else { Err(Reason::NoLeader.into()) }
     }
 
+    /// Waits until this member has applied the log up to `index`.
     pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
         let started = Instant::now();
         timeout_at(deadline, self.context.applied(index)).await.map_err(|_| late(started))?
     }
 
+    /// On the leader: answers a follower's request for a read index.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<Response, Error> {
         let leadership = self.context.leader.current();
         if !leadership.is_me {

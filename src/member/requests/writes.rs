@@ -1,4 +1,16 @@
-//! Handles writes: appends them to the log on the leader, and forwards them on a follower.
+//! Takes writes from the gateway to openraft, and returns their results once they are applied.
+//!
+//! ```text
+//! write                    names the caller in each proposal, and refuses forbidden ones
+//! └ propose                takes capacity, which limits the bytes of all running writes (backpressure)
+//!   └ write_until_deadline tries again what is certainly in no log, for example during an election
+//!     └ try_once           on a follower: forwards to the leader's gateway, which begins at `write`
+//!       └ append           on the leader: passes the entries to openraft, and waits until they are applied
+//! ```
+//!
+//! Invariant: the gateway never repeats a write that may have been appended to a log. The write's error then says that
+//! the outcome is unknown. Only the client sends such a write again, under the same request id, by which the state
+//! machine applies it at most once.
 
 use super::auth::protecting::spread_protection;
 use super::auth::writes::{admit_writes, propose_checked};
@@ -37,15 +49,16 @@ impl Gateway {
         })
     }
 
-    /// Appends proposals if this member leads, or forwards them to the leader. Returns one outcome for each, in order.
-    pub(crate) async fn propose(
+    /// Proposes authorized writes, within the capacity of this member. Returns one outcome for each, in order.
+    pub(super) async fn propose(
         &self,
         proposals: Vec<EncodedProposal>,
         forwarded: bool,
         times: RequestTimes,
     ) -> Result<Vec<Result<Applied, Error>>, Error> {
         // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
-        let is_of_leader = |it: &EncodedProposal| it.summary.kind == CommandKind::OfLeader;
+        let is_of_leader =
+            |proposal: &EncodedProposal| proposal.summary.kind == CommandKind::OfLeader;
         let mut is_forbidden = proposals.iter().any(is_of_leader);
         if bug(Bug::ExpireOutlivesTerm) {
             is_forbidden = false;
@@ -176,7 +189,8 @@ impl Gateway {
         progress: &mut WriteProgress,
     ) -> Vec<Attempt> {
         let started = Instant::now();
-        let leases: Vec<_> = batch.iter().flat_map(|it| it.proposal.named_leases()).collect();
+        let leases: Vec<_> =
+            batch.iter().flat_map(|payload| payload.proposal.named_leases()).collect();
         if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
             self.wait_for_expiry(&leases, deadline).await;
         }
@@ -190,9 +204,10 @@ impl Gateway {
         };
         let stopped = || Attempt::Answered(Err(self.context.stopped().unknown_outcome()));
         point(Point::Proposed);
+        // The group commit may hold the entries briefly, so that openraft replicates several calls together.
         let sent = self.context.group_commit.append(&self.context.raft, batch);
         let sent = timeout_at(deadline, sent).await;
-        let (mut answers, _in_round) = match sent {
+        let (mut answers, _in_group_commit) = match sent {
             Ok(Some(appended)) => appended,
             // openraft has ended, and nothing was appended. A member that has forwarded the write gets `NoLeader`, and
             // looks for another leader. A client of this member gets the reason why openraft has ended.

@@ -1,6 +1,6 @@
 //! Keeps a protected service from coming back open in a new group.
 //!
-//! While authentication is off, a member is *closed* in these cases. It then serves only members.
+//! While authentication is off, a member is *closed to clients* in these cases. It then serves only members.
 //!
 //! | case | what switches authentication on |
 //! |---|---|

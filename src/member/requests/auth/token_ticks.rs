@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tower::Service;
 
-/// The longest pause between two rounds of the task.
+/// The longest pause between two passes of the task's loop.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Proposes a command as this member, through the leader, and waits until it is applied there.

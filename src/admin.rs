@@ -7,7 +7,9 @@
 //! - [`StoredGroup`] reads the anchor of a group, and replaces its data in a [`Takeover`].
 
 #[cfg(all(feature = "node", unix))]
-pub use crate::node::{AnchorContents, AnchorDraft, Backup, RecordInfo, StoredGroup, Takeover};
+pub use crate::node::Backup;
+#[cfg(all(feature = "node", unix))]
+pub use crate::replica::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 #[cfg(all(feature = "node", unix))]
 pub use crate::types::Restored;
 pub use crate::types::{

@@ -5,7 +5,6 @@
 //! passed to that feature's tasks as a separate argument.
 
 use super::bootstrap::BootstrapState;
-use super::roster::Roster;
 use crate::anchor::link::AnchorLink;
 use crate::api::auth::Caller;
 use crate::api::member_leases::MemberLeases;
@@ -28,6 +27,7 @@ use crate::raft::runtime::Panic;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, Peer, StoredMembership, ended};
+use crate::replica::roster::Roster;
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
 use futures::future::BoxFuture;
@@ -65,7 +65,7 @@ pub(crate) struct LocalMember {
     /// The fault that has stopped this member.
     pub(crate) failed: watch::Receiver<Option<Error>>,
     /// Whether requests have stopped waiting, see [`Self::end_waits`].
-    pub(super) waits_ended: watch::Sender<bool>,
+    pub(crate) waits_ended: watch::Sender<bool>,
     /// The panic of openraft, if there was one.
     pub(crate) panic: Panic,
 }

@@ -13,7 +13,6 @@
 //! | [`monitor`] | inspects the member once per heartbeat, and reports what has changed |
 //! | [`peer_server`] | answers the messages of other members |
 //! | [`requests`] | answers the requests of clients, and checks their rights |
-//! | [`autopilot`] | the leader keeps the wanted voters and learners among identical replicas |
 //! | [`context`] | holds all parts below, and computes the status and the health from them |
 //! | [`addresses`] | members that come back at other addresses |
 //! | [`backup`] | makes and restores backups |
@@ -28,11 +27,9 @@
 //! | [`local_member`] | openraft, the state and the leader, which nearly every task needs |
 //! | [`admission`] | limits the bytes of the writes in progress |
 //! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
-//! | [`roster`] | what a replica knows about itself and about the other replicas |
 
 pub(crate) mod addresses;
 mod admission;
-pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod context;
@@ -43,8 +40,8 @@ pub(crate) mod elections;
 pub(crate) mod fuzz;
 pub(crate) mod integrity;
 mod leases;
-mod local_member;
-mod membership;
+pub(crate) mod local_member;
+pub(crate) mod membership;
 mod monitor;
 pub(crate) mod observation;
 #[cfg(feature = "sim")]
@@ -53,6 +50,5 @@ pub(crate) mod peek;
 pub(crate) mod peer_server;
 mod raise_level;
 pub(crate) mod requests;
-pub(crate) mod roster;
 pub(crate) mod running;
 pub(crate) mod space;

@@ -11,7 +11,6 @@
 //! The task never waits for a disk write or for another member, so it keeps reporting if either hangs. It compares each
 //! inspection with the previous one, and so misses a change that is undone in between.
 
-use super::autopilot::manager;
 use super::context::MemberContext;
 use super::elections::hand_over::StallGuard;
 use super::local_member::LocalMember;
@@ -20,6 +19,7 @@ use crate::anchor::link::AnchorLink;
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
 use crate::raft::state::hash_checkpoints::Verdict;
+use crate::replica::autopilot::manager;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::{Count, Gauged, Labelled};
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};

@@ -11,7 +11,6 @@
 
 use super::addresses::tasks::{Announcer, record_addresses};
 use super::admission::Admission;
-use super::autopilot::manager::manage_members;
 use super::backup::client_backups::ClientBackups;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
@@ -34,7 +33,6 @@ use super::observation::{Observation, introductions};
 use super::raise_level;
 use super::requests::auth::protecting::keep_protected;
 use super::requests::auth::token_ticks::manage_tokens;
-use super::roster::Roster;
 use super::space::flushes;
 use super::space::full_leader::hand_over_when_full;
 use super::space::history::{compact_history, forget_clients};
@@ -62,6 +60,8 @@ use crate::raft::state::compaction::compact_in_steps;
 use crate::raft::state::defragmentation::defragment_when_needed;
 use crate::raft::state::full_scan::scan_periodically;
 use crate::raft::state::state_machine::{Raft, StateMachine};
+use crate::replica::autopilot::manager::manage_members;
+use crate::replica::roster::Roster;
 use crate::types::MemberProfile;
 use crate::util::backoff::random;
 use crate::util::erased::{Gather, Tasks};

@@ -10,7 +10,7 @@
 use crate::lmdb::MAP_STEP;
 
 /// The size if the application does not set one.
-pub(super) const DEFAULT: u64 = default_with(usize::BITS);
+pub(crate) const DEFAULT: u64 = default_with(usize::BITS);
 /// The smallest size that an application may set.
 pub(super) const MIN: u64 = 16 << 20;
 

@@ -25,7 +25,6 @@ pub(crate) mod map_size;
 mod options;
 mod sessions;
 mod start;
-mod stored_group;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
@@ -36,7 +35,6 @@ pub(crate) use options::ListFunction;
 pub(crate) use options::mode::StartMode;
 pub use options::{NodeOptions, SecretText};
 pub(crate) use start::{Opened, lock_folder};
-pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 pub(crate) use waiting::StartReporter;
 
 use crate::api::auth::Caller;
@@ -110,7 +108,7 @@ pub struct Node {
     /// Assigns request ids to the writes of all clients of this node, and batches those writes. The clients share one
     /// client id, because the group remembers only a limited number of client ids.
     writes: Arc<SharedWrites>,
-    runtime: PrivateRuntime,
+    pub(crate) runtime: PrivateRuntime,
 }
 
 /// The parts of a running node. A shutdown consumes them.

@@ -4,8 +4,8 @@ use crate::api::locate::Located;
 use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
-use crate::member::roster::Roster;
 use crate::node::{NodeOptions, lock_folder};
+use crate::replica::roster::Roster;
 use crate::wire::{
     self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
     Server, Service, Welcome,

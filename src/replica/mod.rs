@@ -1,5 +1,5 @@
 //! A *replica*: one of the identical processes of a service, which run a group among themselves. A replica is a voter,
-//! a learner or a client, as the leader decides ([`crate::member::autopilot`]). The application has one client throughout.
+//! a learner or a client, as the leader decides ([`crate::replica::autopilot`]). The application has one client throughout.
 //!
 //! One state machine decides what the replica does, and one driver does it. Begin with [`machine`].
 //!
@@ -20,6 +20,7 @@
 //! Invariant: a replica deletes the files of its member at once only if they have no write, or if
 //! the group has removed the member and a majority has answered since. It sets all others aside.
 
+pub(crate) mod autopilot;
 mod awaited;
 mod driver;
 mod folder_note;
@@ -27,15 +28,19 @@ mod from_options;
 mod locate_port;
 mod log;
 mod machine;
+mod member_files;
 mod options;
 mod peers;
 mod renewal;
+pub(crate) mod roster;
 mod round;
 mod saved_keys;
-mod saver;
+mod saving;
 mod shared;
+mod stored_group;
 
 pub use options::Autopilot;
+pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 
 use crate::api::address;
 use crate::client::Client;
@@ -43,11 +48,11 @@ use crate::client::group_events::GroupEvents;
 use crate::client::relay::{self, RelayRoute};
 use crate::client::runtime::{ForkSafe, RuntimeHandle};
 use crate::error::{Error, Fault, Reason, Result};
-use crate::member::autopilot::manager::is_last;
-use crate::member::roster::Roster;
 use crate::node::{
     Authenticator, NodeBuilder, NodeOptions, PrivateRuntime, StartReporter, TIMEOUT,
 };
+use crate::replica::autopilot::manager::is_last;
+use crate::replica::roster::Roster;
 use crate::types::{BackupInfo, GroupEvent, Health, NodeId, Problem, Status};
 use driver::ReplicaDriver;
 use futures::future::BoxFuture;

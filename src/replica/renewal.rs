@@ -1,7 +1,7 @@
 //! The task that reads the anchor's record. While the replica's member leads, the task also renews
-//! the permit (rule 2 of [`crate::anchor::rules`]), and runs the [saver](super::saver).
+//! the permit (rule 2 of [`crate::anchor::rules`]), and runs the [saver](super::saving::saver).
 
-use super::saver::save_while_leading;
+use super::saving::saver::save_while_leading;
 use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::MissingData;
@@ -10,7 +10,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
 use crate::member::addresses::locator::Locator;
 use crate::member::context::MemberContext;
-use crate::member::roster::Roster;
+use crate::replica::roster::Roster;
 use crate::types::StoreTimeline;
 use crate::util::backoff::random;
 use futures::future::{BoxFuture, OptionFuture};

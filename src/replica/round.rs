@@ -6,7 +6,7 @@ use crate::api::locate::{
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
-use crate::member::roster::place::Place;
+use crate::replica::roster::place::Place;
 use crate::util::vec_map::VecMap;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

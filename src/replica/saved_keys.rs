@@ -3,7 +3,7 @@
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::choose_source;
 use crate::client::Client;
-use crate::member::backup::for_anchor::keys_of_backup;
+use crate::replica::saving::excerpts::keys_of_backup;
 use crate::types::{KeyValue, Revision};
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;

@@ -4,12 +4,8 @@
 //! |---|---|
 //! | [`running_member`] | makes a backup of a running member, and restores a backup into the folder of a new member |
 //! | [`stopped_member`] | makes a backup from the folder of a stopped member |
-//! | [`in_place`] | turns the folder of a stopped member into the first state of a new group |
-//! | [`for_anchor`] | makes and checks the small backups that an anchor keeps |
 //! | [`client_backups`] | keeps a backup between the requests of a client that fetches its chunks |
 
 pub(super) mod client_backups;
-pub(crate) mod for_anchor;
-pub(crate) mod in_place;
 pub(crate) mod running_member;
 pub(crate) mod stopped_member;

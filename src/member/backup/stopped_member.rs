@@ -18,21 +18,22 @@
 //! - Nothing is created in a folder that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
-use super::for_anchor::{has_entry, last_entry};
 use crate::anchor::rules::is_needed;
 use crate::api::founding::Tail;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::lmdb::{FolderLock, MAP_STEP};
-use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
-use crate::raft::Entry;
+use crate::mvcc::{
+    BackupOrigin, BackupReader, Core, Generations, LogPosition, RecentFlushes, Store, View,
+};
 use crate::raft::config::Retention;
 use crate::raft::folders::{MemberFolders, refusal};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::identity::{Base, Records};
 use crate::raft::log::LogStore;
 use crate::raft::state::state_machine::{applied, plain};
+use crate::raft::{Entry, LogId};
 use crate::types::{BackupInfo, Revision};
 use crate::util::backoff::random;
 use bytes::Bytes;
@@ -109,7 +110,7 @@ impl StoppedMember {
     }
 
     /// Gives `work` the state after the log, as far as `tail` allows, and releases the folders.
-    pub(super) fn read<T>(
+    pub(crate) fn read<T>(
         self,
         tail: Tail,
         go_on: &dyn Fn() -> bool,
@@ -140,7 +141,7 @@ impl StoppedMember {
         Ok(id.is_some_and(|id| is_needed(id, &voters)))
     }
 
-    pub(super) fn has_entry(&self, entry: LastEntry) -> Result<bool, Fault> {
+    pub(crate) fn has_entry(&self, entry: LastEntry) -> Result<bool, Fault> {
         Ok(has_entry(entry, self.log.id_at(entry.index)?, self.store.view()?.applied()))
     }
 
@@ -248,13 +249,13 @@ impl StoppedMember {
 }
 
 /// There are two sets of voters during joint consensus.
-pub(super) fn voters(view: &View) -> Result<Vec<Vec<u64>>, Fault> {
+pub(crate) fn voters(view: &View) -> Result<Vec<Vec<u64>>, Fault> {
     let (_, members) = applied(view)?;
     let sets = members.membership().get_joint_config().iter();
     Ok(sets.map(|set| set.iter().copied().collect()).collect())
 }
 
-pub(super) fn send_backup(
+pub(crate) fn send_backup(
     view: View,
     origin: &BackupOrigin,
     chunk_bytes: usize,
@@ -317,4 +318,23 @@ fn flush(core: &mut Core) -> Result<(), Fault> {
 
 fn cancelled() -> Fault {
     Fault::from_reason(Reason::Closed)
+}
+
+/// Whether a member has `entry`, given the id that it has `in_log` at that index. A purged entry
+/// cannot be compared, so it counts.
+pub(crate) fn has_entry(
+    entry: LastEntry,
+    in_log: Option<LogId>,
+    applied: Option<LogPosition>,
+) -> bool {
+    match in_log {
+        Some(id) => last_entry(Some(position(&id))) == entry,
+        None => last_entry(applied).index >= entry.index,
+    }
+}
+
+/// Converts an applied position. A state without one sorts before all others.
+pub(crate) fn last_entry(applied: Option<LogPosition>) -> LastEntry {
+    let (term, leader, index) = applied.map_or((0, 0, 0), |it| (it.term, it.node, it.index));
+    LastEntry { term, leader, index }
 }

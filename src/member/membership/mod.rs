@@ -7,6 +7,6 @@
 //! | [`reachable`] | the leader checks the address of a joining node |
 //! | [`tasks`] | background tasks that finish incomplete changes, and that stop a removed member |
 
-pub(super) mod changes;
+pub(crate) mod changes;
 mod reachable;
 pub(super) mod tasks;

@@ -17,10 +17,10 @@ use super::measurements::{RequestRecord, RequestTimes, kind_at_leader, record_in
 use crate::api::auth::AuthRequest;
 use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason};
-use crate::member::autopilot::manager;
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::{CallerProof, range_check};
 use crate::raft::state::watches::WatchStreams;
+use crate::replica::autopilot::manager;
 use crate::types::limits;
 use crate::wire::Shown;
 use arc_swap::ArcSwap;

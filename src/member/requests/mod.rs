@@ -15,22 +15,18 @@
 //! | [`forwarding`] | sends a follower's requests to the leader, and waits while there is none |
 //! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`measurements`] | counts each request, measures its duration, and traces it |
-//! | [`anchored`] | with an anchor (an external store): keeps answers within its permit (the group's lease) |
-//! | [`saved_writes`] | with an anchor: answers a write only when the anchor has it |
 //!
 //! Invariants
 //! - No request is kept after its deadline.
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
 mod admin;
-mod anchored;
 pub(crate) mod auth;
 mod caller;
-mod forwarding;
+pub(crate) mod forwarding;
 pub(crate) mod gateway;
 mod leases;
-mod measurements;
+pub(crate) mod measurements;
 mod reads;
-mod saved_writes;
 mod watches;
 mod writes;

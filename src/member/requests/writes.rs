@@ -181,7 +181,7 @@ impl Gateway {
     }
 
     /// Appends proposals to this leader's log and waits until they are applied.
-    pub(super) async fn append(
+    pub(crate) async fn append(
         &self,
         batch: &[&Payload],
         forwarded: bool,

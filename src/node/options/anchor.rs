@@ -4,10 +4,8 @@ use super::{NodeOptions, bad_option};
 use crate::anchor::keys::KeyOptions;
 use crate::anchor::{Anchor, OpenAnchor};
 use crate::error::Result;
-use crate::node::stored_group::StoredGroup;
 use crate::wire::{SealingKey, Security};
 use std::sync::Arc;
-use std::time::Duration;
 
 impl NodeOptions {
     /// Sets the function that opens the option [`anchor`](Self::anchor), normally
@@ -24,33 +22,6 @@ impl NodeOptions {
     pub fn with_anchor(mut self, anchor: impl Anchor) -> Self {
         self.code.anchor = Some(Arc::new(anchor));
         self
-    }
-
-    /// The group that the options `anchor`, `group_name` and `permit` describe, with this
-    /// [`timeout`](StoredGroup::timeout). `None` without an anchor. Without a name, the call reads
-    /// it from the store. The group's secret and `anchor_key` open the anchor's data.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`StoredGroup::record`]. [`BadOption`](crate::Reason::BadOption) if the address is
-    /// wrong, or if the name is not set and the store has the records of several groups, or none.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future changes nothing.
-    pub async fn stored_group(&self, timeout: Duration) -> Result<Option<StoredGroup>> {
-        let open = |name: &str| {
-            let options = Self { group_name: Some(name.to_owned()), ..self.clone() };
-            let Some(store) = options.open_anchor()? else { return Ok(None) };
-            let group = StoredGroup::new(store, name).timeout(timeout).with_keys(self.tool_keys()?);
-            Ok(Some(self.permit.into_iter().fold(group, StoredGroup::permit)))
-        };
-        if let Some(name) = &self.group_name {
-            return open(name);
-        }
-        let Some(unnamed) = open("")? else { return Ok(None) };
-        let why = "the store does not have exactly one group, so give the name of the service";
-        open(&unnamed.recorded_name().await?.ok_or_else(|| self.missing("group_name", why))?)
     }
 
     /// The keys of a replica whose options are settled. Fails unless it has one, or has chosen
@@ -76,7 +47,7 @@ impl NodeOptions {
         Err(bad_option(format!("the anchor gets all values, and no key encrypts them: {remedy}")))
     }
 
-    fn tool_keys(&self) -> Result<KeyOptions> {
+    pub(crate) fn tool_keys(&self) -> Result<KeyOptions> {
         let security = if self.plaintext { Security::Plaintext } else { Security::Loopback };
         #[cfg(feature = "tls")]
         let security = self.secret_tls().map_or(security, Security::Tls);

@@ -245,7 +245,7 @@ impl NodeOptions {
         OF_TLS.into_iter().find(|field| self.is_set(field))
     }
 
-    pub(super) fn missing(&self, field: &str, why: &str) -> Error {
+    pub(crate) fn missing(&self, field: &str, why: &str) -> Error {
         bad_option(format!("{} is not set: {why}", self.naming.of(field)))
     }
 

@@ -12,15 +12,15 @@ use crate::anchor::rules::is_needed;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
-use crate::member::autopilot::manager::{has_vote, is_last};
-use crate::member::backup::for_anchor::ExcerptOptions;
-use crate::member::backup::in_place::LastExcerpt;
 use crate::member::context::MemberContext;
 use crate::raft::folders::retire::Disposal;
 use crate::raft::run_blocking;
+use crate::replica::autopilot::manager::{has_vote, is_last};
 use crate::replica::machine::asking::URGENT_ROUNDS;
 use crate::replica::machine::leaving::{self, LeavingMember, LeavingStep};
+use crate::replica::member_files::LastExcerpt;
 use crate::replica::round::Round;
+use crate::replica::saving::excerpts::ExcerptOptions;
 use futures::{FutureExt, select_biased};
 use tokio::time::{sleep, timeout};
 

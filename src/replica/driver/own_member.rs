@@ -4,7 +4,6 @@ use super::ReplicaDriver;
 use crate::client::relay::RelayRoute;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb;
-use crate::member::backup::in_place::{self, ReplicaFiles, StoppedCopy};
 use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder};
 use crate::raft::folders::MemberFolders;
 use crate::raft::folders::private::ANCHORED;
@@ -15,6 +14,7 @@ use crate::replica::locate_port::LocatePort;
 use crate::replica::machine::folder::RETIRED_MAX;
 use crate::replica::machine::founding::LogRead;
 use crate::replica::machine::steps::Departure;
+use crate::replica::member_files::{self, ReplicaFiles, StoppedCopy};
 use crate::types::GroupEvent;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ impl ReplicaDriver {
             retire::complete(&data, log_dir.as_deref())?;
             drop(lock);
             MemberFolders::new(&data, log_dir.as_deref())?.check()?;
-            in_place::clear_up(&data, map_bytes, clock)?;
+            member_files::clear_up(&data, map_bytes, clock)?;
             Ok::<_, Error>(retire::is_empty(&data)?)
         });
         if is_empty.await?? {

@@ -43,10 +43,10 @@ use crate::api::founding::{EarlierRevisions, Tail, first_revision};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::member::backup::for_anchor::verified;
-use crate::member::backup::in_place::StoppedCopy;
 use crate::raft::identity::BootstrapRecord;
+use crate::replica::member_files::StoppedCopy;
 use crate::replica::round::Round;
+use crate::replica::saving::excerpts::verified;
 use bytes::Bytes;
 
 /// One voter of two replaces its group when it has lacked a leader for this many heartbeats.

@@ -5,7 +5,7 @@ use crate::anchor::rules::is_needed;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::member::roster::OwnState;
+use crate::replica::roster::OwnState;
 use crate::replica::round::{Answer, Round};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use crate::anchor::objects::{CopyPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, SeenRecord};
 use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
-use crate::member::roster::REMEMBERED_HEARTBEATS;
+use crate::replica::roster::REMEMBERED_HEARTBEATS;
 use crate::replica::round::{Round, Survivor};
 use crate::util::vec_map::VecMap;
 use std::collections::BTreeSet;

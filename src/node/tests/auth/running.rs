@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::{Applied, Proposal, RequestOrigin};
-use crate::member::backup::in_place::ReplicaFiles;
+use crate::replica::member_files::ReplicaFiles;
 use crate::types::{Alarm, Compare};
 use futures::future::join_all;
 

@@ -6,11 +6,11 @@ use crate::anchor::rules::ClaimReason;
 use crate::api::founding::EarlierRevisions;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Reason};
-use crate::member::backup::in_place::StoppedCopy;
 use crate::raft::folders::retire::Disposal;
 use crate::replica::machine::founding::FirstState;
 use crate::replica::machine::observed::ServedBy;
 use crate::replica::machine::steps::Claim;
+use crate::replica::member_files::StoppedCopy;
 use crate::replica::round::Round;
 
 fn claim(reason: ClaimReason, record: AnchorRecord) -> Claim {

@@ -7,7 +7,6 @@ use crate::api::locate::{
     ReplicaOptions, ReplicaPresence,
 };
 use crate::error::Reason;
-use crate::member::roster::OwnState;
 use crate::raft::identity::{BootstrapRecord, Founder};
 use crate::replica::machine::ReplicaMachine;
 use crate::replica::machine::leaving::{self, LeavingMember, LeavingStep};
@@ -15,6 +14,7 @@ use crate::replica::machine::observed::{Observed, RolloutState, ServedBy};
 use crate::replica::machine::steps::{
     Awaiting, Conclusion, Following, FoundingReason, ReplicaStep,
 };
+use crate::replica::roster::OwnState;
 use crate::replica::round::Round;
 use crate::wire::PortState;
 use std::time::Duration;

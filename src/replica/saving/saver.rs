@@ -81,7 +81,10 @@ struct SaverConditions {
     nearly_full: LoggedCondition,
 }
 
-pub(super) async fn save_while_leading(anchor: &AnchorLink, member: &MemberContext) -> ! {
+pub(in crate::replica) async fn save_while_leading(
+    anchor: &AnchorLink,
+    member: &MemberContext,
+) -> ! {
     let mut leadership = member.leader.changes();
     let mut logged = SaverConditions::default();
     while let Ok(term) = leadership.wait_for(|now| now.is_me).await.map(|now| now.term) {

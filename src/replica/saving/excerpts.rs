@@ -4,11 +4,11 @@ use crate::anchor::objects::{AnchorError, CopyPosition};
 use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault};
+use crate::member::backup::stopped_member::{has_entry, last_entry};
 use crate::member::local_member::LocalMember;
 pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
 use crate::mvcc::{BackupVerifier, LogPosition, View};
-use crate::raft::format::position;
-use crate::raft::{LogId, calls, run_blocking};
+use crate::raft::{calls, run_blocking};
 use crate::types::{AnchorUsage, BackupInfo};
 use futures::future::BoxFuture;
 
@@ -84,23 +84,4 @@ pub(crate) fn has_saved_writes(backup: &[u8]) -> bool {
     let mut verifier = BackupVerifier::new();
     let level = verifier.inspect(backup).and_then(|()| verifier.level());
     level.is_ok_and(|level| level >= Level::SAVED_WRITES)
-}
-
-/// Whether a member has `entry`, given the id that it has `in_log` at that index. A purged entry
-/// cannot be compared, so it counts.
-pub(super) fn has_entry(
-    entry: LastEntry,
-    in_log: Option<LogId>,
-    applied: Option<LogPosition>,
-) -> bool {
-    match in_log {
-        Some(id) => last_entry(Some(position(&id))) == entry,
-        None => last_entry(applied).index >= entry.index,
-    }
-}
-
-/// Converts an applied position. A state without one sorts before all others.
-pub(crate) fn last_entry(applied: Option<LogPosition>) -> LastEntry {
-    let (term, leader, index) = applied.map_or((0, 0, 0), |it| (it.term, it.node, it.index));
-    LastEntry { term, leader, index }
 }

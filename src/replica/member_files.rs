@@ -8,15 +8,14 @@
 //! After a crash, the next start finds either the member's files or a complete backup, which it restores. It does not
 //! continue the refounding, because another replica may have refounded the group since.
 
-use super::for_anchor::last_entry;
-use super::running_member::{RestoreOptions, inspect, restore};
-use super::stopped_member::{StoppedMember, send_backup, voters};
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail, first_revision};
 use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock};
+use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
+use crate::member::backup::stopped_member::{StoppedMember, last_entry, send_backup, voters};
 use crate::mvcc::{BackupOrigin, ExcerptOptions, Generations, RestoredState, View};
 use crate::raft::folders::refusal;
 use crate::raft::folders::retire::{self, Disposal, retire};

@@ -28,8 +28,8 @@
 
 use crate::api::locate::{Instruction, ReplicaFaults, ReplicaPresence};
 use crate::fault::{Bug, bug};
-use crate::member::roster::place::{HOST, Place, ZONE};
-use crate::member::roster::{REPORT_HEARTBEATS, is_draining};
+use crate::replica::roster::place::{HOST, Place, ZONE};
+use crate::replica::roster::{REPORT_HEARTBEATS, is_draining};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! An operator's access to a group through its anchor, without a replica. This file only reads the
 //! anchor, and [`takeover`] writes it.
 
+mod from_options;
 mod takeover;
 
 pub use takeover::{AnchorDraft, Takeover};
 
-use super::Node;
 use crate::anchor::keys::KeyOptions;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase};
@@ -14,7 +14,8 @@ use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
 use crate::client::Client;
 use crate::error::{Error, Reason, Result};
-use crate::member::backup::for_anchor::{BackupOrigin, Excerpt, has_saved_writes, verified};
+use crate::node::Node;
+use crate::replica::saving::excerpts::{BackupOrigin, Excerpt, has_saved_writes, verified};
 use crate::types::{AnchorUsage, BackupInfo, LostWrites};
 use crate::wire::Security;
 use bytes::Bytes;

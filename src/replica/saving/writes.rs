@@ -12,16 +12,16 @@
 //! Invariant: once a save has failed, no write waits here. The client repeats it instead, so that
 //! waiting writes take no capacity from locks.
 
-use super::anchored::{before_timeout, cause_of_failure};
-use super::forwarding::Attempt;
-use super::gateway::Gateway;
-use super::measurements::WriteProgress;
+use super::permit::{before_timeout, cause_of_failure};
 use crate::anchor::link::AnchorLink;
 use crate::api::auth::PolicyChange;
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal};
 use crate::error::{Error, ErrorKind, Reason};
 use crate::fault::{Bug, bug};
+use crate::member::requests::forwarding::Attempt;
+use crate::member::requests::gateway::Gateway;
+use crate::member::requests::measurements::WriteProgress;
 use crate::mvcc::{LEASE_BYTES, TxnReach};
 use crate::raft::Payload;
 use crate::raft::state::journal::{NoRoom, ReservedRoom};
@@ -50,7 +50,7 @@ struct SaveNeed {
 
 impl Gateway {
     /// Like `append`, with the rules above.
-    pub(super) fn append_saved<'a>(
+    pub(crate) fn append_saved<'a>(
         &'a self,
         anchor: &'a AnchorLink,
         batch: &'a [&'a Payload],

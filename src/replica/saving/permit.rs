@@ -3,13 +3,13 @@
 //! The leader keeps a session for its whole time to live, but answers with at most the rest of the
 //! permit. Clients of all versions take their deadline from that answer.
 
-use super::forwarding::Attempt;
-use super::gateway::Gateway;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::CopyPosition;
 use crate::api::{Applied, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
+use crate::member::requests::forwarding::Attempt;
+use crate::member::requests::gateway::Gateway;
 use crate::raft::lessor::long_leases::long_ttl;
 use crate::types::{LeaseId, Revision};
 use futures::future::BoxFuture;
@@ -35,7 +35,7 @@ pub(super) enum NoSave {
 }
 
 impl Gateway {
-    pub(super) fn answer_anchor(
+    pub(crate) fn answer_anchor(
         &self,
         save: Option<Revision>,
         forwarded: bool,
@@ -154,7 +154,7 @@ impl Gateway {
 
     /// Waits until the anchor has no earlier deadline than this leader for the `renewed` leases. A
     /// successor would otherwise end them before the time that their clients rely on.
-    pub(super) async fn save_deadlines(
+    pub(crate) async fn save_deadlines(
         &self,
         mut renewed: impl Iterator<Item = (LeaseId, Duration)>,
         deadline: Instant,
@@ -189,7 +189,7 @@ impl Gateway {
 
     /// Shortens the times for which clients may trust their leases. A long plain lease keeps its
     /// time: its owner would not renew it sooner.
-    pub(super) fn fit_into_permit<'a>(
+    pub(crate) fn fit_into_permit<'a>(
         &self,
         leases: impl IntoIterator<Item = (LeaseId, &'a mut Duration)>,
     ) -> Result<(), Error> {

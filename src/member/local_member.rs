@@ -5,12 +5,12 @@
 //! passed to that feature's tasks as a separate argument.
 
 use super::bootstrap::BootstrapState;
-use crate::anchor::link::AnchorLink;
+use super::deployment::Deployment;
 use crate::api::auth::Caller;
+use crate::api::founding::is_needed;
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Command, EncodedProposal};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
 use crate::mvcc::StateVersion;
 use crate::raft::cadence::Cadence;
 use crate::raft::calls;
@@ -27,7 +27,6 @@ use crate::raft::runtime::Panic;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, Peer, StoredMembership, ended};
-use crate::replica::roster::Roster;
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
 use futures::future::BoxFuture;
@@ -50,8 +49,8 @@ pub(crate) struct LocalMember {
     pub(crate) process: u64,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) addresses: Addresses,
-    /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
-    pub(crate) roster: Option<Arc<Roster>>,
+    /// `None` for a fixed member.
+    pub(crate) deployment: Option<Arc<dyn Deployment>>,
     pub(crate) timing: Timing,
     pub(crate) cadence: Cadence,
     pub(crate) level: GroupLevel,
@@ -104,16 +103,30 @@ impl LocalMember {
         move |lease| all.iter().any(|leases| leases.contains(lease))
     }
 
-    pub(crate) fn anchor(&self) -> Option<&AnchorLink> {
-        self.roster.as_ref()?.anchor.as_deref()
+    /// Whether this member may serve clients as the leader. A fixed member always may.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.deployment.as_ref().is_none_or(|deployment| deployment.may_serve(self.identity.group))
     }
 
-    /// Whether this member may serve clients as the leader. Without an anchor it always may.
-    pub(crate) fn has_permit(&self) -> bool {
-        if bug(Bug::ServesWithoutPermit) {
-            return true;
-        }
-        self.anchor().is_none_or(|anchor| !anchor.permit_left(self.identity.group).is_zero())
+    /// Whether the addresses of this member and of its seeds are discovered, and not configured.
+    pub(crate) fn discovers_addresses(&self) -> bool {
+        self.deployment.is_some()
+    }
+
+    /// Whether the group promotes and replaces its members by itself, without an operator.
+    pub(crate) fn manages_members(&self) -> bool {
+        self.deployment.is_some()
+    }
+
+    /// Whether the process goes on after the end of this member, as a client or as another member.
+    pub(crate) fn is_outlived_by_process(&self) -> bool {
+        self.deployment.is_some()
+    }
+
+    /// Whether this member has asked for its own removal.
+    pub(crate) fn is_leaving(&self) -> bool {
+        let report = self.deployment.as_ref().and_then(|deployment| deployment.presence().replica);
+        report.is_some_and(|report| report.leaving_for.is_some())
     }
 
     /// A client for Raft messages to another member, with a connection of its own.
@@ -205,15 +218,12 @@ impl LocalMember {
         })
     }
 
-    /// For how long the other voter has been silent. `None` unless this member is one of two
-    /// voters, and has an anchor.
+    /// For how long the other voter has been silent. `None` unless this member is one of two voters.
     pub(crate) fn silence_of_other_voter(&self) -> Option<Duration> {
-        self.anchor()?;
         let members = self.membership();
         let voters = members.get_joint_config().iter().map(|set| set.iter().copied().collect());
-        let is_needed =
-            crate::anchor::rules::is_needed(self.identity.node, &Vec::from_iter(voters));
-        if !is_needed || members.voter_ids().count() < 2 {
+        let is_in_each_majority = is_needed(self.identity.node, &Vec::from_iter(voters));
+        if !is_in_each_majority || members.voter_ids().count() < 2 {
             return None;
         }
         Some(match self.leader.current() {

@@ -25,6 +25,7 @@
 //! | [`space`] | the quota, and the limits of the history and of the log |
 //! | [`elections`] | early elections, and the hand-over of the leadership |
 //! | [`local_member`] | openraft, the state and the leader, which nearly every task needs |
+//! | [`deployment`] | the trait through which replicas and anchors extend a member |
 //! | [`admission`] | limits the bytes of the writes in progress |
 //! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
 
@@ -34,6 +35,7 @@ pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod context;
 pub(crate) mod credentials;
+pub(crate) mod deployment;
 pub(crate) mod elections;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../tooling/fuzz/member.rs"]

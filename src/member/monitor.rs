@@ -15,11 +15,9 @@ use super::context::MemberContext;
 use super::elections::hand_over::StallGuard;
 use super::local_member::LocalMember;
 use super::space::log_limits::DiskSpeed;
-use crate::anchor::link::AnchorLink;
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
 use crate::raft::state::hash_checkpoints::Verdict;
-use crate::replica::autopilot::manager;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::meters::names::{Count, Gauged, Labelled};
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
@@ -233,7 +231,6 @@ impl Monitor {
     /// The alarms whose conditions hold now. `before` is the result of the previous call.
     fn alarms(&mut self, before: &VecSet<Alarm>) -> VecSet<Alarm> {
         let context = &self.context;
-        let (roster, leads) = (context.roster.as_ref(), context.leader.current().is_me);
         let has_auth = context.state.version().is_ok_and(|it| it.policy().is_enabled());
         let flags = [
             (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
@@ -242,14 +239,6 @@ impl Monitor {
                 context.present_closure().is_some()
                     && context.leader.changed_at().elapsed() > PROTECTING_TIME,
             ),
-            (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
-            (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
-            (Alarm::AnchorFails, context.anchor().is_some_and(AnchorLink::keeps_failing)),
-            (Alarm::NotSaved, leads && context.anchor().is_some_and(AnchorLink::lacks_backup)),
-            (
-                Alarm::AnchorNearlyFull,
-                leads && context.anchor().is_some_and(|it| it.troubles().backup.is_nearly_full),
-            ),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),
@@ -257,7 +246,9 @@ impl Monitor {
         ];
         let mut alarms: VecSet<Alarm> =
             flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
-        alarms.extend(roster.iter().flat_map(|it| it.alarms(leads)));
+        if let Some(deployment) = &context.deployment {
+            alarms.extend(deployment.alarms(context.leader.current().is_me));
+        }
         for percent in QUOTA_MARKS {
             let alarm = Alarm::QuotaNearlyUsed { percent };
             let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };
@@ -291,13 +282,6 @@ impl Monitor {
     fn set_gauges(&self) {
         let (status, meters) = (self.context.status(), &self.context.state.meters);
         let health = status.health.as_ref();
-        let autopilot = manager::status(&self.context);
-        let anchor = self.context.anchor().filter(|_| autopilot.is_some());
-        // The status has no age for a missing backup, and an age of 0 would hide that from alerts.
-        let backup_age = anchor.and_then(|it| it.troubles().backup.age());
-        let anchor = anchor.map(|it| it.status(status.group));
-        let usage = anchor.as_ref().and_then(|it| it.usage.as_ref());
-        let seconds = |time: Option<Duration>| time.unwrap_or_default().as_secs();
         let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
         for (gauge, value) in [
             (Gauged::HasLeader, status.leader.is_some().into()),
@@ -315,16 +299,13 @@ impl Monitor {
             (Gauged::Quota, status.quota),
             (Gauged::LogSize, self.log.bytes()),
             (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
-            (Gauged::VotersWanted, autopilot.as_ref().map_or(0, |it| it.voters_wanted.into())),
-            (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
-            (Gauged::Permit, seconds(anchor.as_ref().map(|it| it.permit))),
-            (Gauged::PermitLeft, seconds(anchor.as_ref().map(|it| it.permit_left))),
-            (Gauged::BackupAge, seconds(backup_age)),
-            (Gauged::AnchorUsed, usage.map_or(0, |it| it.bytes)),
-            (Gauged::AnchorLimit, usage.map_or(0, |it| it.bytes_max)),
             (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
         ] {
             meters.set(gauge, value);
+        }
+        match &self.context.deployment {
+            Some(deployment) => deployment.set_gauges(&self.context),
+            None => Gauged::OF_DEPLOYMENT.into_iter().for_each(|gauge| meters.set(gauge, 0)),
         }
         meters.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
         meters.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
@@ -345,19 +326,9 @@ impl Drop for Monitor {
             meters.set(gauge, 0);
         }
         // A replica lives on, as a client or as another member. Its old figures would distort those of the group.
-        if self.context.roster.is_some() {
-            for gauge in [
-                Gauged::Voters,
-                Gauged::Quorum,
-                Gauged::IsLearner,
-                Gauged::VotersWanted,
-                Gauged::ClientReplicas,
-                Gauged::Permit,
-                Gauged::PermitLeft,
-                Gauged::BackupAge,
-                Gauged::AnchorUsed,
-                Gauged::AnchorLimit,
-            ] {
+        if self.context.is_outlived_by_process() {
+            let of_member = [Gauged::Voters, Gauged::Quorum, Gauged::IsLearner];
+            for gauge in of_member.into_iter().chain(Gauged::OF_DEPLOYMENT) {
                 meters.set(gauge, 0);
             }
         }

@@ -15,6 +15,7 @@ use super::backup::client_backups::ClientBackups;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
 use super::credentials::{AuthContext, AuthOptions};
+use super::deployment::Deployment;
 use super::elections::early_elections;
 use super::integrity::compare::{Comparison, compare, mark_damaged};
 use super::integrity::lost_files;
@@ -60,8 +61,6 @@ use crate::raft::state::compaction::compact_in_steps;
 use crate::raft::state::defragmentation::defragment_when_needed;
 use crate::raft::state::full_scan::scan_periodically;
 use crate::raft::state::state_machine::{Raft, StateMachine};
-use crate::replica::autopilot::manager::manage_members;
-use crate::replica::roster::Roster;
 use crate::types::MemberProfile;
 use crate::util::backoff::random;
 use crate::util::erased::{Gather, Tasks};
@@ -109,8 +108,8 @@ pub(crate) struct MemberParts {
     pub(crate) addresses: Addresses,
     /// The addresses of other members that the application has passed, or that a replica has looked up.
     pub(crate) seeds: Vec<String>,
-    /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
-    pub(crate) roster: Option<Arc<Roster>>,
+    /// `None` for a fixed member.
+    pub(crate) deployment: Option<Arc<dyn Deployment>>,
     pub(crate) security: Security,
     pub(crate) auth: AuthOptions,
     /// Whether the node has opened a port.
@@ -147,12 +146,15 @@ impl RaftMember {
                 profile,
                 addresses,
                 seeds,
-                roster,
+                deployment,
                 ..
             } = parts;
-            let name = Some(roster.as_ref().map_or_else(|| bootstrap.name(), |it| it.name.clone()))
-                .filter(|name| !name.is_empty());
-            let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
+            let presence = deployment.as_ref().map(|deployment| deployment.presence());
+            let mut name =
+                presence.as_ref().map_or_else(|| bootstrap.name(), |own| own.name.clone());
+            if name.is_empty() {
+                name = format!("{:032x}", identity.group);
+            }
             state.meters.register(&name, identity.node);
             log.measure_with(state.meters.clone());
             let level = GroupLevel::new(Arc::clone(&state), level);
@@ -200,10 +202,10 @@ impl RaftMember {
                 Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
             let local = Arc::new(LocalMember {
                 identity,
-                process: roster.as_ref().map_or_else(random, |roster| roster.process),
+                process: presence.map_or_else(random, |own| own.process),
                 bootstrap,
                 addresses,
-                roster,
+                deployment,
                 timing,
                 cadence: Cadence::new(),
                 level,
@@ -227,7 +229,7 @@ impl RaftMember {
             if awaits_first_founder {
                 // Replicas must elect long before they would give the founding up.
                 let head_start =
-                    if local.roster.is_some() { timing.patience() } else { HEAD_START };
+                    if local.manages_members() { timing.patience() } else { HEAD_START };
                 tasks.spawn(allow_elections_after(head_start, local.raft.clone()));
             } else {
                 local.raft.runtime_config().elect(true);
@@ -283,7 +285,7 @@ impl RaftMember {
             tasks.spawn(compact_history(local(), history));
             tasks.spawn(forget_clients(local()));
             tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
-            if context.roster.is_some() || context.auth.options.is_required {
+            if context.deployment.is_some() || context.auth.options.is_required {
                 tasks.spawn(keep_protected(Arc::clone(&context)));
             }
             tasks.spawn(watch_space(space()));
@@ -295,8 +297,8 @@ impl RaftMember {
             tasks.spawn(reconcile(local(), refusals.clone()));
             tasks.spawn(announcer.run());
             tasks.spawn(record_addresses(local()));
-            if let Some(roster) = &context.roster {
-                tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
+            if let Some(deployment) = &context.deployment {
+                tasks.spawn(Arc::clone(deployment).run(Arc::clone(&context)));
             }
             tasks.spawn(leave(local(), refusals));
             tasks.spawn(watch_health(local(), failed));

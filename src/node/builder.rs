@@ -7,8 +7,8 @@ use crate::api::address;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
 use crate::member::bootstrap::{FirstRevision, Founders};
+use crate::member::deployment::Deployment;
 use crate::raft::identity::BootstrapRecord;
-use crate::replica::roster::Roster;
 use crate::types::Policy;
 use futures::future::BoxFuture;
 use std::path::Path;
@@ -25,7 +25,7 @@ pub(crate) enum Start {
 
 /// How a replica starts its member.
 pub(crate) struct ReplicaStart {
-    pub(crate) roster: Arc<Roster>,
+    pub(crate) deployment: Arc<dyn Deployment>,
     /// The listed addresses of all replicas.
     pub(crate) seeds: Vec<String>,
     pub(crate) entrance: Entrance,

@@ -96,7 +96,10 @@ impl Handler for NodeHandler {
                 let named = preamble.caller.group;
                 if preamble.kind == ConnectionKind::Rpc
                     && caller == 0
-                    && shared.roster.as_ref().is_some_and(|it| it.shares_clients(own.group, named))
+                    && shared
+                        .deployment
+                        .as_ref()
+                        .is_some_and(|deployment| deployment.shares_clients(own.group, named))
                 {
                     // A client accepts only the id that it has named.
                     return welcome(PreambleStatus::Ok, named, own.node);

@@ -422,11 +422,8 @@ impl RunningNode {
             let Self { member, server, handler, lock, session_tasks } = self;
             // Without a leader, no write or hand-over can succeed. A replica waits for neither,
             // because it has to found a successor group before its sessions end.
-            let is_leaderless = member
-                .context
-                .roster
-                .as_ref()
-                .is_some_and(|it| it.own().leaderless_since.is_some());
+            let deployment = member.context.deployment.as_ref();
+            let is_leaderless = deployment.is_some_and(|deployment| deployment.is_leaderless());
             match is_leaderless {
                 true => member.context.admission.end(Duration::ZERO).await,
                 false => {

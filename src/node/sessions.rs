@@ -92,14 +92,15 @@ async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<u
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;
     // The ids of a replica's sessions do not show their member.
-    let noted = context.roster.as_ref().and_then(|roster| roster.own().earlier_process.clone());
-    let noted = noted.filter(|earlier| earlier.incarnation == context.identity.incarnation);
+    let noted = match &context.deployment {
+        Some(deployment) => deployment.earlier_sessions(context.identity.incarnation),
+        None => Vec::new(),
+    };
     let is_earlier = |lease: &_| {
         if bug(Bug::StartEndsOtherSessions) {
             return true;
         }
-        noted.as_ref().is_some_and(|earlier| earlier.sessions.contains(lease))
-            || client.sender().runtime().is_of_earlier_process(*lease)
+        noted.contains(lease) || client.sender().runtime().is_of_earlier_process(*lease)
     };
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
     let mut count = 0;

@@ -155,7 +155,7 @@ impl NodeOptions {
             let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
             let server = listener.map(|it| wire::serve_with(it, Arc::new(handler.clone()), limits));
             let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
-            let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
+            let (mut seeds, mut deployment, addresses) = (Vec::new(), None, Addresses::default());
             // With port 0 the system has chosen the port.
             let bound = server.as_ref().map(|server| server.local_address().to_string());
             addresses.set_own(
@@ -168,7 +168,7 @@ impl NodeOptions {
                     founders
                 }
                 Start::Replica(replica) => {
-                    let own = replica.roster.presence();
+                    let own = replica.deployment.presence();
                     if let (Entrance::Join(leader), None) = (replica.entrance, &records.founding) {
                         // The leader has answered under this replica's group name. The group itself
                         // may have none.
@@ -197,7 +197,7 @@ impl NodeOptions {
                         founding.check_name(self.name())?;
                     }
                     addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
-                    (seeds, roster) = (replica.seeds, Some(replica.roster));
+                    (seeds, deployment) = (replica.seeds, Some(replica.deployment));
                     Founders::of(founding, own.address)
                 }
                 Start::Join { seeds: given, own } => {
@@ -218,7 +218,7 @@ impl NodeOptions {
             let founders = founders.on(own_base, restored.clone(), self.code.first_revision);
             let bootstrap = BootstrapState::new(founders, records);
             handler.begin_bootstrap(bootstrap.clone());
-            let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
+            let identity = match bootstrap.identity().filter(|_| deployment.is_some()) {
                 Some(identity) => identity,
                 None => self.identify(&bootstrap, &log, solo, &awaited).await?,
             };
@@ -266,7 +266,7 @@ impl NodeOptions {
                 bootstrap: bootstrap.clone(),
                 addresses,
                 seeds,
-                roster,
+                deployment,
                 security: self.security(),
                 auth: self.auth(),
                 listens: self.listen.is_some(),
@@ -493,7 +493,7 @@ fn store_entrance<'a>(
         let mut records = Records::open(log).await?;
         // An earlier attempt to join may have failed after it had stored the member's id.
         if records.founding.is_none() {
-            records.set_incarnation(log, replica.roster.presence().incarnation).await?;
+            records.set_incarnation(log, replica.deployment.presence().incarnation).await?;
             if let Entrance::Found(record) = &replica.entrance {
                 records.found(log, record.clone()).await?;
                 point(Point::FoundingStored);

@@ -65,7 +65,7 @@ pub(super) fn report_until_ready(context: Arc<MemberContext>) -> BoxFuture<'stat
                     context.timing.patience(),
                     voters(&context),
                     // A replica logs its own advice, which depends on the other replicas.
-                    if context.roster.is_some() {
+                    if context.manages_members() {
                         "Start those that are down"
                     } else {
                         IF_NO_MAJORITY

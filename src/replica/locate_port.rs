@@ -4,6 +4,7 @@ use crate::api::locate::Located;
 use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
+use crate::member::deployment::Deployment;
 use crate::node::{NodeOptions, lock_folder};
 use crate::replica::roster::Roster;
 use crate::wire::{

@@ -235,7 +235,7 @@ impl ReplicaLog {
             "no other replica has taken over: the group still counts on this data directory"
         );
         let text = if is_last(member) {
-            let anchor = member.anchor().filter(|anchor| !anchor.is_adopting)?;
+            let anchor = self.roster.anchor.as_ref().filter(|anchor| !anchor.is_adopting)?;
             format!(
                 "the last replica has stopped, but could not leave all data in its anchor ({}): \
                  unsaved writes are only in the directory {folder}",

@@ -8,7 +8,14 @@
 //! | [`machine`] | decides when to found, join, serve and leave, without I/O and without a clock |
 //! | [`driver`] | the task that observes, asks the other replicas, and carries the steps out |
 //! | [`round`] | the answers of the other replicas, and what follows from them |
-//! | [`renewal`], [`saver`] | the tasks that read and renew the anchor's record, and write its backup |
+//! | [`renewal`] | the task that reads the anchor's record, and renews the permit |
+//! | [`deployment`] | the hooks of the replica's member, which lead to the next three |
+//! | [`autopilot`] | on the Raft leader: keeps the wanted voters and learners |
+//! | [`saving`] | on the Raft leader: saves writes in the anchor, and keeps within the permit |
+//! | [`protection`] | on the Raft leader: tells the replicas that authentication is on |
+//! | [`roster`] | what the replica knows about itself and about the others |
+//! | [`member_files`] | turns the files of a stopped member into the first state of a new group |
+//! | [`stored_group`] | for tools: reads an anchor, and replaces its data |
 //! | [`options`], [`from_options`] | the options |
 //! | [`peers`] | the lookup of the peers |
 //! | [`shared`] | what the driver shares with the application |
@@ -20,8 +27,9 @@
 //! Invariant: a replica deletes the files of its member at once only if they have no write, or if
 //! the group has removed the member and a majority has answered since. It sets all others aside.
 
-pub(crate) mod autopilot;
+mod autopilot;
 mod awaited;
+mod deployment;
 mod driver;
 mod folder_note;
 mod from_options;
@@ -31,8 +39,9 @@ mod machine;
 mod member_files;
 mod options;
 mod peers;
+mod protection;
 mod renewal;
-pub(crate) mod roster;
+mod roster;
 mod round;
 mod saved_keys;
 mod saving;

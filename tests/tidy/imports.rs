@@ -31,13 +31,17 @@ struct File {
     items: BTreeSet<String>,
 }
 
+/// The trait through which a member calls the replica around it. Its methods get the member's parts
+/// back as arguments, so its own imports do not count. It has no code.
+const SEAM: &str = "src/member/deployment.rs";
+
 /// For each file of the product, the files that it imports.
 pub(crate) fn imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
     let product = sources.iter().filter(|source| !source.is_test);
     let known: BTreeSet<Module> = product.clone().map(|source| module_of(&source.path)).collect();
     let files: BTreeMap<Module, File> =
         product.map(|source| (module_of(&source.path), read(source, &known))).collect();
-    let mut found = BTreeMap::new();
+    let mut found = BTreeMap::<String, BTreeSet<String>>::new();
     for (module, file) in &files {
         let mut names: Vec<Name> = file.globs.clone();
         for (alias, (name, is_passed_on)) in &file.imports {
@@ -55,6 +59,9 @@ pub(crate) fn imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> 
         let targets = names.iter().filter_map(|name| defined_in(name, &files, 0));
         let targets = targets.filter(|target| *target != module);
         found.insert(file.path.clone(), targets.map(|it| files[it].path.clone()).collect());
+    }
+    if let Some(imported) = found.get_mut(SEAM) {
+        imported.clear();
     }
     found
 }
@@ -181,6 +188,8 @@ fn expanded(tree: &str) -> Vec<String> {
 /// The paths in code: names that are joined by `::`.
 fn paths(body: &str) -> Vec<Vec<String>> {
     let is_path = |c: char| is_name(c) || c == ':';
+    // The path in `pub(in crate::replica)` is no import.
+    let body = body.replace("pub(in crate::", "pub(in ");
     let words = body.split(|c: char| !is_path(c)).filter(|word| word.contains("::"));
     let segments = |word: &str| -> Vec<String> {
         word.split("::").take_while(|it| !it.is_empty()).map(str::to_owned).collect()

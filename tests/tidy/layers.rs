@@ -13,14 +13,12 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     ("error", &["types"]),
     ("logging", &[]),
     ("codec", &[]),
-    ("api", &["types", "error", "codec"]),
+    ("api", &["types", "error", "codec", "fault"]),
     ("lmdb", &["error", "fault", "sim"]),
     ("wire", &["types", "error", "logging", "codec", "api", "fault", "sim"]),
     ("mvcc", &["types", "error", "codec", "api", "lmdb", "fault"]),
     // Of `lmdb`, the client uses only `process_id`.
     ("client", &["types", "error", "codec", "api", "wire", "fault", "lmdb"]),
-    // Of `wire`, the anchor uses only the secrets.
-    ("anchor", &["types", "error", "codec", "api", "wire", "mvcc", "fault"]),
     ("telemetry", &["types", "error", "api", "mvcc"]),
     (
         "raft",
@@ -41,7 +39,6 @@ const MAY_NAME: &[(&str, &[&str])] = &[
     (
         "member",
         &[
-            "anchor",
             "types",
             "error",
             "logging",
@@ -56,6 +53,9 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "sim",
         ],
     ),
+    // Of `wire`, the anchor uses only the secrets.
+    ("anchor", &["types", "error", "codec", "api", "wire", "mvcc", "fault"]),
+    // Of `anchor`, a node uses only what its options need.
     (
         "node",
         &[
@@ -86,6 +86,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "api",
             "lmdb",
             "wire",
+            "mvcc",
             "client",
             "telemetry",
             "raft",
@@ -103,7 +104,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "recipes",
         ],
     ),
-    ("admin", &["types", "node"]),                   // only exports
+    ("admin", &["types", "node", "replica"]), // only exports
     ("auth", &["types", "error", "client", "node"]), // only exports
     (
         "testing",
@@ -122,8 +123,10 @@ fn modules_import_only_from_lower_layers() {
         for (line, code) in source.code() {
             for named in names_after(code, "crate::") {
                 // Unit tests may start a test group or a replica, as applications do.
+                let is_core = ["member", "raft"].contains(&source.module.as_str());
+                let is_for_test = named == "testing" || (named == "replica" && !is_core);
                 if named != source.module
-                    && !(source.is_test && ["testing", "replica"].contains(&named.as_str()))
+                    && !(source.is_test && is_for_test)
                     && !["util"].iter().chain(*allowed).any(|it| *it == named)
                 {
                     let module = &source.module;

@@ -624,14 +624,6 @@ impl AnchorRules {
     }
 }
 
-/// Rule 5: whether every majority of each set of `voters` includes the member `own`.
-pub(crate) fn is_needed(own: u64, voters: &[Vec<u64>]) -> bool {
-    if bug(Bug::AnyVoterClaims) {
-        return !voters.is_empty() && voters.iter().all(|set| set.contains(&own));
-    }
-    !voters.is_empty() && voters.iter().all(|set| set.len() <= 2 && set.contains(&own))
-}
-
 /// What the id of a group shares with the ids of its successors. The lease ids of sessions depend
 /// on nothing else of a group's id, so a successor recognizes the sessions of its predecessors.
 pub(crate) fn family_of(group: u128) -> u64 {

@@ -58,7 +58,7 @@ impl LocalMember {
             incarnation: self.identity.incarnation,
             group: Some(self.origin()),
             member: Some(member),
-            ..self.roster.as_ref().map_or_else(process, |roster| roster.presence())
+            ..self.deployment.as_ref().map_or_else(process, |deployment| deployment.presence())
         }
     }
 

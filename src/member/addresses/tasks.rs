@@ -46,7 +46,7 @@ impl Announcer {
             // A replica that listens on all addresses does not know its own yet, so it may have
             // moved.
             let may_have_moved =
-                self.local.roster.is_some() && self.local.addresses.own().is_none();
+                self.local.discovers_addresses() && self.local.addresses.own().is_none();
             if !may_have_moved && !self.has_moved() {
                 return Ok(());
             }
@@ -56,7 +56,7 @@ impl Announcer {
             let group = self.local.identity.group;
             // The list of a replica is not the application's choice, and may briefly have addresses
             // of other services.
-            if self.local.roster.is_some() || answers().any(|(_, node)| node.is_in(group)) {
+            if self.local.discovers_addresses() || answers().any(|(_, node)| node.is_in(group)) {
                 return Ok(());
             }
             let Some((at, _)) = answers().find(|(at, _)| self.seeds.contains(at)) else {
@@ -135,7 +135,7 @@ impl Announcer {
 /// that was started with `solo` keeps its empty address until a node joins.
 fn own_change(local: &LocalMember, members: &Membership) -> Option<Peer> {
     let is_solo = members.nodes().all(|(_, peer)| peer.address.is_empty());
-    changes::own_entry(local, members).filter(|_| !is_solo || local.roster.is_some())
+    changes::own_entry(local, members).filter(|_| !is_solo || local.discovers_addresses())
 }
 
 /// Keeps the address table in step with the membership. On the leader, also commits announced addresses, so that

@@ -18,8 +18,8 @@
 //! - Nothing is created in a folder that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
-use crate::anchor::rules::is_needed;
 use crate::api::founding::Tail;
+use crate::api::founding::is_needed;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};

@@ -50,7 +50,9 @@ impl MemberContext {
 
     /// Once this member has seen authentication on, only an administrator can have switched it off.
     fn inherits_protection(&self) -> bool {
-        self.roster.as_ref().is_some_and(|roster| roster.is_protected())
+        self.deployment
+            .as_ref()
+            .is_some_and(|deployment| deployment.protection().load(Ordering::Relaxed))
             && !self.auth.was_on.load(Ordering::Relaxed)
     }
 }

@@ -104,17 +104,8 @@ impl MemberContext {
                 false => Problem::Behind { entries },
             });
         }
-        let copies = self
-            .roster
-            .as_ref()
-            .and_then(|roster| Some(roster.own().lost_majority.as_ref()?.copies));
-        problems
-            .extend(copies.filter(|_| !has_leader).map(|copies| Problem::MajorityLost { copies }));
-        if has_leader && self.anchor().is_some_and(|it| it.lacks_permit(self.identity.group)) {
-            problems.push(Problem::NoPermit);
-        }
-        if !problems.is_empty() && self.roster.as_ref().is_some_and(|it| it.own().is_cut_off) {
-            problems.push(Problem::CutOff);
+        if let Some(deployment) = &self.deployment {
+            deployment.add_problems(self.identity.group, has_leader, &mut problems);
         }
         problems.extend(self.disk_stall().map(|lasted| Problem::DiskStalled { lasted }));
         if blocked > timing.patience() {

@@ -98,7 +98,7 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         };
         // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
-        let mut may_expire = has_majority && local.has_permit();
+        let mut may_expire = has_majority && local.may_serve();
         if bug(Bug::ExpireOutlivesTerm) {
             may_expire = true;
         }

@@ -69,7 +69,10 @@ enum Plan {
     Done,
 }
 
-pub(crate) fn metrics(raft: &Raft) -> RaftMetrics<Types> {
+/// What openraft reports: the membership, and on the leader how far each member has got.
+pub(crate) type RaftProgress = RaftMetrics<Types>;
+
+pub(crate) fn metrics(raft: &Raft) -> RaftProgress {
     raft.metrics().borrow_watched().clone()
 }
 
@@ -84,7 +87,7 @@ async fn confirm(local: &LocalMember) -> Result<u64, Error> {
 }
 
 /// The current membership, if it is committed and no change is in progress.
-pub(crate) fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error> {
+pub(crate) fn settled(metrics: &RaftProgress) -> Result<Arc<StoredMembership>, Error> {
     let members = &metrics.membership_config;
     let is_settled = members.log_id() == metrics.committed_membership_config.log_id()
         && members.log_id().is_some()
@@ -223,9 +226,9 @@ async fn add_learner(
     let change = ChangeMembers::SetNodes(own.into_iter().chain([(node, peer)]).gather());
     propose(local, change, settled).await?;
     let address = &join.address;
-    match local.roster {
-        Some(_) => tracing::info!(node, address, "a replica has joined the group"),
-        None => tracing::info!(node, address, "a member has joined, as a learner"),
+    match local.manages_members() {
+        true => tracing::info!(node, address, "a replica has joined the group"),
+        false => tracing::info!(node, address, "a member has joined, as a learner"),
     }
     Ok(node)
 }
@@ -352,11 +355,7 @@ fn only_learner(members: &Membership) -> Result<u64, Error> {
 }
 
 /// How many entries a member lacks, and how long ago it has last answered, as far as the leader `own` knows.
-pub(crate) fn lag(
-    own: u64,
-    metrics: &RaftMetrics<Types>,
-    node: u64,
-) -> (Option<u64>, Option<Duration>) {
+pub(crate) fn lag(own: u64, metrics: &RaftProgress, node: u64) -> (Option<u64>, Option<Duration>) {
     if node == own {
         return (Some(0), Some(Duration::ZERO));
     }
@@ -374,7 +373,7 @@ pub(crate) fn is_alive(local: &LocalMember, silent_for: Option<Duration>) -> boo
 
 /// Whether a member is receiving log entries, and lags behind by at most [`LAG_MAX`]. False, however small the lag, if
 /// the member needs a snapshot: if it has no entries, or if its log ends before the leader's log begins.
-pub(crate) fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
+pub(crate) fn follows(own: u64, metrics: &RaftProgress, node: u64) -> bool {
     if node == own {
         return true;
     }
@@ -425,6 +424,15 @@ async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(),
         let _ = calls::trigger(&local.raft, Trigger::Heartbeat).await;
         sleep(QUORUM_POLL.min(local.timing.heartbeat / 4).max(so_far / 4)).await;
     }
+}
+
+/// Removes a learner, unless the membership has changed since `settled`.
+pub(crate) fn remove_learner<'a>(
+    local: &'a LocalMember,
+    node: u64,
+    settled: &'a StoredMembership,
+) -> BoxFuture<'a, Result<(), Error>> {
+    propose(local, ChangeMembers::RemoveNodes([node].into()), settled)
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.

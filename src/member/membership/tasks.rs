@@ -108,7 +108,7 @@ pub(crate) fn leave(local: Arc<LocalMember>, refusals: Refusals) -> BoxFuture<'s
         }
         // A replica that has asked for its removal stops the member itself, and no fault should be
         // logged.
-        if local.roster.as_ref().is_some_and(|roster| roster.report().leaving_for.is_some()) {
+        if local.is_leaving() {
             return;
         }
         local.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));

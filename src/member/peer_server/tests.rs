@@ -48,7 +48,7 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         traffic: Default::default(),
         addresses: Default::default(),
         seeds: Vec::new(),
-        roster: None,
+        deployment: None,
         log_dir: None,
         slow_request: Duration::MAX,
         profile: crate::types::MemberProfile::empty(),

@@ -15,6 +15,7 @@ use crate::member::membership::changes;
 use crate::raft::run_blocking;
 use crate::types::{MemberProfile, NodeId};
 use futures::FutureExt;
+use futures::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -117,6 +118,33 @@ impl Gateway {
                     Ok(Response::BackupChunk(chunk))
                 }
                 Piece::End(info) => Ok(Response::BackupEnd(info.into())),
+            }
+        })
+    }
+
+    /// Passes a request to the [deployment](crate::member::deployment), or answers it as a member that has none.
+    pub(super) fn ask_deployment(self, request: Request, deadline: Instant) -> ResponseFuture {
+        Box::pin(async move {
+            if let Some(deployment) = &self.context.deployment {
+                return deployment.answer(&self, request, deadline).await;
+            }
+            match request {
+                Request::Locate(locate) => {
+                    Ok(Response::Located(Arc::new(self.context.locate(&locate.caller).await?)))
+                }
+                // The leader can be a replica, while a group of fixed members turns into replicas.
+                Request::Autopilot { forwarded } => {
+                    let as_leader = || ready(Ok(Response::Autopilot(None))).boxed();
+                    let to_leader = Request::Autopilot { forwarded: true };
+                    self.on_leader(&as_leader, to_leader, forwarded, deadline).await
+                }
+                Request::Anchor { .. } => Ok(Response::Anchor(None)),
+                Request::Refound => {
+                    let detail = "this member was not started with autopilot, so it cannot found its \
+                                  group again: use `quorate recover`";
+                    Err(Reason::BadMembers { detail: detail.to_owned() }.into())
+                }
+                _ => Err(Reason::Malformed { what: "request to a deployment".to_owned() }.into()),
             }
         })
     }

@@ -20,7 +20,6 @@ use crate::error::{Error, Reason};
 use crate::member::context::MemberContext;
 use crate::member::credentials::proof::{CallerProof, range_check};
 use crate::raft::state::watches::WatchStreams;
-use crate::replica::autopilot::manager;
 use crate::types::limits;
 use crate::wire::Shown;
 use arc_swap::ArcSwap;
@@ -285,21 +284,10 @@ impl Gateway {
             Request::Bootstrap(question) => {
                 ready(self.context.bootstrap.answer(&question).map(Response::Bootstrap)).boxed()
             }
-
-            // Requests about replicas and their anchor.
-            Request::Locate(locate) => {
-                Box::pin(async move { manager::answer_locate(&self.context, &locate).await })
-            }
-            Request::Autopilot { forwarded } => Box::pin(async move {
-                let status = || manager::status(&self.context).map(Arc::new);
-                let own = || ready(Ok(Response::Autopilot(status()))).boxed();
-                self.on_leader(&own, Request::Autopilot { forwarded: true }, forwarded, deadline)
-                    .await
-            }),
-            Request::Anchor { save, forwarded } => {
-                Box::pin(async move { self.answer_anchor(save, forwarded, deadline).await })
-            }
-            Request::Refound => ready(manager::refound(&self.context)).boxed(),
+            Request::Locate(_)
+            | Request::Autopilot { .. }
+            | Request::Anchor { .. }
+            | Request::Refound => self.ask_deployment(request, deadline),
         }
     }
 }

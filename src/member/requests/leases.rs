@@ -189,11 +189,9 @@ impl Gateway {
             let late = |_| Reason::DeadlinePassed { waited: waiting.elapsed() };
             timeout_at(deadline, logged).await.map_err(late)?.map_err(|_| Reason::NoLeader)?;
         }
-        let times = leases.iter().zip(&results);
-        let times = times.filter_map(|(id, it)| Some((*id, *it.as_ref().ok()?)));
-        self.save_deadlines(times, deadline).await?;
-        let times = leases.iter().zip(&mut results);
-        self.fit_into_permit(times.filter_map(|(id, it)| Some((*id, it.as_mut().ok()?))))?;
+        if let Some(deployment) = &self.context.deployment {
+            deployment.limit_leases(self, leases, &mut results, deadline).await?;
+        }
         let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
         Ok(Response::KeepAlive(results))

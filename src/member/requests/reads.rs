@@ -204,7 +204,7 @@ impl Gateway {
     /// Gets the read index for a client. The leader gives none without a permit.
     async fn confirm_once(&self) -> Result<crate::mvcc::LogPosition, Error> {
         let position = self.context.read_index.confirm().await?;
-        let may_serve = position.node != self.context.identity.node || self.context.has_permit();
+        let may_serve = position.node != self.context.identity.node || self.context.may_serve();
         if may_serve { Ok(position) } else { Err(Reason::NoLeader.into()) }
     }
 

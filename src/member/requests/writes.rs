@@ -8,11 +8,12 @@
 //!       └ append           on the leader: passes the entries to openraft, and waits until they are applied
 //! ```
 //!
+//! On a replica, the [deployment](crate::member::deployment) stands between the last two steps.
+//!
 //! Invariant: the gateway never repeats a write that may have been appended to a log. The write's error then says that
 //! the outcome is unknown. Only the client sends such a write again, under the same request id, by which the state
 //! machine applies it at most once.
 
-use super::auth::protecting::spread_protection;
 use super::auth::writes::{admit_writes, propose_checked};
 use super::forwarding::{Attempt, not_appended, out_of_time};
 use super::gateway::{Gateway, ResponseFuture};
@@ -159,15 +160,13 @@ impl Gateway {
         if !leadership.is_me {
             return self.forward(leadership, batch, forwarded, deadline).await;
         }
-        if !self.context.has_permit() || !self.has_served_level(deadline).await {
+        if !self.context.may_serve() || !self.has_served_level(deadline).await {
             return not_appended(batch, Reason::NoLeader);
         }
-        let mut tried = match self.context.anchor() {
-            Some(anchor) => self.append_saved(anchor, batch, forwarded, deadline, progress).await,
+        match &self.context.deployment {
+            Some(deployment) => deployment.append(self, batch, forwarded, deadline, progress).await,
             None => self.append(batch, forwarded, deadline, progress).await,
-        };
-        spread_protection(self, batch, &mut tried, deadline).await;
-        tried
+        }
     }
 
     /// Whether this leader may append, as far as the format level decides. A follower does not wait

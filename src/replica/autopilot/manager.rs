@@ -1,6 +1,7 @@
 //! The leader's task that applies the rules of the [plan](super::plan), and the answers to replicas and operators.
 
 use super::plan::{SILENT_HEARTBEATS, Seat, Situation, Step};
+use crate::anchor::link::AnchorLink;
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
 use crate::error::{Error, Reason};
@@ -9,15 +10,13 @@ use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
 use crate::member::local_member::LocalMember;
-use crate::member::membership::changes::{self, follows, lag, metrics, settled};
-use crate::raft::Types;
+use crate::member::membership::changes::{self, RaftProgress, follows, lag, metrics, settled};
 use crate::replica::roster::place::Place;
 use crate::replica::roster::{Roster, is_draining};
 use crate::telemetry::meters::names::Count;
 use crate::types::{AutopilotStatus, GroupEvent};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
-use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,18 +99,16 @@ fn note_longest_session(context: &MemberContext, roster: &Roster) {
 }
 
 /// Makes a change, unless the membership has changed since `metrics`.
-async fn take(local: &LocalMember, metrics: &RaftMetrics<Types>, step: Step) -> Result<(), Error> {
+async fn take(local: &LocalMember, metrics: &RaftProgress, step: Step) -> Result<(), Error> {
     let members = settled(metrics)?;
     match step {
         Step::SetVoters(voters) => changes::set_voters(local, voters, &members).await,
-        Step::Remove(id) => {
-            changes::propose(local, ChangeMembers::RemoveNodes([id].into()), &members).await
-        }
+        Step::Remove(id) => changes::remove_learner(local, id, &members).await,
         Step::HandOver(id) => hand_over::hand_to(local, id.into()).await.map(drop),
     }
 }
 
-fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Types>) -> Situation {
+fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftProgress) -> Situation {
     let (own, members) = (context.identity.node, metrics.membership_config.membership());
     let voters: BTreeSet<u64> = members.voter_ids().collect();
     let own_report = roster.report();
@@ -153,14 +150,14 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
             roster.own().gained_replica = Some(Instant::now());
         }
     }
+    let anchor = roster.anchor.as_deref();
     Situation {
         leader: own,
         heartbeat: context.timing.heartbeat,
-        permit: context.anchor().map(|it| it.short_permit()),
-        permit_left: context
-            .anchor()
-            .map_or(Duration::ZERO, |it| it.permit_left(context.identity.group)),
-        lacks_store: context.anchor().is_some_and(|it| it.should_hand_over()),
+        permit: anchor.map(AnchorLink::short_permit),
+        permit_left: anchor
+            .map_or(Duration::ZERO, |anchor| anchor.permit_left(context.identity.group)),
+        lacks_store: anchor.is_some_and(AnchorLink::should_hand_over),
         seats,
         is_changing: settled(metrics).is_err(),
         clients: reports.clients.len(),
@@ -182,40 +179,36 @@ pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
     presence
 }
 
-/// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
+/// Answers `Locate`, records the caller's report, and adds the leader's instruction.
 pub(crate) fn answer_locate<'a>(
     context: &'a MemberContext,
+    roster: &'a Roster,
     locate: &'a Locate,
 ) -> BoxFuture<'a, Result<Response, Error>> {
     Box::pin(async move {
         let mut located = context.locate(&locate.caller).await?;
-        if let Some(roster) = &context.roster {
-            note_longest_session(context, roster);
-            let nonces = nonces_to_show(context, roster, &locate.caller);
-            let has_read =
-                |nonce| locate.caller.anchor().is_some_and(|it| it.nonces.contains(nonce));
-            let is_same_service = nonces.as_ref().is_none_or(|it| it.iter().any(has_read));
-            // If the policy was never changed, no administrator has switched authentication off.
-            if is_same_service
-                && context.state.version().is_ok_and(|it| it.policy().revision() == 0)
-            {
-                roster.learn_protection(&locate.caller);
-            }
-            roster.compare_timelines(&locate.caller);
-            located.callee = replica_presence(context).shown_to(&locate.caller);
-            let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
-            if let Some((report, nonces)) = report.zip(nonces) {
-                report.nonces = nonces;
-            }
-            roster.look_for_two_groups(&locate.caller);
-            if located.callee.leads() && located.founding.is_none() {
-                located.instruction = match is_same_service {
-                    true => instruct(context, roster, &locate.caller),
-                    false => Some(Instruction::Wait),
-                };
-                if let Some(report) = &mut located.callee.replica {
-                    report.details.silent = roster.reports().silences().collect();
-                }
+        note_longest_session(context, roster);
+        let nonces = nonces_to_show(context, roster, &locate.caller);
+        let has_read = |nonce| locate.caller.anchor().is_some_and(|it| it.nonces.contains(nonce));
+        let is_same_service = nonces.as_ref().is_none_or(|it| it.iter().any(has_read));
+        // If the policy was never changed, no administrator has switched authentication off.
+        if is_same_service && context.state.version().is_ok_and(|it| it.policy().revision() == 0) {
+            roster.learn_protection(&locate.caller);
+        }
+        roster.compare_timelines(&locate.caller);
+        located.callee = replica_presence(context).shown_to(&locate.caller);
+        let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
+        if let Some((report, nonces)) = report.zip(nonces) {
+            report.nonces = nonces;
+        }
+        roster.look_for_two_groups(&locate.caller);
+        if located.callee.leads() && located.founding.is_none() {
+            located.instruction = match is_same_service {
+                true => instruct(context, roster, &locate.caller),
+                false => Some(Instruction::Wait),
+            };
+            if let Some(report) = &mut located.callee.replica {
+                report.details.silent = roster.reports().silences().collect();
             }
         }
         Ok(Response::Located(Arc::new(located)))
@@ -226,7 +219,10 @@ pub(crate) fn answer_locate<'a>(
 /// `None` if the caller belongs to the group, or if one of the two has no anchor.
 fn nonces_to_show(context: &MemberContext, roster: &Roster, caller: &Presence) -> Option<Vec<u64>> {
     let is_joiner = caller.name == roster.name && !caller.is_in(context.identity.group);
-    let anchor = context.anchor().filter(|_| is_joiner && caller.anchor().is_some())?;
+    let anchor = roster.anchor.as_ref()?;
+    if !is_joiner || caller.anchor().is_none() {
+        return None;
+    }
     if !context.leader.current().is_me {
         return Some(Vec::new());
     }
@@ -283,9 +279,11 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
     instruction
 }
 
-/// How the group manages itself. `None` unless this member is a replica and leads.
-pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
-    let roster = context.roster.as_ref().filter(|_| context.leader.current().is_me)?;
+/// How the group manages itself. `None` unless this member leads.
+pub(crate) fn status(context: &MemberContext, roster: &Roster) -> Option<AutopilotStatus> {
+    if !context.leader.current().is_me {
+        return None;
+    }
     let situation = situation(context, roster, &metrics(&context.raft));
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (seats, (voters, learners)) = (situation.seats.iter(), situation.wanted());
@@ -296,7 +294,7 @@ pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
         clients: count(situation.clients),
         zones: zoned.map(|seat| (seat.id.into(), seat.zone().to_owned())).collect(),
         leaving: seats.filter(|seat| seat.is_leaving()).map(|seat| seat.id.into()).collect(),
-        summary: match context.anchor() {
+        summary: match &roster.anchor {
             Some(anchor) => {
                 format!("{}; {}", situation.summary(), anchor.status(context.identity.group))
             }
@@ -306,13 +304,8 @@ pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
 }
 
 /// Accepts an operator's request to found the group again, if this replica reaches no majority.
-pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
+pub(crate) fn refound(roster: &Roster) -> Result<Response, Error> {
     let refuse = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() }.into());
-    let Some(roster) = &local.roster else {
-        return refuse(
-            "this member was not started with autopilot, so it cannot found its group again: use `quorate recover`",
-        );
-    };
     if roster.anchor.is_some() {
         return refuse(
             "replicas with an anchor replace a lost group by themselves: their log says what they \

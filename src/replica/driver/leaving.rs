@@ -8,7 +8,7 @@
 use super::{ReplicaDriver, now};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
-use crate::anchor::rules::is_needed;
+use crate::api::founding::is_needed;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};

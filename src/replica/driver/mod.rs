@@ -139,7 +139,7 @@ impl ReplicaDriver {
             // A new leader needs this member's report at once.
             let member = if interruptions < INTERRUPTIONS_MAX { self.member() } else { None };
             let mut leadership = member.as_ref().map(|member| member.leader.changes());
-            let member = member.map(|member| Arc::downgrade(&member));
+            let member = self.anchor().and(member).map(|member| Arc::downgrade(&member));
             let mut silence = other_voter::until_silent(member).boxed().fuse();
             let mut interruption = async || {
                 let changed = leadership.as_mut().map(|changes| changes.changed().boxed().fuse());
@@ -178,7 +178,7 @@ impl ReplicaDriver {
         let taken = self.take_all(steps, round).await;
         self.outlast_disk_fault(taken).await?;
         if let Some(member) = self.member()
-            && member.anchor().is_some()
+            && self.anchor().is_some()
             && self.shared.has_settled()
         {
             self.note.update(member.identity.incarnation, &self.clients);
@@ -219,7 +219,9 @@ impl ReplicaDriver {
             rollout: self.shared.rollout(),
             has_been_ready: self.shared.has_been_ready(),
             knows_store: self.note.knows_store,
-            silent_for: member
+            silent_for: self
+                .anchor()
+                .and(member)
                 .and_then(|member| member.silence_of_other_voter())
                 .unwrap_or_default(),
             stalled_for: member.and_then(|member| member.disk_stall()),

@@ -1,4 +1,5 @@
 //! Notices that the other one of two voters is silent, sooner than the member loses its leader.
+//! Only a replica with an anchor can act on that, by a claim.
 
 use crate::member::context::MemberContext;
 use crate::replica::machine::observed::SILENT_HEARTBEATS;

@@ -15,6 +15,7 @@ use crate::replica::machine::folder::RETIRED_MAX;
 use crate::replica::machine::founding::LogRead;
 use crate::replica::machine::steps::Departure;
 use crate::replica::member_files::{self, ReplicaFiles, StoppedCopy};
+use crate::replica::roster::Roster;
 use crate::types::GroupEvent;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -101,7 +102,8 @@ impl ReplicaDriver {
             options.patience = Some(self.roster.heartbeats(ATTEMPT_HEARTBEATS));
         }
         let seeds = self.machine.listed.clone();
-        let start = ReplicaStart { roster: Arc::clone(&self.roster), seeds, entrance };
+        let start =
+            ReplicaStart { deployment: Arc::<Roster>::clone(&self.roster), seeds, entrance };
         let opened = options.open(Start::Replica(start)).await?;
         self.restored = None;
         let node = match opened {

@@ -37,9 +37,9 @@ use super::steps::{Claim, FoundingReason, ReplicaStep};
 use crate::anchor::link::AnchorFailure;
 use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::{
-    AnchorRules, ClaimReason, ClaimSource, ClaimedCopy, choose_source, is_needed, tail,
+    AnchorRules, ClaimReason, ClaimSource, ClaimedCopy, choose_source, tail,
 };
-use crate::api::founding::{EarlierRevisions, Tail, first_revision};
+use crate::api::founding::{EarlierRevisions, Tail, first_revision, is_needed};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};

@@ -2,7 +2,8 @@
 
 use super::folder::is_needless;
 use super::observed::Observed;
-use crate::anchor::rules::{AnchorRules, is_needed};
+use crate::anchor::rules::AnchorRules;
+use crate::api::founding::is_needed;
 use crate::api::locate::Instruction;
 use crate::error::{Error, Result};
 

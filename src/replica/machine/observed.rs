@@ -1,7 +1,7 @@
 //! The input of the state machine: what the driver has observed, and plain questions about it.
 
 use crate::anchor::objects::{AnchorError, AnchorRecord};
-use crate::anchor::rules::is_needed;
+use crate::api::founding::is_needed;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};

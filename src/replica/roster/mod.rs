@@ -8,7 +8,6 @@ mod writers;
 pub(crate) use own_state::{LostMajority, OwnState};
 
 use crate::anchor::link::AnchorLink;
-use crate::anchor::rules::family_of;
 use crate::api::locate::{
     AnchorReport, GroupOrigin, Presence, ReplicaDetails, ReplicaFaults, ReplicaOptions,
     ReplicaPresence,
@@ -55,7 +54,7 @@ pub(crate) struct Roster {
     host: String,
     pub(crate) anchor: Option<Arc<AnchorLink>>,
     /// See [`ReplicaDetails::is_protected`].
-    is_protected: AtomicBool,
+    pub(super) is_protected: AtomicBool,
     own: Mutex<OwnState>,
     others: Mutex<Reports>,
     /// Notified when a report has changed, so that the leader plans again.
@@ -247,7 +246,7 @@ impl Roster {
     }
 
     /// The alarms about other replicas and their stores.
-    pub(crate) fn alarms(&self, leads: bool) -> impl Iterator<Item = Alarm> + use<> {
+    pub(crate) fn alarms_about_others(&self, leads: bool) -> impl Iterator<Item = Alarm> + use<> {
         let differ =
             self.anchor.as_ref().is_some_and(|it| it.rules().stores_differ(Instant::now()));
         let own = self.own();
@@ -266,12 +265,6 @@ impl Roster {
             (Alarm::ReplicaLost, is_lost),
         ];
         all.into_iter().filter_map(|(alarm, holds)| holds.then_some(alarm))
-    }
-
-    /// Whether a member of `own` serves the clients of `group`, because one of the two has replaced
-    /// the other through the anchor. The earlier one has no permit, so it can only seem to lag.
-    pub(crate) fn shares_clients(&self, own: u128, group: u128) -> bool {
-        self.anchor.is_some() && family_of(own) == family_of(group)
     }
 
     /// Whether this replica has a leader that cannot serve, because the anchor's permit has ended.

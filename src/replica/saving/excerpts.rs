@@ -14,13 +14,16 @@ use futures::future::BoxFuture;
 
 impl LocalMember {
     /// The data after all entries that are committed now, and the last of those entries.
-    pub(crate) async fn excerpt(&self, bytes_max: usize) -> Result<(LastEntry, Excerpt), Error> {
+    pub(in crate::replica) async fn excerpt(
+        &self,
+        bytes_max: usize,
+    ) -> Result<(LastEntry, Excerpt), Error> {
         let origin = BackupOrigin::new(self.identity.group, self.bootstrap.name());
         self.excerpt_for(origin, bytes_max).await
     }
 
     /// The same as a backup of the group `origin`.
-    pub(crate) fn excerpt_for(
+    pub(in crate::replica) fn excerpt_for(
         &self,
         origin: BackupOrigin,
         bytes_max: usize,
@@ -29,7 +32,10 @@ impl LocalMember {
     }
 
     /// The size of [`Self::excerpt`].
-    pub(crate) async fn usage(&self, bytes_max: usize) -> Result<(LastEntry, AnchorUsage), Error> {
+    pub(in crate::replica) async fn usage(
+        &self,
+        bytes_max: usize,
+    ) -> Result<(LastEntry, AnchorUsage), Error> {
         self.read_whole_state(bytes_max, View::usage).await
     }
 
@@ -48,18 +54,18 @@ impl LocalMember {
         })
     }
 
-    pub(crate) fn position_of(&self, entry: LogPosition) -> CopyPosition {
+    pub(in crate::replica) fn position_of(&self, entry: LogPosition) -> CopyPosition {
         CopyPosition::new(self.origin(), last_entry(Some(entry)))
     }
 
     /// On the leader: the position that a save has to reach to have all changes outside sessions.
     /// `None` if each save of this leadership has them.
-    pub(crate) fn needed_position(&self) -> Option<CopyPosition> {
+    pub(in crate::replica) fn needed_position(&self) -> Option<CopyPosition> {
         self.state.journal.needed().map(|entry| self.position_of(entry))
     }
 
     /// Whether this member has `entry`. `None` if the member has failed.
-    pub(crate) fn has_entry(&self, entry: LastEntry) -> BoxFuture<'_, Option<bool>> {
+    pub(in crate::replica) fn has_entry(&self, entry: LastEntry) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async move {
             let in_log = calls::log_id_at(&self.raft, entry.index).await.ok()?;
             Some(has_entry(entry, in_log, self.state.version().ok()?.applied()))

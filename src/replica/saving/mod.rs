@@ -12,3 +12,14 @@ pub(super) mod excerpts;
 mod permit;
 pub(super) mod saver;
 mod writes;
+
+use crate::anchor::link::AnchorLink;
+use crate::member::context::MemberContext;
+use crate::member::requests::gateway::Gateway;
+
+/// The gateway of a member whose group has an anchor, for the duration of one request.
+pub(super) struct AnchoredGateway<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) context: &'a MemberContext,
+    pub(super) anchor: &'a AnchorLink,
+}

@@ -1,15 +1,18 @@
-//! What an anchor changes for requests: rules 3 and 9 of [`crate::anchor::rules`].
+//! Keeps the Raft leader's answers within its permit, and waits for saves. These are rules 3 and 9
+//! of [`crate::anchor::rules`].
 //!
-//! The leader keeps a session for its whole time to live, but answers with at most the rest of the
-//! permit. Clients of all versions take their deadline from that answer.
+//! A recovered group may begin once the permit has ended, so no client may rely on this group for
+//! longer. If 8 s of the permit are left, the leader answers the renewal of a session of 10 s with
+//! "8 s", and the client takes its deadline from that answer. The leader itself still keeps the
+//! session for the whole 10 s.
 
+use super::AnchoredGateway;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::CopyPosition;
 use crate::api::{Applied, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::requests::forwarding::Attempt;
-use crate::member::requests::gateway::Gateway;
 use crate::raft::lessor::long_leases::long_ttl;
 use crate::types::{LeaseId, Revision};
 use futures::future::BoxFuture;
@@ -34,32 +37,31 @@ pub(super) enum NoSave {
     LeadershipEnded,
 }
 
-impl Gateway {
-    pub(crate) fn answer_anchor(
+impl AnchoredGateway<'_> {
+    pub(in crate::replica) fn answer_anchor(
         &self,
         save: Option<Revision>,
         forwarded: bool,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
-            let Some(anchor) = self.context.anchor() else { return Ok(Response::Anchor(None)) };
             // A caller that has not logged in must not cause writes to the store.
-            self.require_user(self.before_answer(deadline)).await?;
+            self.gateway.require_user(self.gateway.before_answer(deadline)).await?;
             let own = || {
                 let answer = async move {
                     let Some(revision) = save else {
-                        return Ok(Some(Arc::new(anchor.status(self.context.identity.group))));
+                        return Ok(Some(Arc::new(self.anchor.status(self.context.identity.group))));
                     };
-                    self.save(anchor, revision, deadline).await.map(|()| None)
+                    self.save(revision, deadline).await.map(|()| None)
                 };
                 answer.map(|status| status.map(Response::Anchor)).boxed()
             };
             let request = Request::Anchor { save, forwarded: true };
-            let mut response = self.on_leader(&own, request, forwarded, deadline).await?;
+            let mut response = self.gateway.on_leader(&own, request, forwarded, deadline).await?;
             if let Response::Anchor(Some(status)) = &mut response {
                 // Report this member's address of the store. The leader may reach it by another
                 // one.
-                Arc::make_mut(status).location = anchor.location;
+                Arc::make_mut(status).location = self.anchor.location;
             }
             Ok(response)
         })
@@ -68,27 +70,26 @@ impl Gateway {
     /// On the leader: waits until the anchor has all entries that are committed now.
     fn save<'a>(
         &'a self,
-        anchor: &'a AnchorLink,
         revision: Revision,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let group = self.context.origin();
             if revision.get() == 0 {
-                if anchor.permit_left(group.id) + RENEWAL_AGE_MIN < anchor.permit {
-                    anchor.prompted.notify_one();
+                if self.anchor.permit_left(group.id) + RENEWAL_AGE_MIN < self.anchor.permit {
+                    self.anchor.prompted.notify_one();
                 }
                 return Err(Reason::GroupReplaced.into());
             }
             let deadline = before_timeout(deadline);
-            let lacks_store = || !self.context.has_permit() && anchor.keeps_failing();
-            let confirmed = match self.confirm_leader(deadline).await {
+            let lacks_store = || !self.context.may_serve() && self.anchor.keeps_failing();
+            let confirmed = match self.gateway.confirm_leader(deadline).await {
                 Err(_) if revision.get() >= group.revision && lacks_store() => {
-                    return Err(NoSave::Store.error(anchor, revision));
+                    return Err(NoSave::Store.error(self.anchor, revision));
                 }
                 confirmed => confirmed?,
             };
-            self.applied(confirmed.index, deadline).await?;
+            self.gateway.applied(confirmed.index, deadline).await?;
             let mut is_own =
                 (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
             if bug(Bug::SavedInEarlierGroup) {
@@ -100,20 +101,19 @@ impl Gateway {
             if bug(Bug::SavedDoesNotWait) {
                 return Ok(());
             }
-            let saved = self.await_save(anchor, self.context.needed_position(), deadline, false);
-            saved.await.map_err(|cause| cause.error(anchor, revision))
+            let saved = self.await_save(self.context.needed_position(), deadline, false);
+            saved.await.map_err(|cause| cause.error(self.anchor, revision))
         })
     }
 
     /// On the leader: waits until a save of this leadership has reached `wanted`.
     pub(super) async fn await_save(
         &self,
-        anchor: &AnchorLink,
         wanted: Option<CopyPosition>,
         deadline: Instant,
         ends_at_failure: bool,
     ) -> Result<(), NoSave> {
-        anchor.wanted.send_if_modified(|highest| {
+        self.anchor.wanted.send_if_modified(|highest| {
             let is_higher = wanted > *highest;
             *highest = wanted.max(*highest);
             is_higher
@@ -122,7 +122,7 @@ impl Gateway {
         let group = self.context.identity.group;
         let covers =
             |at: Option<CopyPosition>| at >= wanted && at.is_some_and(|at| at.group.id == group);
-        let mut progress = anchor.saving.subscribe();
+        let mut progress = self.anchor.saving.subscribe();
         let mut leadership = self.context.leader.changes();
         let mut waits_ended = self.context.waits_ended.subscribe();
         let mut late = pin!(sleep_until(deadline).fuse());
@@ -154,25 +154,24 @@ impl Gateway {
 
     /// Waits until the anchor has no earlier deadline than this leader for the `renewed` leases. A
     /// successor would otherwise end them before the time that their clients rely on.
-    pub(crate) async fn save_deadlines(
+    pub(in crate::replica) async fn save_deadlines(
         &self,
         mut renewed: impl Iterator<Item = (LeaseId, Duration)>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let Some(anchor) = self.context.anchor() else { return Ok(()) };
         let is_session = self.context.sessions();
         // Only long plain leases have a logged deadline.
         if !renewed.any(|(lease, ttl)| ttl >= long_ttl() && !is_session(lease)) {
             return Ok(());
         }
         let wanted = self.context.state.journal.postponed().map(|it| self.context.position_of(it));
-        let saved = self.await_save(anchor, wanted, before_timeout(deadline), true);
-        saved.await.map_err(|cause| cause.refusal(anchor))
+        let saved = self.await_save(wanted, before_timeout(deadline), true);
+        saved.await.map_err(|cause| cause.refusal(self.anchor))
     }
 
     /// Adapts the answers to writes that this leader has applied.
     pub(super) fn keep_within_permit(&self, answers: &mut [Attempt]) {
-        let has_permit = self.context.has_permit();
+        let has_permit = self.context.may_serve();
         for answer in answers {
             let Attempt::Answered(outcome) = answer else { continue };
             let settled = match outcome {
@@ -189,21 +188,20 @@ impl Gateway {
 
     /// Shortens the times for which clients may trust their leases. A long plain lease keeps its
     /// time: its owner would not renew it sooner.
-    pub(crate) fn fit_into_permit<'a>(
+    pub(in crate::replica) fn fit_into_permit<'a>(
         &self,
         leases: impl IntoIterator<Item = (LeaseId, &'a mut Duration)>,
     ) -> Result<(), Error> {
         if bug(Bug::SessionOutlivesPermit) {
             return Ok(());
         }
-        let Some(anchor) = self.context.anchor() else { return Ok(()) };
-        let left = anchor.permit_left(self.context.identity.group);
+        let left = self.anchor.permit_left(self.context.identity.group);
         if left < self.context.timing.session_ttl_floor() {
             return Err(Reason::NoLeader.into());
         }
         let is_session = self.context.sessions();
         for (lease, ttl) in leases {
-            if is_session(lease) || *ttl <= anchor.permit / 2 {
+            if is_session(lease) || *ttl <= self.anchor.permit / 2 {
                 *ttl = left.min(*ttl);
             }
         }

@@ -134,7 +134,7 @@ impl<'a> Saver<'a> {
         let mut progress = self.anchor.saving.subscribe();
         let mut wanted = self.anchor.wanted.subscribe();
         loop {
-            while !self.leader.has_permit() {
+            while !self.leader.may_serve() {
                 _ = timeout(self.anchor.period(), progress.changed()).await;
             }
             let is_due = self.is_due(*progress.borrow_and_update(), *wanted.borrow_and_update());

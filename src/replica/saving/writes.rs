@@ -12,15 +12,14 @@
 //! Invariant: once a save has failed, no write waits here. The client repeats it instead, so that
 //! waiting writes take no capacity from locks.
 
+use super::AnchoredGateway;
 use super::permit::{before_timeout, cause_of_failure};
-use crate::anchor::link::AnchorLink;
 use crate::api::auth::PolicyChange;
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal};
 use crate::error::{Error, ErrorKind, Reason};
 use crate::fault::{Bug, bug};
 use crate::member::requests::forwarding::Attempt;
-use crate::member::requests::gateway::Gateway;
 use crate::member::requests::measurements::WriteProgress;
 use crate::mvcc::{LEASE_BYTES, TxnReach};
 use crate::raft::Payload;
@@ -48,11 +47,10 @@ struct SaveNeed {
     may_use_reserve: bool,
 }
 
-impl Gateway {
+impl AnchoredGateway<'_> {
     /// Like `append`, with the rules above.
-    pub(crate) fn append_saved<'a>(
+    pub(in crate::replica) fn append_saved<'a>(
         &'a self,
-        anchor: &'a AnchorLink,
         batch: &'a [&'a Payload],
         forwarded: bool,
         deadline: Instant,
@@ -70,7 +68,7 @@ impl Gateway {
             let mut admitted_needs = Vec::with_capacity(batch.len());
             let mut rooms = Vec::new();
             for (payload, need) in batch.iter().zip(needs) {
-                match self.admit(anchor, &payload.proposal, need) {
+                match self.admit(&payload.proposal, need) {
                     Ok(room) => {
                         rooms.extend(room);
                         admitted.push(*payload);
@@ -82,10 +80,10 @@ impl Gateway {
             }
             let mut answers = Vec::new();
             if !admitted.is_empty() {
-                answers = self.append(&admitted, forwarded, deadline, progress).await;
+                answers = self.gateway.append(&admitted, forwarded, deadline, progress).await;
             }
             drop(rooms);
-            self.await_saves(anchor, &admitted_needs, &mut answers, deadline).await;
+            self.await_saves(&admitted_needs, &mut answers, deadline).await;
             self.keep_within_permit(&mut answers);
             let mut answers = answers.into_iter();
             refusals.into_iter().filter_map(|refusal| refusal.or_else(|| answers.next())).collect()
@@ -139,15 +137,14 @@ impl Gateway {
     /// Decides whether a write may enter the log, and reserves the room by which it grows.
     fn admit(
         &self,
-        anchor: &AnchorLink,
         proposal: &EncodedProposal,
         need: SaveNeed,
     ) -> Result<Option<ReservedRoom<'_>>, Attempt> {
-        let saves = *anchor.saving.borrow();
+        let saves = *self.anchor.saving.borrow();
         // Deletes go on, because they can be the remedy.
         let must_be_saved = need.puts && need.waits;
         if must_be_saved && saves.is_failing {
-            let cause = cause_of_failure(anchor);
+            let cause = cause_of_failure(self.anchor);
             return Err(Attempt::Answered(Err(Reason::AnchorAway { cause }.into())));
         }
         let no_space = || {
@@ -163,7 +160,7 @@ impl Gateway {
         if need.growth <= 0 {
             return Ok(None);
         }
-        let size = anchor.bytes_max as u64;
+        let size = self.anchor.bytes_max as u64;
         let limit = size - size / if need.may_use_reserve { MARGIN_PART } else { RESERVE_PART };
         if bug(Bug::QuotaIsIgnored) {
             return Ok(None);
@@ -176,13 +173,7 @@ impl Gateway {
     }
 
     /// Waits for one save for all `answers` that need it, and makes them errors if it fails.
-    async fn await_saves(
-        &self,
-        anchor: &AnchorLink,
-        needs: &[SaveNeed],
-        answers: &mut [Attempt],
-        deadline: Instant,
-    ) {
+    async fn await_saves(&self, needs: &[SaveNeed], answers: &mut [Attempt], deadline: Instant) {
         let journal = &self.context.state.journal;
         let mut waiting = Vec::new();
         for (need, answer) in needs.iter().zip(answers) {
@@ -206,14 +197,13 @@ impl Gateway {
             return;
         }
         let wanted = self.context.needed_position();
-        let Err(cause) = self.await_save(anchor, wanted, before_timeout(deadline), true).await
-        else {
+        let Err(cause) = self.await_save(wanted, before_timeout(deadline), true).await else {
             return;
         };
         for outcome in waiting {
             *outcome = Err(match outcome {
-                Ok(applied) => cause.error(anchor, applied.revision()).unknown_outcome(),
-                Err(_) => cause.refusal(anchor),
+                Ok(applied) => cause.error(self.anchor, applied.revision()).unknown_outcome(),
+                Err(_) => cause.refusal(self.anchor),
             });
         }
     }

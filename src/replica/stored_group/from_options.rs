@@ -20,7 +20,8 @@ impl NodeOptions {
     /// Dropping the future changes nothing.
     pub async fn stored_group(&self, timeout: Duration) -> Result<Option<StoredGroup>> {
         let open = |name: &str| {
-            let options = Self { group_name: Some(name.to_owned()), ..self.clone() };
+            let mut options = self.clone();
+            options.group_name = Some(name.to_owned());
             let Some(store) = options.open_anchor()? else { return Ok(None) };
             let group = StoredGroup::new(store, name).timeout(timeout).with_keys(self.tool_keys()?);
             Ok(Some(self.permit.into_iter().fold(group, StoredGroup::permit)))

@@ -181,3 +181,16 @@ impl RequestOutcome {
         matches!(self, Self::Overloaded | Self::Unavailable | Self::Timeout | Self::Other)
     }
 }
+
+impl Gauged {
+    /// The gauges of replicas and anchors. A fixed member reports them as 0.
+    pub(crate) const OF_DEPLOYMENT: [Self; 7] = [
+        Self::VotersWanted,
+        Self::ClientReplicas,
+        Self::Permit,
+        Self::PermitLeft,
+        Self::BackupAge,
+        Self::AnchorUsed,
+        Self::AnchorLimit,
+    ];
+}

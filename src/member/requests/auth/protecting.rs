@@ -13,15 +13,11 @@
 //! The leader answers `Enable` only after the replicas have had the time to take its report.
 
 use super::token_ticks::propose_as_member;
+use crate::api::Command;
 use crate::api::auth::PolicyChange;
-use crate::api::{Command, CommandKind};
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
-use crate::member::requests::forwarding::Attempt;
-use crate::member::requests::gateway::Gateway;
-use crate::raft::Payload;
-use crate::replica::roster::REPORT_HEARTBEATS;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,60 +26,6 @@ use tokio::time::Instant;
 
 /// A new group needs a few seconds to reach the format level of `PolicyChange::Protect`.
 const ATTEMPT_TIME: Duration = Duration::from_secs(5);
-
-/// A replica asks the leader within one interval of its reports. The second interval leaves time
-/// for [`keep_protected`], and for a replica that has to find a new leader first.
-const SPREADING_HEARTBEATS: u32 = 2 * REPORT_HEARTBEATS;
-
-/// On the leader of replicas: delays the answers to `batch` if it has switched authentication
-/// on. A client replica has no log, and would refound an open group if it had not heard of it.
-///
-/// The leader waits for a time, and not for confirmations: a new leader does not know the
-/// client replicas, and a dead one must not make the call fail.
-pub(crate) async fn spread_protection(
-    gateway: &Gateway,
-    batch: &[&Payload],
-    answers: &mut [Attempt],
-    deadline: Instant,
-) {
-    let Some(roster) = &gateway.context.roster else { return };
-    let mut waited = None;
-    for (payload, answer) in batch.iter().zip(answers) {
-        if !is_enable(payload) || !is_in_force(answer) {
-            continue;
-        }
-        if waited.is_none() {
-            waited =
-                Some(serve_for(gateway, roster.heartbeats(SPREADING_HEARTBEATS), deadline).await);
-        }
-        if let Some(Err(error)) = &waited {
-            *answer = Attempt::Answered(Err(error.clone().unknown_outcome()));
-        }
-    }
-}
-
-/// Waits for `time`, as far as the deadline allows. Fails if the group was lost meanwhile.
-fn serve_for(
-    gateway: &Gateway,
-    time: Duration,
-    deadline: Instant,
-) -> BoxFuture<'_, Result<(), Error>> {
-    Box::pin(async move {
-        let left = deadline.saturating_duration_since(Instant::now());
-        tokio::time::sleep(time.min(left / 4 * 3)).await;
-        gateway.confirm_leader(deadline).await.map(drop)
-    })
-}
-
-fn is_in_force(answer: &Attempt) -> bool {
-    let Attempt::Answered(outcome) = answer else { return false };
-    outcome.as_ref().err().is_none_or(|it| matches!(it.reason(), Reason::NotSaved { .. }))
-}
-
-fn is_enable(Payload { proposal, .. }: &Payload) -> bool {
-    proposal.summary.kind == CommandKind::Auth
-        && matches!(proposal.command(), Ok(Command::Policy(it)) if matches!(*it, PolicyChange::Enable))
-}
 
 /// Runs until the member stops.
 pub(crate) fn keep_protected(context: Arc<MemberContext>) -> BoxFuture<'static, ()> {
@@ -95,7 +37,9 @@ pub(crate) fn keep_protected(context: Arc<MemberContext>) -> BoxFuture<'static, 
             let Ok(version) = context.state.version() else { return };
             let is_on = version.policy().is_enabled();
             if context.auth.was_on.fetch_or(is_on, Ordering::Relaxed) || is_on {
-                context.roster.iter().for_each(|roster| roster.set_protected(is_on));
+                if let Some(deployment) = &context.deployment {
+                    deployment.protection().store(is_on, Ordering::Relaxed);
+                }
             }
             match context.closure(version.policy()).filter(|_| context.known_leader().is_some()) {
                 Some(reason) if closed.holds().is_some() => {

@@ -1,6 +1,9 @@
-//! Rule 11 of the [rules](super::rules): how the leader finds out that a joiner uses its store.
+//! Rule 11 of the [rules](super::rules): how the Raft leader finds out that a joiner uses its
+//! store.
 //!
-//! A copy of the store has the leader's address, and a recent nonce. It lacks all later writes.
+//! A clone of the store, such as a staging database that was filled from a dump, has the leader's
+//! address and a recent nonce. Its replicas must not join the original group. The clone lacks all
+//! later writes, so a joiner has to show one of those:
 //!
 //! ```text
 //! joiner asks ─▶ leader writes the record ─▶ joiner reads it ─▶ joiner asks, with that nonce
@@ -36,7 +39,8 @@ impl Joiners {
     }
 
     /// The nonces written since `process` has first asked. `None` if this is its first request. A
-    /// request counts for the time `valid`, so that a later copy of the store does not pass either.
+    /// request counts for the time `valid`, so that a later clone of the store does not pass
+    /// either.
     pub(super) fn ask(&mut self, now: Instant, process: u64, valid: Duration) -> Option<Vec<u64>> {
         self.0.retain(|_, joiner| now - joiner.first_asked < valid);
         let written = self.0.get(&process).map(|joiner| joiner.nonces.clone());

@@ -1,16 +1,16 @@
 //! The secrets with which a process opens the anchor's data, and the choice whether to seal it.
 //!
-//! A process with a secret seals what it writes, unless the stored backup is plain and other
+//! A process with a secret seals what it writes, unless the saved state is plain and other
 //! processes may still need it so:
 //!
-//! | the backup stays plain | for |
+//! | the saved state stays plain | for |
 //! |---|---|
 //! | below level 6 | replicas of 0.1.5 |
 //! | while TLS is optional | replicas that have no secret yet |
 //! | if a tool writes it | replicas that have chosen plain text |
 //!
-//! Invariant: a process replaces a backup that it cannot open only if it has opened or sealed an
-//! earlier one. Otherwise one mistyped key would lock all other replicas out.
+//! Invariant: a process replaces a saved state that it cannot open only if it has opened or sealed
+//! an earlier one. Otherwise one mistyped key would lock all other replicas out.
 
 use super::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition, StoredForm};
 use super::sealing::Envelope;
@@ -31,7 +31,7 @@ pub(crate) struct KeyOptions {
     /// It has the group's secrets, or the choice of plain text.
     pub(crate) security: Security,
     pub(crate) is_tool: bool,
-    /// Whether an operator has said that the secret of the stored backup is lost.
+    /// Whether an operator has said that the secret of the saved state is lost.
     pub(crate) replaces_sealed: bool,
 }
 
@@ -46,21 +46,21 @@ pub(crate) struct AnchorKeys {
 struct KeyState {
     stored: StoredSeal,
     check: KeyCheck,
-    /// The secrets for which this process has last written the backup. Empty for plain text.
+    /// The secrets for which this process has last written the saved state. Empty for plain text.
     written_for: Option<Vec<SealingKey>>,
 }
 
-/// What the process has seen of the stored backup.
+/// What the process has seen of the saved state.
 #[derive(Default)]
 enum StoredSeal {
     #[default]
     Unknown,
     Plain,
-    /// The process has opened or sealed a backup with this envelope.
+    /// The process has opened or sealed a saved state with this envelope.
     Sealed(Envelope),
 }
 
-/// Whether the secrets of the process open the stored backup.
+/// Whether the secrets of the process open the saved state.
 #[derive(Clone, Copy, Default)]
 enum KeyCheck {
     #[default]
@@ -113,20 +113,20 @@ impl AnchorKeys {
         matches!(self.state().stored, StoredSeal::Plain)
     }
 
-    /// Whether this process would now seal its latest backup for other secrets.
+    /// Whether this process would now seal its latest saved state for other secrets.
     pub(crate) fn is_seal_outdated(&self, level: Level) -> bool {
         let secrets = self.secrets_for(level);
         self.state().written_for.as_ref().is_some_and(|written_for| *written_for != secrets)
     }
 
-    /// Whether the process may write over a backup that it cannot open. The store may have gone
-    /// back to a time before a change of the secret.
+    /// Whether the process may write over a saved state that it cannot open. The store may have
+    /// gone back to a time before a change of the secret.
     pub(super) fn may_replace_sealed(&self) -> bool {
         self.options.replaces_sealed || matches!(self.state().stored, StoredSeal::Sealed(_))
     }
 
-    /// Whether a replica has to read the backup before it may trust its secrets. Fails for `pause`
-    /// after they have not opened it, because each attempt reads the whole object.
+    /// Whether a replica has to read the saved state before it may trust its secrets. Fails for
+    /// `pause` after they have not opened it, because each attempt reads the whole object.
     pub(super) fn needs_check(
         &self,
         has_backup: bool,
@@ -147,7 +147,7 @@ impl AnchorKeys {
         Ok(is_due)
     }
 
-    /// A new table may refuse plain data, so a lost backup is replaced by a sealed one.
+    /// A new table may refuse plain data, so a lost saved state is replaced by a sealed one.
     pub(super) fn note_missing_backup(&self) {
         let mut state = self.state();
         if matches!(state.stored, StoredSeal::Plain) {
@@ -242,7 +242,7 @@ impl AnchorKeys {
     }
 }
 
-/// How a backup on its way to the store is sealed.
+/// How a saved state on its way to the store is sealed.
 pub(super) struct NewSeal {
     secrets: Vec<SealingKey>,
     envelope: Option<Envelope>,

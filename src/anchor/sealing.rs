@@ -1,4 +1,4 @@
-//! Encrypts the data of a backup or a change, so that each of several secrets opens it.
+//! Encrypts the data of a saved state or a change, so that each of several secrets opens it.
 //!
 //! ```text
 //! secret ── HKDF, with the object's salt ──▶ wrapping key ── AES-256-GCM ──▶ wrapped object key
@@ -23,7 +23,7 @@ const WRAPPED_MAX: usize = 16;
 
 type WrappedKey = [u8; KEY_BYTES + TAG_BYTES];
 
-/// The key of one object, and its copies for the secrets.
+/// The key of one object, and that key wrapped for each secret.
 #[derive(Clone)]
 pub(super) struct Envelope {
     key: [u8; KEY_BYTES],

@@ -35,21 +35,21 @@ pub trait Anchor: Send + Sync + 'static {
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome>;
 
-    /// The version that [`read`](Self::read) would return. The leader asks for that of the backup
-    /// at least three times in a permit. By default this reads the whole object.
+    /// The version that [`read`](Self::read) would return. The Raft leader asks for that of the
+    /// saved state at least three times in a permit. By default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
         Box::pin(async move { Ok(self.read(slot).await?.map(|object| object.version)) })
     }
 
-    /// How much data the store keeps. The backup can have up to 4 KiB more.
+    /// How much data the store keeps. The saved state can have up to 4 KiB more.
     fn backup_bytes_max(&self) -> usize {
         crate::types::limits::ANCHOR_BYTES_MAX
     }
 
-    /// How many bytes of changes the store keeps beside the backup. Each change counts as at least
-    /// 512 bytes. With 0, which is the default, the leader writes the whole backup for each save.
-    /// Otherwise it calls [`append`](Self::append), and the adapter has to implement that,
-    /// [`read_changes`](Self::read_changes) and [`interrupt`](Self::interrupt).
+    /// How many bytes of changes the store keeps beside the saved state. Each change counts as at
+    /// least 512 bytes. With 0, which is the default, the Raft leader writes the whole saved state
+    /// for each save. Otherwise it calls [`append`](Self::append), and the adapter has to implement
+    /// that, [`read_changes`](Self::read_changes) and [`interrupt`](Self::interrupt).
     fn changes_bytes_max(&self) -> usize {
         0
     }
@@ -76,8 +76,8 @@ pub trait Anchor: Send + Sync + 'static {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// How many changes are not empty. The leader asks at least three times in a permit, to notice
-    /// a lost one. By default this reads them all.
+    /// How many changes are not empty. The Raft leader asks at least three times in a permit, to
+    /// notice a lost one. By default this reads them all.
     fn count_changes(&self) -> AnchorFuture<'_, usize> {
         Box::pin(async {
             Ok(self.read_changes().await?.iter().filter(|change| !change.is_empty()).count())
@@ -86,22 +86,22 @@ pub trait Anchor: Send + Sync + 'static {
 
     /// Gives the record a new version, whichever it has, and returns it with its unchanged bytes.
     ///
-    /// Beside a leader that appends all the time, no other swap would find the version that it has
-    /// read. This call makes the leader's next append fail, and the leader then waits a moment.
+    /// Beside a Raft leader that appends all the time, no other swap would find the version that it
+    /// has read. This call makes the leader's next append fail, and the leader then waits a moment.
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
         self.read(AnchorSlot::Record)
     }
 
     /// The timeline on which the record had this `version`, for a store whose failover can lose
     /// writes. The version then has to include the timeline, so that a [`swap`](Self::swap) fails
-    /// on another one. With `None`, two groups can serve after such a failover.
+    /// on another one. With `None`, such a failover can cause split brain.
     fn timeline(&self, version: &str) -> Option<StoreTimeline> {
         _ = version;
         None
     }
 
-    /// The library calls this before its first write, if it has a key for the anchor. A backup or
-    /// a change in a new anchor then begins with one of
+    /// The library calls this before its first write, if it has a key for the anchor. A saved state
+    /// or a change in a new anchor then begins with one of
     /// [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. An adapter that enforces that need
     /// not hide them from readers of the store.
     fn expect_sealed(&self) {}
@@ -115,7 +115,7 @@ pub trait Anchor: Send + Sync + 'static {
 /// The two objects of an anchor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnchorSlot {
-    /// A short JSON text, which the leader writes at least six times in a permit.
+    /// A short JSON text, which the Raft leader writes at least six times in a permit.
     Record,
     /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It has all values and the hashes
     /// of passwords, which are encrypted unless the group has chosen plain text.
@@ -135,8 +135,8 @@ pub struct StoredObject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SwapOutcome {
     /// The object is written. Has the version that this very write has made, if the store tells
-    /// that: the leader then saves without reading the backup first. Do not look the version up
-    /// in a second call, which could find that of another writer.
+    /// that: the Raft leader then saves without reading the saved state first. Do not look the
+    /// version up in a second call, which could find that of another writer.
     Written(Option<String>),
     /// The object did not have the expected version, and is unchanged.
     Refused,

@@ -38,7 +38,8 @@ pub(crate) struct Located {
 pub(crate) enum Instruction {
     /// Become a member.
     Join,
-    /// Do not complete the start yet: the group has too few voters or copies, so no further replica should be stopped.
+    /// Do not complete the start yet: the group has too few voters, or too few members with its
+    /// data, so no further replica should be stopped.
     Wait,
     /// Leave the group and go on as a client: the group has too many members.
     Leave,
@@ -49,7 +50,8 @@ pub(crate) enum Instruction {
 /// What a node says about itself.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Presence {
-    /// A random number that is drawn at each start. It tells two processes apart that run on copies of one folder.
+    /// A random number that is drawn at each start. It tells two processes apart that run on clones
+    /// of one data directory.
     pub(crate) process: u64,
     /// The name of the group that the node was started for.
     pub(crate) name: String,
@@ -125,7 +127,7 @@ pub(crate) struct ReplicaDetails {
     /// The members that do not answer, each with the length of its silence. Only the leader lists
     /// them.
     pub(crate) silent: Vec<(u64, Duration)>,
-    /// Set if the replica lets a rollout go on, and its own latest round supports that. Has the
+    /// Set if the replica lets a rollout go on, and its own latest probe supports that. Has the
     /// addresses that have recently refused its connections, and have been deleted since.
     pub(crate) deleted: Option<Vec<String>>,
     pub(crate) anchor: Option<AnchorReport>,

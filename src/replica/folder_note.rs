@@ -4,7 +4,7 @@
 //! because a missing note only makes the next start slower.
 //!
 //! Invariant: the sessions in a note that can be read have no holder. A process locks the file
-//! until it ends, and the checksum covers the file's inode, which a copy lacks.
+//! until it ends, and the checksum covers the file's inode, which differs in a copy of the file.
 
 use crate::client::runtime::RuntimeHandle;
 use crate::codec::layout::{Layout, layout};

@@ -120,8 +120,9 @@ impl NodeBuilder {
     /// `0.0.0.0` finds its own address by itself. The folder may be empty, or hold a member of the
     /// group.
     ///
-    /// The call returns when the replica is ready. It also returns if the folder holds a member whose group has had no
-    /// leader for five seconds, or if a member is still catching up after [`patience`](Self::patience).
+    /// The call returns when the replica is ready. It also returns if the folder holds a member
+    /// whose group has had no Raft leader for five seconds, or if a member is still catching up
+    /// after [`patience`](Self::patience).
     ///
     /// # Errors
     ///
@@ -300,7 +301,7 @@ impl Replica {
         self.0.roster.own().address.clone()
     }
 
-    /// The interval of the leader's [heartbeats](NodeBuilder::heartbeat).
+    /// The interval of the Raft leader's [heartbeats](NodeBuilder::heartbeat).
     #[must_use]
     pub fn heartbeat(&self) -> Duration {
         self.0.roster.heartbeats(1)
@@ -384,8 +385,9 @@ impl Replica {
     /// - The update waits until this replica has joined a group, or restarts as a voter of one.
     /// - With [`accept_data_loss`](Autopilot::accept_data_loss), it also goes on when the other
     ///   addresses have shown for five seconds that no member runs there.
-    /// - With an anchor, it goes on when the record has missed a renewal, and no leader answers.
-    ///   It waits while the group that this replica has joined is too large for the anchor.
+    /// - With an anchor, it goes on when the record has missed a renewal, and no Raft leader
+    ///   answers. It waits while the group that this replica has joined is too large for the
+    ///   anchor.
     /// - After that, the result is `None` until the replica fails. So a lost majority does not
     ///   take the service out of its load balancer.
     ///
@@ -416,8 +418,8 @@ impl Replica {
         }
     }
 
-    /// Whether a working group has served this replica at some time, or the anchor's backup has the
-    /// saved data of any group that this replica can join.
+    /// Whether a working group has served this replica at some time, or the anchor has the saved
+    /// data of any group that this replica can join.
     pub(crate) fn can_read_configs(&self) -> bool {
         let relies_on_anchor = self.0.roster.anchor.as_ref().is_some_and(|link| !link.is_adopting);
         self.0.shared.rollout() == RolloutState::Joined || relies_on_anchor
@@ -436,7 +438,7 @@ impl Replica {
         Some(self.0.roster.anchor.as_ref()?.newer_backups.subscribe())
     }
 
-    /// A function that reads the keys in the backup, if the replica has an anchor.
+    /// A function that reads the keys in the saved state, if the replica has an anchor.
     pub(crate) fn saved_keys(&self) -> Option<impl Fn() -> saved_keys::SavedKeysRead + use<>> {
         Some(saved_keys::reader(self.0.roster.anchor.clone()?, self.client()))
     }
@@ -464,9 +466,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Completes when the replica has failed, and returns the cause. End the process then.
-    /// The removal of its member is no failure. Neither is a fault of its disk after the replica
-    /// has been ready: it then works [without a copy](crate::admin::Alarm::NoCopy).
+    /// Completes when the replica has failed, and returns the cause. End the process then. The
+    /// removal of its member is no failure. Neither is a fault of its disk after the replica has
+    /// been ready: it then works [as a client, without data](crate::admin::Alarm::NoCopy).
     ///
     /// # Cancel safety
     ///
@@ -499,8 +501,9 @@ impl Replica {
         self.0.runtime.run(Box::pin(first)).await
     }
 
-    /// Ends the replica's sessions, hands its leadership and its vote to other replicas, and leaves the group. That
-    /// waits for a successor for up to [`leave_within`](Autopilot::leave_within). With
+    /// Ends the replica's sessions, hands its Raft leadership and its vote to other replicas, and
+    /// leaves the group. That waits for a successor for up to
+    /// [`leave_within`](Autopilot::leave_within). With
     /// [`durable_folder`](Autopilot::durable_folder) the replica stays a member.
     ///
     /// # Errors
@@ -509,7 +512,7 @@ impl Replica {
     ///   that other members still count on it. The last replica of a group gets this error only
     ///   if it has an anchor, and could not leave all data there.
     /// - If the replica has failed before, the cause of that failure. Likewise the fault of its
-    ///   disk, if it has neither a copy nor a leader.
+    ///   disk, if it has neither the data nor a Raft leader.
     /// - The errors of [`Node::shutdown`](crate::Node::shutdown).
     ///
     /// # Cancel safety

@@ -85,7 +85,7 @@ impl Autopilot {
 
     /// How long a group with an anchor serves without its store: 30 s by default, and from 30
     /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer, and
-    /// so does the first start. The leader renews a long permit as often as the default one.
+    /// so does the first start. The Raft leader renews a long permit as often as the default one.
     pub fn permit(mut self, time: Duration) -> Self {
         self.0.permit = Some(time);
         self
@@ -110,7 +110,7 @@ impl Autopilot {
         self
     }
 
-    /// Names the machine on which this replica runs, such as the node of a Kubernetes pod. The
+    /// Names the machine on which this replica runs, such as the node of a Kubernetes pod. The Raft
     /// leader gives the votes to replicas on different hosts, as far as the zones allow.
     pub fn host_id(mut self, name: impl Into<String>) -> Self {
         self.0.host_id = Some(name.into());

@@ -1,4 +1,5 @@
-//! One round of `Locate` requests, and what a replica may conclude from it if it has found no leader.
+//! A *probe*: the `Locate` requests that a replica sends to its peers in one pass. This file has
+//! their answers, and what a replica may conclude from them if it has found no Raft leader.
 
 use crate::api::locate::{
     GroupOrigin, LastEntry, Located, MemberPresence, Presence, ReplicaOptions, ReplicaPresence,
@@ -12,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Replicas without a copy assume a session with this time to live. They cannot know the sessions
+/// Replicas without data assume a session with this time to live. They cannot know the sessions
 /// that were opened after their last report.
 const UNKNOWN_SESSION: Duration = Duration::from_secs(30);
 /// The most silent addresses that one message names.
@@ -32,16 +33,17 @@ pub(super) struct Survivor {
     pub(super) process: u64,
 }
 
-/// The answers of one round.
+/// The answers of one probe.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     /// The nodes with this replica's group name, by process. This replica is one if it is listed.
     pub(super) answers: VecMap<u64, Answer>,
-    /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
+    /// What keeps the probe from showing all replicas: a failed lookup, a silent address, or an
+    /// unknown answer.
     pub(super) gaps: Vec<String>,
     /// Whether the asked addresses are not those of the list, for example after a failed lookup.
     pub(super) lacks_list: bool,
-    /// Whether the round has waited for all known addresses, so that silence means something.
+    /// Whether the probe has waited for all known addresses, so that silence means something.
     pub(super) has_asked_all: bool,
     /// The addresses whose request has failed. Each is also one of the gaps.
     pub(super) unanswered: Vec<String>,
@@ -180,7 +182,8 @@ impl Round {
         ours.map(|node| Survivor { last_entry: last_entry(node), process: node.process }).max()
     }
 
-    /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
+    /// If no majority of the voters of `group` has answered, the number of its members that have
+    /// the data.
     pub(super) fn lost_majority(&self, group: GroupOrigin) -> Option<u32> {
         let can_elect = self.has_voters(group, |running, all| running * 2 > all);
         let copies = self.members(group).filter(|member| member.last_entry.is_some());
@@ -208,7 +211,7 @@ impl Round {
         newest.is_some_and(|member| member.voters.iter().all(holds))
     }
 
-    /// For how long sessions can run after the loss of all copies of `group`.
+    /// For how long sessions can run after the loss of all data of `group`.
     pub(super) fn session_wait(&self, group: GroupOrigin) -> Duration {
         let known = self.reports_of(group).map(|report| report.details.longest_session);
         known.fold(UNKNOWN_SESSION, Duration::max)

@@ -1,4 +1,4 @@
-//! Reads the keys in the anchor's backup, for a service that no group serves.
+//! Reads the keys in the anchor's saved state, for a service that no group serves.
 
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::choose_source;
@@ -36,9 +36,9 @@ async fn on_own_runtime(anchor: Arc<AnchorLink>, client: Client) -> Option<KeysA
     client.run_blocking(move || keys_of_backup(&backup)).await.ok()?.ok().map(Arc::new)
 }
 
-/// Returns `Some(None)` for a new service, and `None` if the backup may lack saved writes.
+/// Returns `Some(None)` for a new service, and `None` if the saved state may lack saved writes.
 pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>> {
-    // A store that has never answered must not delay a read of the member's copy.
+    // A store that has never answered must not delay a read of the member's own data.
     anchor.rules().record()?;
     let (record, _) = anchor.fetch_record().await.ok()??;
     let backup = anchor.read_backup().await.ok()?;

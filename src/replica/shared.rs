@@ -28,7 +28,7 @@ pub(super) struct ReplicaShared {
     pub(super) stops: watch::Sender<bool>,
     /// The error for a shutdown that has not given the vote back.
     pub(super) kept_vote: OnceLock<Error>,
-    /// Why the replica has no copy, if its disk is the cause.
+    /// Why the replica has no member, if its disk is the cause.
     pub(super) disk_fault: watch::Sender<Option<Error>>,
     pub(super) events: EventLog,
     pub(super) awaited: Awaited,

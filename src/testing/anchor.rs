@@ -70,7 +70,8 @@ impl MemoryStore {
 }
 
 impl MemoryAnchor {
-    /// An anchor that keeps up to `bytes_max` of changes beside its backup, as PostgreSQL does.
+    /// An anchor that keeps up to `bytes_max` of changes beside its saved state, as PostgreSQL
+    /// does.
     #[must_use]
     pub fn with_changes(bytes_max: usize) -> Self {
         let anchor = Self::default();

@@ -1,11 +1,11 @@
-//! What the leader of a group with an anchor reports about it.
+//! What the Raft leader of a group (cluster) with an anchor (external store) reports about it.
 
 use super::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// The [anchor](crate::_docs::anchor) of a group, as its leader sees it. Returned by
+/// The [anchor](crate::_docs::anchor) of a group, as its Raft leader sees it. Returned by
 /// [`Client::anchor_status`](crate::Client::anchor_status). The `Display` form is a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -14,12 +14,13 @@ pub struct AnchorStatus {
     pub permit: Duration,
     /// How long the group may go on serving without the store.
     pub permit_left: Duration,
-    /// The time since the leader has last found all data in the stored backup, apart from sessions.
-    /// It is normally below one permit. `None` while the store has no backup of this leader.
+    /// The time since the Raft leader has last found all data in the saved state, apart from
+    /// sessions. It is normally below one permit. `None` while the store has no saved state of this
+    /// leader.
     pub backup_age: Option<Duration>,
     /// The latest recovery that may have lost writes.
     pub lost: Option<LostWrites>,
-    /// Why the leader's latest use of the anchor has failed, with the next step.
+    /// Why the Raft leader's latest use of the anchor has failed, with the next step.
     pub error: Option<String>,
     /// The field is never serialized, so it is `None` in a status that serde has read.
     #[serde(skip)]

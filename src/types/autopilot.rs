@@ -1,9 +1,9 @@
-//! What the leader of a group of replicas aims for, and what it is waiting for.
+//! What the Raft leader of a group of replicas aims for, and what it is waiting for.
 
 use super::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// How a group of replicas manages itself, as its leader sees it. Returned by
+/// How a group of replicas manages itself, as its Raft leader sees it. Returned by
 /// [`Client::autopilot_status`](crate::Client::autopilot_status).
 ///
 /// ```
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AutopilotStatus {
-    /// The number of voters that the leader keeps if enough replicas run.
+    /// The number of voters that the Raft leader keeps if enough replicas run.
     pub voters_wanted: u32,
-    /// The number of learners that the leader keeps if enough replicas run.
+    /// The number of learners that the Raft leader keeps if enough replicas run.
     pub learners_wanted: u32,
-    /// The number of replicas that are not members and have recently reported to the leader.
+    /// The number of replicas that are not members and have recently reported to the Raft leader.
     pub clients: u32,
     /// The zone of each member that has named one.
     pub zones: Vec<(NodeId, String)>,

@@ -169,7 +169,7 @@ async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_
     let mirror = group.on(outside, async |it| it.map::<u32>("").mirror().await).await.unwrap();
     let mirrored = || mirror.get("limit").unwrap().map(|limit| *limit);
     group.run_for(SECOND * 5).await;
-    // The successor would otherwise begin with a backup of the next leader.
+    // The successor would otherwise begin with a saved state of the next leader.
     anchor.set_fault(Some(AnchorFault::Away));
     let deposed = group.leader().await;
     let kept = group.on(deposed, async |it| it.unsaved().put("limit", "1").await).await.unwrap();

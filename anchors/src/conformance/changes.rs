@@ -1,4 +1,4 @@
-//! The rules for an adapter that keeps changes beside the backup.
+//! The rules for an adapter that keeps changes beside the saved state.
 
 use super::{Object, RIVALS};
 use futures::future::{try_join, try_join_all};

@@ -1,4 +1,5 @@
-//! The record is an annotation of a Lease, and the backup is a Secret. Both are `<name>-anchor`.
+//! The record is an annotation of a Lease, and the saved state is a Secret. Both are
+//! `<name>-anchor`.
 //!
 //! | file | job |
 //! |---|---|

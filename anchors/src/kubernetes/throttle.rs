@@ -1,4 +1,4 @@
-//! Obeys an API server that refuses requests, but lets the leader keep its permit.
+//! Obeys an API server that refuses requests, but lets the Raft leader keep its permit (lease).
 //!
 //! | a refused request for | pauses the requests for |
 //! |---|---|

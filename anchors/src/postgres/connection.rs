@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// A new connection is not used while this many statements wait. One may just be a large backup.
+/// A new connection is not used while this many statements wait. One may just be a large saved
+/// state.
 const WAITING_MAX: usize = 2;
 /// A backend that waits for a vanished client does not count: it can stay for hours.
 /// Only the login's own role may see its statements.

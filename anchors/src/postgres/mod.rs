@@ -1,4 +1,4 @@
-//! The record and the backup are two rows of the table `quorate_anchor`, with random versions.
+//! The record and the saved state are two rows of the table `quorate_anchor`, with random versions.
 //! Each change is a further row, `change/<number>`.
 //!
 //! Each statement is unnamed, is its own transaction, and leaves no state in its session. So the

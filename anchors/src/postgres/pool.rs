@@ -2,7 +2,7 @@
 //!
 //! A call takes a connection, and returns it only after a success. So a connection that hangs ends
 //! with its call. A new connection costs several round trips, and in a slow store the calls of a
-//! leader overlap all the time. So the pool keeps a second connection while calls need it.
+//! Raft leader overlap all the time. So the pool keeps a second connection while calls need it.
 //!
 //! Idle replicas must not take the last connections from the application, or from the leader. So a
 //! connection to a crowded database is kept only as the single one of a replica that writes.

@@ -80,7 +80,8 @@ struct Candidate {
     is_readable: bool,
     /// Whether the user cannot read the table, and it may have the group.
     is_closed: bool,
-    /// A table's owner can read the backup. So a superuser's rights over other roles do not count.
+    /// A table's owner can read the saved state. So a superuser's rights over other roles do not
+    /// count.
     is_owned: bool,
     /// Whether the address names no schema that exists. It is the same for all candidates.
     lacks_schema: bool,

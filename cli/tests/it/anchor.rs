@@ -89,7 +89,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let mistyped = service.store.url() + "?shema=copy";
     run(service.command("anchor show").env("QUORATE_ANCHOR", mistyped)).exits(0, "shema");
 
-    // A copy of the store names the running replica, which must not get the write.
+    // A clone of the store names the running replica, which must not get the write.
     service
         .store
         .execute("CREATE SCHEMA copy; CREATE TABLE copy.quorate_anchor AS TABLE quorate_anchor");

@@ -1,4 +1,4 @@
-//! Reads and writes the backup, without the changes that follow it.
+//! Reads and writes the saved state, without the changes that follow it.
 
 use super::AnchorLink;
 use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition};
@@ -7,7 +7,7 @@ use crate::api::level::Level;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-/// The backup in the store, as a writer needs to know it.
+/// The saved state in the store, as a writer needs to know it.
 #[derive(Default)]
 pub(crate) struct FoundBackup {
     /// `None` if the object is missing.
@@ -19,8 +19,8 @@ pub(crate) struct FoundBackup {
 }
 
 impl AnchorLink {
-    /// Fails if this replica has other secrets than the backup needs. Its start then ends, and so
-    /// does its rollout. It would otherwise show that only as the last replica that is left.
+    /// Fails if this replica has other secrets than the saved state needs. Its start then ends, and
+    /// so does its rollout. It would otherwise show that only as the last replica that is left.
     pub(super) async fn check_keys(&self, record: &AnchorRecord) -> Result<(), AnchorError> {
         if !self.keys.needs_check(record.saved.is_some(), self.short_permit())? {
             return Ok(());
@@ -50,7 +50,7 @@ impl AnchorLink {
         self.call(self.store.read_version(AnchorSlot::Backup)).await
     }
 
-    /// Fails for a backup that this process may not replace.
+    /// Fails for a saved state that this process may not replace.
     pub(crate) fn fetch_backup(&self) -> BoxFuture<'_, Result<FoundBackup, AnchorError>> {
         Box::pin(async move {
             let Some(object) = self.fetch(AnchorSlot::Backup).await? else {
@@ -94,8 +94,8 @@ impl AnchorLink {
         Ok(outcome)
     }
 
-    /// Brings the backup to at least the position of `new`. Never replaces a newer one. The last
-    /// backup of a group replaces one of the same position, which may lack the sessions.
+    /// Brings the saved state to at least the position of `new`. Never replaces a newer one. The
+    /// last saved state of a group replaces one of the same position, which may lack the sessions.
     /// Returns the version of its write, if it has written and the store tells that.
     pub(crate) fn store_backup<'a>(
         &'a self,
@@ -114,7 +114,7 @@ impl AnchorLink {
                 return Ok(None);
             }
             let backup = match opened.as_ref().filter(|old| old.position == new.position) {
-                // The stored one may be a last backup, so only its seal may change.
+                // The stored one may be a last saved state, so only its seal may change.
                 Some(old) if !is_last && self.keys.is_seal_outdated(level) => old,
                 Some(_) if !is_last => return Ok(None),
                 _ => new,

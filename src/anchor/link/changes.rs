@@ -1,10 +1,10 @@
 //! Rule 9 of the [rules](crate::anchor::rules): the swap of the record that makes a save count, and
-//! the reading of a backup together with the changes that follow it.
+//! the reading of a saved state together with the changes that follow it.
 //!
 //! ```text
-//! whole save   write the backup ─▶ swap the record, and drop all changes
-//! append                           swap the record, and store one change
-//! reader       read the record ─▶ read the changes ─▶ read the backup ─▶ merge
+//! whole save   write the saved state ─▶ swap the record, and drop all changes
+//! append                                swap the record, and store one change
+//! reader       read the record ─▶ read the changes ─▶ read the saved state ─▶ merge
 //! ```
 //!
 //! A claim swaps the record too. So it fails unless it has read all saves, and no save of the old
@@ -113,11 +113,12 @@ impl AnchorLink {
         Ok(())
     }
 
-    /// The backup with the changes that follow it. If the caller has read the record before, the
-    /// result has all that this record counts as saved, unless the store has lost it.
+    /// The saved state with the changes that follow it. If the caller has read the record before,
+    /// the result has all that this record counts as saved, unless the store has lost it.
     pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
         Box::pin(async move {
-            // In the other order, a whole save could drop the changes of the backup that was read.
+            // In the other order, a whole save could drop the changes of the saved state that was
+            // read.
             let mut early = None;
             if bug(Bug::BackupIsReadFirst) {
                 early = Some(self.read_backup_alone().await?);

@@ -63,7 +63,7 @@ pub(crate) struct AnchorLink {
     pub(crate) wanted: watch::Sender<Option<CopyPosition>>,
     /// Notified when the record should be read, or renewed, at once.
     pub(crate) prompted: Notify,
-    /// Notified when no group serves this replica, and the backup may have newer data than it.
+    /// Notified when no group serves this replica, and the saved state may have newer data than it.
     pub(crate) newer_backups: watch::Sender<()>,
 }
 
@@ -84,10 +84,10 @@ pub(crate) struct AnchorFailure {
     pub(crate) at: Instant,
 }
 
-/// What the leader knows about the backup. It is empty on other replicas.
+/// What the leader knows about the saved state. It is empty on other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct BackupReport {
-    /// Whether the store had a backup of this leader at the latest write or check.
+    /// Whether the store had a saved state of this leader at the latest write or check.
     pub(crate) is_in_store: bool,
     /// When the store has last had all data apart from sessions, or else when the leadership began.
     pub(crate) current_at: Option<Instant>,
@@ -255,8 +255,8 @@ impl AnchorLink {
         }
     }
 
-    /// Whether this leader has failed to save, or has not seen a current backup for too long. The
-    /// last period of the permit is left for the monitor to raise the alarm.
+    /// Whether this leader has failed to save, or has not seen a current saved state for too long.
+    /// The last period of the permit is left for the monitor to raise the alarm.
     pub(crate) fn lacks_backup(&self) -> bool {
         let report = &self.troubles().backup;
         report.error().is_some() || report.age() > Some(self.short_permit() - self.period())
@@ -371,7 +371,7 @@ impl AnchorLink {
                 }
                 return Ok(());
             };
-            // A store that has lost a write of the record may have lost the backup too.
+            // A store that has lost a write of the record may have lost the saved state too.
             if record.phase == RecordPhase::Blank || record.saved < saved {
                 self.doubt_backup();
             }
@@ -380,7 +380,7 @@ impl AnchorLink {
                 self.rules().note_record(Instant::now(), record, Some(version));
             }
             if self.rules().needs_backup(Instant::now()) {
-                // A claim reads the backup again, and reports a failure.
+                // A claim reads the saved state again, and reports a failure.
                 _ = self.read_backup_alone().await;
             }
             Ok(())

@@ -1,15 +1,16 @@
-//! The formats of the record, of the backup, and of the changes that follow the backup.
+//! The formats of the record, of the saved state, and of the changes that follow the saved state.
 //!
 //! ```text
-//! record   {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
-//!          and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
-//!          and "waiting":[<crc32c of the record and the addresses>,[…]]
-//!          and "timeline":[<crc32c of the record and the stamp>,{…}]
-//! backup   "QANC" ++ format: u8 ++ group name ++ position ++ a backup without history ++ crc32c
-//! change   "QCHG" ++ format: u8 ++ position before ++ position after ++ changed rows ++ crc32c
+//! record        {"format":1,"checksum":<crc32c of the compact JSON of "record">,"record":{…}}
+//!               and, unless they are empty, "notes":[<crc32c of the record and the notes>,{…}]
+//!               and "waiting":[<crc32c of the record and the addresses>,[…]]
+//!               and "timeline":[<crc32c of the record and the stamp>,{…}]
+//! saved state   "QANC" ++ format: u8 ++ group name ++ position ++ data ++ crc32c
+//! change        "QCHG" ++ format: u8 ++ position before ++ position after ++ changed rows ++ crc32c
 //! ```
 //!
-//! In format 2 of a backup or a change, the data or the rows are [sealed](super::sealing).
+//! The data is an excerpt (`src/mvcc/excerpt/`), which has no history. In format 2 of a saved state
+//! or a change, the data or the rows are [sealed](super::sealing).
 //!
 //! Invariant: an object that cannot be decoded is an error, and never counts as missing.
 
@@ -30,15 +31,15 @@ pub(crate) const PERMIT_DEFAULT: Duration = Duration::from_secs(30);
 const RECORD_BYTES_MAX: usize = 2048;
 /// The room that the longest notes take in the record.
 const NOTES_BYTES_MAX: usize = 128;
-/// Each address of a dead replica slows the rounds of the others down.
+/// Each address of a dead replica slows the probes of the others down.
 const WAITING_MAX: usize = 7;
 const RECORD_FORMAT: u8 = 1;
 const BACKUP_MAGIC: &[u8; 4] = b"QANC";
 const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
-/// The first bytes of an encrypted backup, and of an encrypted change.
+/// The first bytes of an encrypted saved state, and of an encrypted change.
 pub const SEALED_PREFIXES: [&[u8; 5]; 2] = [b"QANC\x02", b"QCHG\x02"];
 
-/// The format of a backup or a change.
+/// The format of a saved state or a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoredForm {
     Plain = 1,
@@ -62,7 +63,7 @@ pub(crate) enum AnchorError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AnchorRecord {
     pub(crate) name: String,
-    /// A new random number in each write.
+    /// A random number that each write replaces, unless it only records a save or adds notes.
     pub(crate) nonce: u64,
     pub(crate) phase: RecordPhase,
     /// `None` in a blank record.
@@ -73,15 +74,15 @@ pub(crate) struct AnchorRecord {
     pub(crate) revision: u64,
     /// The addresses of the members.
     pub(crate) members: Vec<String>,
-    /// A copy at this position, or at a later one, has all saved writes.
+    /// Data at this position, or at a later one, has all saved writes.
     pub(crate) saved: Option<CopyPosition>,
     pub(crate) lost: Option<LostWrites>,
     #[serde(skip)]
     pub(crate) notes: RecordNotes,
-    /// The addresses of replicas that have a copy, have no leader, and are not in `members`. The
+    /// The addresses of replicas that have data, have no leader, and are not in `members`. The
     /// latest comes first. Like notes, they hold only for the nonce. They stand beside the notes,
-    /// because version 0.1.5 would take a new field there for damage, and ignore all notes.
-    /// A closed record has its last members here, for the case that it turns out to be stale.
+    /// because version 0.1.5 would take a new field there for damage, and ignore all notes. A
+    /// closed record has its last members here, for the case that it turns out to be stale.
     #[serde(skip)]
     pub(crate) waiting: Vec<String>,
     /// The timeline on which the nonce was written. It stands beside the notes too.
@@ -98,7 +99,7 @@ pub(crate) struct AnchorRecord {
 pub(crate) struct RecordNotes {
     /// Set if the writer renews more often than [`PERIODS`] times in the record's permit.
     pub(crate) period_ms: Option<u32>,
-    /// For how long replicas have watched this nonce.
+    /// For how long replicas have waited for the permit of this nonce to expire.
     pub(crate) watched_ms: u32,
     /// Whether an operator has said that no group runs.
     pub(crate) is_wait_ended: bool,
@@ -115,7 +116,7 @@ pub(crate) enum RecordPhase {
     /// The group has never had a permit.
     Claimed,
     Serving,
-    /// The group has ended for good, and the backup has all its writes.
+    /// The group has ended for good, and the saved state has all its writes.
     Closed,
 }
 
@@ -127,7 +128,7 @@ pub(crate) struct RecordedGroup {
     pub(crate) id: u128,
 }
 
-/// The last log entry in a copy of the data. The newer of two copies has the greater position.
+/// The last log entry in a member's data or in a saved state. Newer data has the greater position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CopyPosition {
     pub(crate) group: RecordedGroup,
@@ -197,7 +198,7 @@ impl AnchorRecord {
         self.names(group) && self.phase != RecordPhase::Closed
     }
 
-    /// The addresses at which replicas with a copy may answer.
+    /// The addresses at which replicas with data may answer.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
         // A silent address would delay the claim that may follow a shutdown at once.
         let waiting = if self.phase == RecordPhase::Closed { &[][..] } else { &self.waiting };
@@ -327,7 +328,7 @@ impl AnchorBackup {
         frame(BACKUP_MAGIC, form, self)
     }
 
-    /// Fails unless the backup is intact, and belongs to the group `name`.
+    /// Fails unless the saved state is intact, and belongs to the group `name`.
     pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<(Self, StoredForm), AnchorError> {
         let (backup, form) = unframe::<Self>(BACKUP_MAGIC, bytes)?;
         check_name("backup", &backup.name, name)?;
@@ -417,7 +418,7 @@ impl CopyPosition {
         (self.group.id == group).then_some(LastEntry { term, leader, index })
     }
 
-    /// The position of the copy that `node` has, if any.
+    /// The position of the data of `node`, if it has any.
     pub(crate) fn of(node: &Presence) -> Option<Self> {
         Some(Self::new(node.group?, node.member.as_ref()?.last_entry?))
     }

@@ -23,21 +23,21 @@ impl AnchorRules {
         Err(AnchorError::Refused(text.to_owned()))
     }
 
-    /// Whether the anchor has no backup, and no group renews the record and could write one.
+    /// Whether the anchor has no saved state, and no group renews the record and could write one.
     pub(crate) fn is_left_empty(&self) -> bool {
         self.current().is_some_and(|seen| seen.backup == Some(None) && seen.is_unrenewed())
     }
 }
 
-/// Rule 4: chooses the newer of the claimant's copy and the backup. The backup has to be read after
-/// `record`. Fails if both lack a saved write.
+/// Rule 4: chooses the newer of the claimant's own data and the saved state. The saved state has to
+/// be read after `record`. Fails if both lack a saved write.
 pub(crate) fn choose_source(
     record: &AnchorRecord,
     own: Option<CopyPosition>,
     backup: Result<Option<CopyPosition>, AnchorError>,
 ) -> Result<ClaimSource, AnchorError> {
     if bug(Bug::ClaimsWithOlderCopy) {
-        // Any copy of the claimant wins, however old.
+        // Any data of the claimant wins, however old.
         if own.is_some() {
             return Ok(ClaimSource::OwnCopy);
         }
@@ -65,7 +65,7 @@ pub(crate) fn choose_source(
 ///
 /// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
 /// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
-/// the log has that position. [`choose_source`] refuses any other copy.
+/// the log has that position. [`choose_source`] refuses any other data.
 pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
     match reason {
         ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),

@@ -109,7 +109,7 @@ impl SortedRows {
         bytes.put_u8(TRAILER);
         bytes.put_u64(self.rows.len() as u64);
         bytes.put_u32(crc32c::crc32c(&bytes[snapshot..]));
-        // A damaged row must not replace a good backup.
+        // A damaged row must not replace a good saved state.
         let mut verifier = BackupVerifier::new();
         verifier.inspect(&bytes)?;
         verifier.info().map(|_| bytes.freeze())

@@ -1,5 +1,6 @@
-//! The leader's notes on what it has applied since its anchor's last save. The apply thread writes
-//! them, the saver takes the changed rows, and the gateway asks what a write has to wait for.
+//! The Raft leader's notes on what it has applied since its last save in the anchor (external
+//! store). The apply thread writes them, the saver takes the changed rows, and the gateway asks
+//! what a write has to wait for.
 //!
 //! Invariants
 //! - A batch is noted before its entries are visible or answered.

@@ -215,8 +215,8 @@ pub(crate) fn answer_locate<'a>(
     })
 }
 
-/// The nonces with which `caller` can show that it reads this member's anchor, and no copy of it.
-/// `None` if the caller belongs to the group, or if one of the two has no anchor.
+/// The nonces with which `caller` can show that it reads this member's anchor, and not a clone of
+/// it. `None` if the caller belongs to the group, or if one of the two has no anchor.
 fn nonces_to_show(context: &MemberContext, roster: &Roster, caller: &Presence) -> Option<Vec<u64>> {
     let is_joiner = caller.name == roster.name && !caller.is_in(context.identity.group);
     let anchor = roster.anchor.as_ref()?;

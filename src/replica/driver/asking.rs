@@ -1,4 +1,4 @@
-//! Sends the requests of a round. The [state machine](crate::replica::machine::asking) chooses
+//! Sends the requests of a probe. The [state machine](crate::replica::machine::asking) chooses
 //! their addresses.
 
 use super::{ReplicaDriver, now};

@@ -31,7 +31,7 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    /// Does what the leader has asked for. After a failure, a later round tries again.
+    /// Does what the leader has asked for. After a failure, a later probe tries again.
     pub(super) async fn follow(&mut self, leader: &Answer, following: Following) -> Result<()> {
         let attempt = match following {
             Following::Stay => Ok(()),
@@ -50,7 +50,7 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    /// The inner error is that of an attempt which a later round can repeat.
+    /// The inner error is that of an attempt which a later probe can repeat.
     async fn join(&mut self, address: &str) -> Result<Result<()>> {
         self.shared.awaited.set(format!("the data of the group at {address}"));
         match self.start_member(Entrance::Join(address.to_owned())).await {
@@ -90,7 +90,8 @@ impl ReplicaDriver {
         let listen = self.options.listen_address().to_owned();
         let anchor = self.roster.anchor.clone().filter(|anchor| !anchor.is_adopting);
         Arc::new(move || {
-            // The record of another group may be a copy, with the addresses of another service.
+            // The record of another group may come from a clone of the store, with the addresses of
+            // another service.
             if anchor.as_ref().is_some_and(|anchor| !anchor.rules().names(group)) {
                 return ready(Vec::new()).boxed();
             }
@@ -103,7 +104,7 @@ impl ReplicaDriver {
     pub(super) async fn serve_if_caught_up(&mut self, round: &Round) {
         let Some(member) = self.member() else {
             let RelayRoute::Remote(members) = self.shared.route.borrow().clone() else { return };
-            // After a failure, the earlier result holds until the next round.
+            // After a failure, the earlier result holds until the next probe.
             _ = self.check_size(members).await;
             return;
         };

@@ -10,7 +10,7 @@
 //! another founder   ── finds its incarnation in a member's record, stores that, and starts Raft
 //! ```
 //!
-//! A replica never returns to an earlier incarnation. So between the two rounds there is a moment
+//! A replica never returns to an earlier incarnation. So between the two probes there is a moment
 //! at which all listed replicas are reserved for one attempt. A founder that takes part in the
 //! group keeps its reservation from that moment on, and so is missing from every later attempt. A
 //! later attempt therefore fails if its list has such a founder. It also fails if fewer than
@@ -19,7 +19,7 @@
 //! With an anchor, one replica claims the record:
 //!
 //! ```text
-//! read the backup ─▶ stop the member ─▶ read its log ─▶ swap the record ─▶ restore ─▶ found alone
+//! read the saved state ─▶ stop the member ─▶ read its log ─▶ swap the record ─▶ restore ─▶ found alone
 //! ```
 //!
 //! - The member's files are set aside before a successor can serve. So a restart cannot give the
@@ -187,8 +187,8 @@ impl ReplicaDriver {
         self.found(group, state, LeaseDeadlines::Restart, Some(founders)).boxed().await
     }
 
-    /// Founds the successor of `old` alone, with this replica's copy of the data.
-    /// The other replicas recognize the successor by its id, and join it.
+    /// Founds the successor of `old` alone, with this replica's own data. The other replicas
+    /// recognize the successor by its id, and join it.
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         self.set_route(RelayRoute::None);
         let copy = self.read_log(LogRead { tail, saved: None }).await?;
@@ -259,7 +259,8 @@ impl ReplicaDriver {
         }
         // A member that still has a leader would stop slowly, to hand over and to end its calls.
         self.roster.set_leaderless(true);
-        // The backup may have just shown that the copy is foreign. The next round sets it aside.
+        // The saved state may have just shown that the member's data is foreign. The next probe
+        // sets it aside.
         if CopyPosition::of(&own).is_some() && is_foreign(&own, &anchor.rules()) {
             return Ok(None);
         }

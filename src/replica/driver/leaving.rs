@@ -2,7 +2,7 @@
 //! last replica closes the record instead:
 //!
 //! ```text
-//! stop the member ─▶ read its log ─▶ write the backup ─▶ set the files aside ─▶ swap the record
+//! stop the member ─▶ read its log ─▶ write the saved state ─▶ set the files aside ─▶ swap the record
 //! ```
 
 use super::{ReplicaDriver, now};
@@ -45,8 +45,8 @@ impl ReplicaDriver {
         let began = now();
         let has_left = timeout(limit, self.wait_for_removal(&member)).await == Ok(true);
         if has_left && self.anchor().is_some() && self.node.is_some() {
-            // The group goes on without this copy. If the store were later emptied or restored, a
-            // start would take the copy for the newest one, and bring outdated data back.
+            // The group goes on without this member. If the store were later emptied or restored, a
+            // start would take its files for the newest data, and bring outdated values back.
             drop(member);
             if let Err(error) = self.retire(Disposal::Keep).await {
                 tracing::warn!(%error, "the files of the former member are left in place");
@@ -156,7 +156,7 @@ async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
     Ok(())
 }
 
-/// Stores the backup of a group that closes. Tries again during an outage of the store.
+/// Stores the saved state of a group that closes. Tries again during an outage of the store.
 async fn store_last_backup(anchor: &AnchorLink, backup: &AnchorBackup, level: Level) -> Result<()> {
     if bug(Bug::ClosesWithoutBackup) {
         return Ok(());

@@ -1,9 +1,9 @@
-//! The task of a replica. It asks the others in rounds, passes what it has observed to the
-//! [state machine](super::machine), and carries out the steps that it gets back.
+//! The task of a replica. It probes the others, passes what it has observed to the [state
+//! machine](super::machine), and carries out the steps that it gets back.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`asking`] | sends the requests of a round |
+//! | [`asking`] | sends the requests of a probe |
 //! | [`following`] | joins a group, or connects to it |
 //! | [`founding`] | founds a group, and claims the anchor's record for it |
 //! | [`own_member`] | starts and stops the member, and moves its files |
@@ -54,8 +54,8 @@ use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
-/// A change of the leader interrupts at most this many rounds in a row. A leader that has lost its
-/// majority appears and disappears again and again, and a slow round would otherwise never end.
+/// A change of the leader interrupts at most this many probes in a row. A leader that has lost its
+/// majority appears and disappears again and again, and a slow probe would otherwise never end.
 const INTERRUPTIONS_MAX: u32 = 3;
 
 fn now() -> Instant {
@@ -71,7 +71,7 @@ pub(super) struct ReplicaDriver {
     machine: ReplicaMachine,
     locator: Locator,
     log: ReplicaLog,
-    /// When the latest round has begun.
+    /// When the latest probe has begun.
     asked: Instant,
     /// Except during a change of its role or after a fault of its disk, a replica has either a
     /// member or a port that answers only `Locate`.
@@ -243,7 +243,7 @@ impl ReplicaDriver {
         question(&self.machine, &seen, self.anchor().map(AnchorLink::rules).as_deref())
     }
 
-    /// Records what the round shows, and returns the steps that follow.
+    /// Records what the probe shows, and returns the steps that follow.
     fn decide(&mut self, round: &Round) -> Vec<ReplicaStep> {
         let group = self.group();
         for node in round.nodes() {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The time limit for joining, in heartbeats. A later round tries again.
+/// The time limit for joining, in heartbeats. A later probe tries again.
 pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 
 impl ReplicaDriver {

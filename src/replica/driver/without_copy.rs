@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants
-//! - The replica's port stays closed. Its folder may have the last copy of a write, so the other
+//! - The replica's port stays closed. Its folder may be the only one that has a write, so the other
 //!   replicas must treat it like a crashed process, and not like an empty one.
 //! - Until the test write has succeeded, the driver does not touch the disk, which may hang.
 
@@ -118,7 +118,7 @@ impl ReplicaDriver {
         }
         // If the files are gone, the replica has forgotten its votes, and has to be a new member.
         self.roster.renew_incarnation();
-        // A repair of the state must not keep the driver from its rounds for minutes.
+        // A repair of the state must not keep the driver from its probes for minutes.
         self.options.patience = Some(self.roster.heartbeats(ATTEMPT_HEARTBEATS));
         self.set_disk_fault(None);
         let opened = match self.machine.disk.note_test(&self.observe(&Round::default()), &fault) {

@@ -1,4 +1,4 @@
-//! Which replicas a replica asks in a round, and how often.
+//! Which replicas a replica asks in a probe, and how often.
 //!
 //! A service can have hundreds of replicas. If each of them asked all others whenever the leader is
 //! lost, their connections would disturb the election. So a replica asks the leader first, a client
@@ -24,7 +24,7 @@ pub(crate) const URGENT_ROUNDS: u32 = 8;
 /// A replica that is no member searches so rarely that it sends this many requests in a heartbeat.
 const REQUESTS_PER_HEARTBEAT: usize = 5;
 
-/// The parts of a round, in their order. The round ends with the first part that finds a leader.
+/// The parts of a probe, in their order. The probe ends with the first part that finds a leader.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoundPlan {
     pub(crate) reads_record: bool,
@@ -49,7 +49,7 @@ pub(crate) struct Search {
 }
 
 impl ReplicaMachine {
-    /// The time until the next round.
+    /// The time until the next probe.
     pub(crate) fn pause(&self, seen: &Observed<'_>, rules: Option<&AnchorRules>) -> Duration {
         let heartbeat = seen.options.heartbeat;
         let is_leaderless = seen.state.leaderless_since.is_some();
@@ -92,7 +92,7 @@ impl ReplicaMachine {
             if bug(Bug::SecondGroupIsNotSought) {
                 return RoundPlan::default();
             }
-            // A leader searches now and then, to notice a second group.
+            // A leader searches now and then, to notice split brain.
             let every = seen.heartbeats(SEARCH_HEARTBEATS);
             let searches = self.searched.is_none_or(|at| seen.now - at >= every);
             return RoundPlan { searches, ..search };

@@ -91,7 +91,7 @@ impl DiskFaults {
     }
 }
 
-/// Whether the replica goes on without a copy after `error`. Other faults than a full disk end a
+/// Whether the replica goes on without a member after `error`. Other faults than a full disk end a
 /// start, because they usually mean a wrong setting.
 pub(crate) fn outlasts(error: &Error, has_been_ready: bool) -> bool {
     error.is_disk_full() || (error.is_disk_fault() && has_been_ready)

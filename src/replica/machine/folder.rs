@@ -8,7 +8,7 @@
 //! | `Replaced` | the anchor's record names another group, whose leader has a permit: [`for_record`] | set aside |
 //! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_folder`]. With a list too, the replica first waits until the anchor's group serves or it could claim | set aside as foreign |
 //! | `Unfounded` | without an anchor, the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
-//! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no copy is left](without_copies). A started replica with a durable folder waits for the copies | set aside |
+//! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no member with data is left](without_copies). A started replica with a durable folder waits for those members | set aside |
 //!
 //! Files are also set aside in these cases:
 //! - The group has changed during a fault of the disk. Or the fault repeats, and the group works
@@ -17,7 +17,7 @@
 //!   data. These files count as foreign.
 //! - The replica founds a successor, or closes the anchor's record. A restart must not give the old
 //!   group its vote back.
-//! - A replica with an anchor has left its group at a shutdown, so its copy is outdated.
+//! - A replica with an anchor has left its group at a shutdown, so its data is outdated.
 //!
 //! A replica with an anchor later deletes all but the three newest of them, and no foreign ones.
 
@@ -118,8 +118,8 @@ pub(super) fn is_superseded(lost: &LostGroup, seen: &Observed<'_>, copies: u32) 
     lost.answers.are_settled(seen) && seen.round.nodes().any(may_join)
 }
 
-/// When no copy is left, the replica forgets its group, so that a new one can be founded. It first
-/// waits for the old sessions. `known` includes this replica.
+/// When no member with data is left, the replica forgets its group, so that a new one can be
+/// founded. It first waits for the old sessions. `known` includes this replica.
 pub(super) fn without_copies(
     lost: &LostGroup,
     seen: &Observed<'_>,
@@ -156,7 +156,7 @@ pub(super) fn after_disk_fault(
     fault: &Error,
     is_repeated: bool,
 ) -> Option<Disposal> {
-    // With an anchor, a replica whose files keep failing to open can use the backup.
+    // With an anchor, a replica whose files keep failing to open can use the saved state.
     let is_unreadable = seen.own.anchor().is_some()
         && !matches!(fault.reason(), Reason::DiskFailed { .. } | Reason::AlreadyOpen { .. });
     let is_damaged = is_repeated && (is_unreadable || is_needless(seen));

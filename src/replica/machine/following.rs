@@ -1,4 +1,4 @@
-//! What a replica does when a round shows its leader. That is the same with and without an anchor.
+//! What a replica does when a probe shows its leader. That is the same with and without an anchor.
 
 use super::observed::{Observed, ServedBy, is_of_group};
 use super::steps::{Awaiting, Conclusion, Departure, Following, ReplicaStep};
@@ -7,14 +7,14 @@ use crate::api::locate::{Instruction, Presence};
 use crate::error::Reason;
 use crate::replica::round::Answer;
 
-/// The step of a replica for which the round has a new group: a successor, or a founding.
+/// The step of a replica for which the probe has a new group: a successor, or a founding.
 pub(super) fn change_group(seen: &Observed<'_>) -> Option<ReplicaStep> {
     let departure = folder::for_successor(seen).map(ReplicaStep::LeaveGroup);
     departure.or_else(|| founding::as_named(seen).map(ReplicaStep::Found))
 }
 
 impl ReplicaMachine {
-    /// Returns `None` if neither the round nor the member knows a leader. `serve` is the last step
+    /// Returns `None` if neither the probe nor the member knows a leader. `serve` is the last step
     /// of a replica that the leader does not keep waiting.
     pub(super) fn follow_leader(
         &mut self,
@@ -71,7 +71,7 @@ impl ReplicaMachine {
         self.instruction = located.instruction;
         let is_member = seen.own.member.is_some();
         let can_join = !seen.has_no_copy();
-        // A replica without a copy waits only if no anchor has the data.
+        // A replica whose disk has failed waits only if no anchor has the data.
         let can_wait = !seen.has_started && (can_join || seen.own.anchor().is_none());
         let following = match located.instruction {
             Some(Instruction::Stop) if is_member => Following::DeleteMember,

@@ -90,7 +90,7 @@ fn await_survivors(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep
     let round = seen.round;
     let since = seeking.answers.since()?;
     let group = round.nodes().find_map(|node| node.group)?;
-    // With a copy left, the replicas wait for an operator, and not for sessions.
+    // While a member with data is left, the replicas wait for an operator, and not for sessions.
     if round.lost_majority(group)? > 0 {
         return None;
     }
@@ -175,7 +175,7 @@ fn may_serve_without_permit(seen: &Observed<'_>) -> bool {
     has_unanchored || (seen.has_list && !is_list_whole)
 }
 
-/// Makes the wait of rule 4 longer if the round shows a reason for that.
+/// Makes the wait of rule 4 longer if the probe shows a reason for that.
 pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     let Some(record) = rules.record() else { return };
     let record_group = record.group.map(GroupOrigin::from);
@@ -217,7 +217,7 @@ pub(super) fn claim(
     if seen.own.address.is_empty() || seen.is_stopping {
         return None;
     }
-    // That process may be the other voter, or have a newer copy than this replica can see.
+    // That process may be the other voter, or have newer data than this replica can see.
     if seen.round.other_version.is_some() {
         return None;
     }
@@ -225,7 +225,7 @@ pub(super) fn claim(
         return None;
     }
     let has_expired = rules.wait_left(seen.now)?.is_zero();
-    // If the member's files cannot be read, only rule 4 can use the backup instead.
+    // If the member's files cannot be read, only rule 4 can use the saved state instead.
     let needs_backup = failure.is_some() && has_expired;
     // Rule 16: only a whole permit outlasts a group that another timeline names.
     let may_hurry = !old.is_doubtful();
@@ -238,7 +238,7 @@ pub(super) fn claim(
     } else {
         return None;
     };
-    // Rule 15: a replica with a newer copy may have noted its address since the search began.
+    // Rule 15: a replica with newer data may have noted its address since the search began.
     let is_asked = |address: &String| *address == seen.own.address || listed.contains(address);
     let has_asked_waiting = old.record.waiting.iter().all(is_asked);
     if reason == ClaimReason::Expired && !seen.has_list && !has_asked_waiting {
@@ -250,7 +250,7 @@ pub(super) fn claim(
     Some(Claim { reason, old: old.clone() })
 }
 
-/// Rule 5. The other voter has to miss a round, after a time without a leader or a time of silence.
+/// Rule 5. The other voter has to miss a probe, after a time without a leader or a time of silence.
 /// That takes 1.6 s by default, so a session of 5 s has at least 3 s left.
 fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
     let lacks_leader =
@@ -264,7 +264,7 @@ fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
     is_alone && is_named(record, seen.own.group)
 }
 
-/// The data of a new group. The numbers are the revisions of the copies.
+/// The data of a new group. The numbers are the revisions of that data.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FirstState {
     Empty,
@@ -299,7 +299,7 @@ pub(crate) struct LogRead {
     pub(crate) saved: Option<LastEntry>,
 }
 
-/// The anchor's backup, as read after the record.
+/// The anchor's saved state, as read after the record.
 type BackupRead = Result<Option<AnchorBackup>, AnchorError>;
 
 /// The choice of a claimant's data. The driver calls these functions in their order.
@@ -312,7 +312,7 @@ impl Claim {
         new.record.group == group && new.record.phase != RecordPhase::Closed && !new.is_doubtful()
     }
 
-    /// Returns `None` if the running member's copy is of no use, so that it need not stop yet.
+    /// Returns `None` if the running member's data is of no use, so that it need not stop yet.
     pub(crate) fn log_read(
         &self,
         own: &Presence,

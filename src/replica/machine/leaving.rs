@@ -7,7 +7,7 @@ use crate::api::founding::is_needed;
 use crate::api::locate::Instruction;
 use crate::error::{Error, Result};
 
-/// What the leaving member knows apart from its round.
+/// What the leaving member knows apart from its probe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeavingMember {
     /// Whether the member knows no other voter, and no other replica is about to become one.
@@ -29,7 +29,7 @@ pub(crate) enum LeavingStep {
     AwaitRemoval,
 }
 
-/// What a leaving member does after a round.
+/// What a leaving member does after a probe.
 pub(crate) fn next(
     seen: &Observed<'_>,
     rules: Option<&AnchorRules>,

@@ -1,6 +1,6 @@
 //! The decisions of a replica, as a state machine without I/O and without a clock.
 //!
-//! The [driver](super::driver) asks the other replicas in *rounds*. After each round it passes what
+//! The [driver](super::driver) asks the other replicas in *probes*. After each probe it passes what
 //! it has [`observed`] to [`ReplicaMachine::next`], and carries out the returned [`steps`].
 //! ARCHITECTURE.md has the diagram of the [`phases`].
 //!
@@ -47,9 +47,9 @@ pub(super) struct ReplicaMachine {
     phase: ReplicaPhase,
     pub(super) disk: DiskFaults,
     pub(super) ports: PortChecks,
-    /// The address of the leader according to the latest round.
+    /// The address of the leader according to the latest probe.
     leader: Option<String>,
-    /// Whether the latest round has shown a leader without an anchor.
+    /// Whether the latest probe has shown a leader without an anchor.
     knows_unanchored_leader: bool,
     /// The addresses of the members according to the latest answer of a member.
     pub(super) members: Vec<String>,
@@ -71,7 +71,7 @@ pub(super) struct ReplicaMachine {
 }
 
 impl ReplicaMachine {
-    /// The steps after a round. `rules` is `None` if the replica has no anchor.
+    /// The steps after a probe. `rules` is `None` if the replica has no anchor.
     pub(super) fn next(
         &mut self,
         seen: &Observed<'_>,

@@ -20,7 +20,7 @@ pub(crate) const SILENT_HEARTBEATS: u32 = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Observed<'a> {
     pub(crate) now: Instant,
-    /// When the latest round has begun.
+    /// When the latest probe has begun.
     pub(crate) asked: Instant,
     pub(crate) round: &'a Round,
     pub(crate) options: ReplicaOptions,
@@ -120,7 +120,7 @@ impl Observed<'_> {
         self.round.answers.values().find(|answer| is_leader_for(&self.own, &answer.located.callee))
     }
 
-    /// The answers of the round, and this replica's own state, also if it is not listed.
+    /// The answers of the probe, and this replica's own state, also if it is not listed.
     pub(super) fn with_own(&self) -> Round {
         let mut known = Round { answers: self.round.answers.clone(), ..Round::default() };
         known.answers.get_or_default(self.own.process).located.callee = self.own.clone();
@@ -128,7 +128,7 @@ impl Observed<'_> {
     }
 
     /// Whether every majority needs the replica's member, and no majority has answered. A leader
-    /// asks no other replica, so its round proves nothing after it has handed the leadership over.
+    /// asks no other replica, so its probe proves nothing after it has handed the leadership over.
     pub(super) fn lacks_other_voter(&self) -> bool {
         let (Some(member), Some(group)) = (&self.own.member, self.own.group) else { return false };
         self.round.has_asked_all
@@ -158,8 +158,8 @@ pub(super) fn is_named(record: &AnchorRecord, group: Option<GroupOrigin>) -> boo
     group.is_some_and(|group| record.names(group.id))
 }
 
-/// Whether `node` leads the group that `record` names, and uses the same store. A leader tells
-/// a joiner only new nonces, which a copy of the store lacks.
+/// Whether `node` leads the group that `record` names, and uses the same store. A leader tells a
+/// joiner only new nonces, which a clone of the store lacks.
 pub(super) fn leads_with_same_store(record: &AnchorRecord, node: &Presence) -> bool {
     let knows_nonce = node.anchor().is_some_and(|report| report.nonces.contains(&record.nonce));
     node.leads() && knows_nonce && is_named(record, node.group)

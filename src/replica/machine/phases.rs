@@ -24,7 +24,7 @@ const RESTART: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) enum ReplicaPhase {
-    /// The replica or its member is new, and has not had a round yet.
+    /// The replica or its member is new, and has not had a probe yet.
     #[default]
     Starting,
     /// The replica has a leader. With an anchor, the record also names that leader's group, and the
@@ -34,7 +34,7 @@ pub(super) enum ReplicaPhase {
     Seeking(Seeking),
     /// Without an anchor: the replica has a group, and finds no leader.
     Lost(LostGroup),
-    /// With an anchor: any other time after the first round.
+    /// With an anchor: any other time after the first probe.
     Unserved(Unserved),
 }
 
@@ -59,7 +59,7 @@ pub(super) fn take_turn(next: &mut Instant, now: Instant, pause: Duration) -> bo
     is_due
 }
 
-/// The processes of the latest rounds, if those were complete and equal, and the end of the first.
+/// The processes of the latest probes, if those were complete and equal, and the end of the first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StableAnswers(Option<Timed<BTreeSet<u64>>>);
 
@@ -109,7 +109,7 @@ pub(super) struct LostGroup {
     best_survivor: Option<Timed<Survivor>>,
     /// Since when the answers of all listed replicas have shown that the majority is lost.
     pub(super) lost_since: Option<Instant>,
-    /// When a round with the whole list has last shown that the majority is lost.
+    /// When a probe with the whole list has last shown that the majority is lost.
     loss_seen: Option<Instant>,
     /// The listed addresses whose latest answer since `lost_since` came from no member, and when.
     without_member: VecMap<String, Instant>,
@@ -190,7 +190,7 @@ pub(super) struct Unserved {
     pub(super) is_cut_off: bool,
     /// Whether the record has missed a renewal, and no leader answers.
     pub(super) is_abandoned: bool,
-    /// The position of the backup from which the service has last read its configurations.
+    /// The position of the saved state from which the service has last read its configurations.
     pub(super) followed: Option<CopyPosition>,
     /// The earliest times for the next steps that call the store.
     pub(super) next_following: Instant,
@@ -220,7 +220,7 @@ impl Unserved {
         note_condition(&mut self.serving_since, is_serving, seen.now);
         // Earlier renewals do not count, because joining a new group takes a moment.
         self.is_renewed = self.serving_since.is_some_and(|at| read.since > at + rules.period() / 2);
-        // A round ends early if a member names a new leader, as it does during a rollout.
+        // A probe ends early if a member names a new leader, as it does during a rollout.
         let is_proven = self.is_cut_off || seen.round.has_asked_all;
         self.is_cut_off = self.is_renewed && !hears_leader && is_proven;
         self.is_abandoned = read.is_unrenewed() && !hears_leader;

@@ -1,4 +1,4 @@
-//! The output of the state machine: the steps that the driver carries out after a round.
+//! The output of the state machine: the steps that the driver carries out after a probe.
 
 use super::observed::RolloutState;
 use crate::anchor::objects::AnchorRecord;
@@ -25,11 +25,11 @@ pub(crate) enum ReplicaStep {
     ReadRecord,
     WriteNotes(Box<RecordSwap>),
     SetRollout(RolloutState),
-    /// Lets a rollout go on without a group, if the anchor's backup has all saved writes.
+    /// Lets a rollout go on without a group, if the anchor's saved state has all saved writes.
     ReleaseIfSaved,
-    /// Makes the service read its configurations from the anchor's backup.
+    /// Makes the service read its configurations from the anchor's saved state.
     FollowBackup,
-    /// Stops the member, and goes on without a copy. The text says what is wrong with the disk.
+    /// Stops the member, and goes on as a client. The text says what is wrong with the disk.
     GiveUpCopy(&'static str),
     Wait(Awaiting),
     /// Gives the start its whole `patience` again.
@@ -94,7 +94,7 @@ pub(crate) enum Awaiting {
     OneGroup,
     OwnAddress,
     Voters,
-    /// The sessions of a lost group, of which so many copies are left.
+    /// The sessions of a lost group, which may run for this much longer.
     Sessions {
         left: Duration,
     },

@@ -81,7 +81,7 @@ impl ReplicaMachine {
         steps
     }
 
-    /// Enters the phase that the round shows, and returns the steps of that phase.
+    /// Enters the phase that the probe shows, and returns the steps of that phase.
     fn change_phase(
         &mut self,
         seen: &Observed<'_>,
@@ -156,7 +156,7 @@ fn while_unserved(
     steps
 }
 
-/// Rule 15: whether the record leads neither to this replica's copy, nor to one that is as new.
+/// Rule 15: whether the record leads neither to this replica, nor to one whose data is as new.
 fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
     if bug(Bug::MovedCopyStaysHidden) {
         return false;
@@ -166,7 +166,7 @@ fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRule
     if seen.own.address.is_empty() || is_recorded(&seen.own.address) {
         return false;
     }
-    // A round ends early if an answer leads to a leader. A closed group has no unsaved writes.
+    // A probe ends early if an answer leads to a leader. A closed group has no unsaved writes.
     if !seen.round.has_asked_all || record.phase == RecordPhase::Closed {
         return false;
     }

@@ -37,7 +37,7 @@ pub(crate) struct OwnState {
     // The member writes these fields while it leads.
     /// When a replica has last joined this leader.
     pub(crate) gained_replica: Option<Instant>,
-    /// When a replica without a copy has last reported to this leader.
+    /// When a replica whose disk has failed has last reported to this leader.
     pub(crate) heard_no_copy: Option<Instant>,
 
     // The functions in `writers` write these fields.
@@ -65,7 +65,7 @@ pub(crate) struct OwnState {
 
 #[derive(Clone, Debug)]
 pub(crate) struct LostMajority {
-    /// How many of the replicas that answer have a copy.
+    /// How many of the replicas that answer have the group's data.
     pub(crate) copies: u32,
     /// Why an operator's request to refound would have no effect.
     pub(crate) obstacle: Option<String>,

@@ -1,4 +1,4 @@
-//! Makes and checks the backups that an anchor keeps.
+//! Makes and checks the data of an anchor's saved state, which has the format of a backup.
 
 use crate::anchor::objects::{AnchorError, CopyPosition};
 use crate::api::level::Level;
@@ -22,7 +22,7 @@ impl LocalMember {
         self.excerpt_for(origin, bytes_max).await
     }
 
-    /// The same as a backup of the group `origin`.
+    /// The same, labelled as data of the group `origin`.
     pub(in crate::replica) fn excerpt_for(
         &self,
         origin: BackupOrigin,

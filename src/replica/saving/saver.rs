@@ -1,4 +1,5 @@
-//! The leader's task that saves the changes outside sessions in the anchor, one save at a time.
+//! The Raft leader's task that saves the changes outside sessions in the anchor, one save at a
+//! time.
 //!
 //! | it saves | when |
 //! |---|---|
@@ -10,8 +11,9 @@
 //! the group's level has no changes, if the changes are too many or too old, and if the secrets
 //! have changed.
 //!
-//! The task also checks that the store still has the backup, at least three times in a permit. A
-//! check counts the changes, asks for the version of the backup, and reads that if it has changed.
+//! The task also checks that the store still has the saved state, at least three times in a permit.
+//! A check counts the changes, asks for the version of the saved state, and reads that if it has
+//! changed.
 
 use crate::anchor::SwapOutcome;
 use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, FoundBackup, RecordedSave, SaveProgress};
@@ -27,8 +29,8 @@ use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Damage in the store shows only in a read. So the leader reads a backup this often although its
-/// version is the same, and replaces changes of this age by a whole save.
+/// Damage in the store shows only in a read. So the leader reads a saved state this often although
+/// its version is the same, and replaces changes of this age by a whole save.
 const TRUSTED_FOR: Duration = Duration::from_secs(600);
 /// The least time from one whole save to the next, for a state that fills the anchor.
 const WHOLE_SAVES_APART: Duration = Duration::from_secs(1);
@@ -37,7 +39,7 @@ struct Saver<'a> {
     anchor: &'a AnchorLink,
     leader: &'a MemberContext,
     logged: &'a mut SaverConditions,
-    /// The position of the latest backup of this leadership.
+    /// The position of the latest saved state of this leadership.
     written: Option<CopyPosition>,
     verified: Option<VerifiedVersion>,
     /// `None` if the next save has to be a whole one.
@@ -49,7 +51,7 @@ struct Saver<'a> {
     retries: Backoff,
 }
 
-/// The changes that follow the backup in the store.
+/// The changes that follow the saved state in the store.
 #[derive(Clone, Copy)]
 struct AppendedChanges {
     /// The position and the number of the last one.
@@ -63,7 +65,7 @@ struct AppendedChanges {
 struct VerifiedVersion {
     version: String,
     position: CopyPosition,
-    /// When the task has last read a backup.
+    /// When the task has last read a saved state.
     read_at: Instant,
 }
 
@@ -293,7 +295,7 @@ impl<'a> Saver<'a> {
         if bug(Bug::WholeSaveNeedsNoRecord) {
             return Ok(position);
         }
-        // A replica of a lower level would take the backup for all that is saved.
+        // A replica of a lower level would read the saved state without its changes.
         let may_append = excerpt.level >= Level::SAVED_WRITES;
         let appended = AppendedChanges { position, number: 0, bytes: 0, since: began };
         self.record(&save, may_append.then_some(appended)).await
@@ -315,7 +317,7 @@ impl<'a> Saver<'a> {
         Ok(())
     }
 
-    /// Records that the store has had the backup in a call that has begun at `began`.
+    /// Records that the store has had the saved state in a call that has begun at `began`.
     fn note_in_store(&mut self, began: Instant) {
         self.next_check = began + self.anchor.period() * 2;
         let report = &mut self.anchor.troubles().backup;
@@ -346,7 +348,7 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Makes the next save a whole one if the store has lost the backup.
+    /// Makes the next save a whole one if the store has lost the saved state.
     async fn check(&mut self) {
         let began = Instant::now();
         match self.has_backup().await {
@@ -382,7 +384,7 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Whether the store has this task's changes, and its backup or a later one.
+    /// Whether the store has this task's changes, and its saved state or a later one.
     async fn has_backup(&mut self) -> Result<bool, AnchorError> {
         if bug(Bug::BackupIsNotChecked) {
             return Ok(true);

@@ -1,5 +1,5 @@
-//! An operator's access to a group through its anchor, without a replica. This file only reads the
-//! anchor, and [`takeover`] writes it.
+//! An operator's access to a group (Raft cluster) through its anchor (external store), without a
+//! replica. This file only reads the anchor, and [`takeover`] writes it.
 
 mod from_options;
 mod takeover;
@@ -52,11 +52,11 @@ pub struct StoredGroup {
 pub struct RecordInfo {
     /// The id of the only group that may serve. `None` before the first start has ended.
     pub group: Option<u128>,
-    /// Whether the group has ended in order, with all its writes in the backup.
+    /// Whether the group has ended in order, with all its writes in the saved state.
     pub is_closed: bool,
     /// Whether [`StoredGroup::end_wait`] lets the next replica found a group at once.
     pub is_wait_ended: bool,
-    /// The addresses of the members when the leader last wrote the record.
+    /// The addresses of the members when the Raft leader last wrote the record.
     pub members: Vec<String>,
     /// How long the group may serve after that write.
     pub permit: Duration,
@@ -75,9 +75,10 @@ pub struct RecordInfo {
 pub struct AnchorContents {
     /// `None` if the record is missing or damaged.
     pub record: Option<RecordInfo>,
-    /// `None` if the backup is missing or damaged.
+    /// `None` if the saved state is missing or damaged.
     pub backup: Option<BackupInfo>,
-    /// The backup in the form that [`Backup`](crate::admin::Backup) restores, or else the damaged object.
+    /// The saved state in the form that [`Backup`](crate::admin::Backup) restores, or else the
+    /// damaged object.
     pub bytes: Option<Bytes>,
     /// Why a new replica refuses to found a group from these objects, with the next step.
     pub fault: Option<String>,
@@ -117,7 +118,7 @@ impl StoredGroup {
         self
     }
 
-    /// Makes a backup that no key opens count as a [fault](AnchorContents::fault), so that a
+    /// Makes a saved state that no key opens count as a [fault](AnchorContents::fault), so that a
     /// takeover can replace it. **With a mistyped key, that takeover deletes all data.**
     #[must_use]
     pub fn secret_is_lost(mut self) -> Self {
@@ -216,12 +217,11 @@ impl StoredGroup {
         }
     }
 
-    /// Reads both objects, and verifies the backup.
+    /// Reads both objects, and verifies the saved state.
     ///
     /// # Errors
     ///
-    /// As for [`record`](Self::record). [`Reason::BadOption`] also if no key opens
-    /// the backup.
+    /// As for [`record`](Self::record). [`Reason::BadOption`] also if no key opens the saved state.
     ///
     /// # Cancel safety
     ///
@@ -241,7 +241,8 @@ impl StoredGroup {
             }
             _ => Err(error),
         };
-        // Read the record first. A backup that was read before a save would seem to lack writes.
+        // Read the record first. A saved state that was read before a save would seem to lack
+        // writes.
         let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
         let backup = link.read_backup().await.or_else(|it| note_damage(it).map(|()| None))?;
         let mut damaged = None;
@@ -259,7 +260,7 @@ impl StoredGroup {
     }
 
     /// Whether the group of `client` writes this anchor's record. Ask that before you use the
-    /// addresses in the record: a copy of the store has those of the original service. The call
+    /// addresses in the record: a clone of the store has those of the original service. The call
     /// takes up to a third of a permit.
     ///
     /// # Errors
@@ -286,7 +287,7 @@ impl StoredGroup {
                 changed => return Ok(changed.is_some()),
             }
         }
-        // Unlike a copy, this store has the same service, and lacks its latest writes.
+        // Unlike a clone, this store has the same service, and lacks its latest writes.
         if let Some(own) = first.read_on
             && let Some(its) = client.members_timeline(own).await
             && its.system == own.system
@@ -306,7 +307,7 @@ impl StoredGroup {
     ///
     /// # Errors
     ///
-    /// If the node has failed, or has no leader.
+    /// If the node has failed, or has no Raft leader.
     ///
     /// # Cancel safety
     ///
@@ -315,7 +316,7 @@ impl StoredGroup {
         Ok(self.excerpt_of(node, 0).await?.1.usage)
     }
 
-    /// The data of `node` as a backup of `group`.
+    /// The data of `node` as the saved state of `group`.
     async fn excerpt_of(&self, node: &Node, group: u128) -> Result<(LastEntry, Excerpt)> {
         let context = Arc::clone(node.shared());
         let origin = BackupOrigin::new(group, self.name.clone());
@@ -345,9 +346,10 @@ fn info_of(record: AnchorRecord) -> RecordInfo {
 }
 
 impl AnchorContents {
-    /// Whether the backup certainly has all acknowledged writes, apart from those of sessions and of
-    /// [`Client::unsaved`]. That is unknown if the anchor is faulty or has lost its record, and for
-    /// a group of 0.1 that has not ended in order. The call may read all bytes of the backup.
+    /// Whether the saved state certainly has all acknowledged writes, apart from those of sessions
+    /// and of [`Client::unsaved`]. That is unknown if the anchor is faulty or has lost its record,
+    /// and for a group of 0.1 that has not ended in order. The call may read all bytes of the saved
+    /// state.
     #[must_use]
     pub fn has_all_writes(&self) -> bool {
         let (Some(record), Some(bytes), None) = (&self.record, &self.bytes, &self.fault) else {

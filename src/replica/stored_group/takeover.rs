@@ -2,10 +2,10 @@
 //! rule 14 it only ends the wait for a permit.
 //!
 //! ```text
-//! block the record ─▶ wait for the last permit ─▶ change a copy ─▶ claim ─▶ write it ─▶ close
+//! block the record ─▶ wait for the last permit ─▶ edit a draft ─▶ claim ─▶ write it ─▶ close
 //! ```
 //!
-//! To replicas, the tool is a successor group that ends in order. So they prefer its backup to
+//! To replicas, the tool is a successor group that ends in order. So they prefer its saved state to
 //! their own folders. If the tool ends early, they claim the record after a permit, by rule 4.
 
 use super::{AnchorContents, POLL, StoredGroup};
@@ -130,11 +130,13 @@ impl StoredGroup {
     }
 
     /// Lets replicas found a group without waiting for a permit. Call this only if you know that no
-    /// group runs: **beside a group that is cut off from the store, it makes two leaders.** So
-    /// it does beside a remote client that still trusts a long session.
+    /// group runs: **beside a group that is cut off from the store, it causes split brain, in which
+    /// a lock or an election has two holders.** So it does beside a remote client that still trusts
+    /// a long session.
     ///
-    /// The call first watches the record for two renewals, about ten seconds, unless the anchor is
-    /// new. Returns `false` if the group has ended in order, so that no replica has to wait.
+    /// The call first waits for two renewal periods, about ten seconds, to see that nothing renews
+    /// the record, unless the anchor is new. Returns `false` if the group has ended in order, so
+    /// that no replica has to wait.
     ///
     /// # Errors
     ///
@@ -174,7 +176,7 @@ impl StoredGroup {
                         link.rules().swap_over(Instant::now(), &old, random(), record.phase);
                     swap.record.notes.period_ms = record.notes.period_ms;
                     swap.record.notes.is_wait_ended = true;
-                    // The first claim follows at once, and has to find the newest copy.
+                    // The first claim follows at once, and has to find the newest data.
                     swap.record.waiting.clone_from(&record.waiting);
                     if link.swap_record(&swap).await.map_err(|it| self.error(it))? {
                         return Ok(true);
@@ -264,9 +266,9 @@ impl Takeover {
     }
 
     /// Starts a private node in the new `folder`, with the data of the file `backup`, or with no
-    /// data. Its revisions are above all earlier ones. If that data is not the complete
-    /// [present backup](AnchorContents::bytes), the call first waits for the old sessions to end,
-    /// and each lease gets its full time to live again.
+    /// data. Its revisions are above all earlier ones. If that data is not the complete [present
+    /// saved state](AnchorContents::bytes), the call first waits for the old sessions to end, and
+    /// each lease gets its full time to live again.
     ///
     /// # Errors
     ///
@@ -319,7 +321,7 @@ impl Takeover {
                 run_blocking(move || restore(&file, &folder, options, map_bytes, &|| true))
                     .await??;
             }
-            // Replicas of an older release could not restore a backup of a higher level.
+            // Replicas of an older release could not restore a saved state of a higher level.
             let builder = Node::builder(folder).hold_format_level();
             // A restored state has the revision of the claim already.
             let builder =

@@ -143,7 +143,7 @@ async fn the_only_copy_that_returns_at_a_new_address_wins_the_claim_against_empt
     assert_eq!(count(&client).await, 4);
 }
 
-/// Checks the probe for some rounds of the replica.
+/// Checks the readiness probe while the replica asks its peers several times.
 async fn assert_names_excess(replica: &Replica) {
     until_it_waits_for(replica, "to fit into its anchor").await;
     let began = Instant::now();

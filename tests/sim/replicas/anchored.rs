@@ -359,7 +359,7 @@ impl Run {
         self.store().faults.extend(hosts.iter().map(|host| (*host, fault)));
     }
 
-    /// Deletes the record, and sometimes the backup with it.
+    /// Deletes the record, and sometimes the saved state with it.
     fn delete(&mut self) {
         let objects = self.store().objects.clone();
         self.store().has_lost_data = true;

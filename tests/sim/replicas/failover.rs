@@ -32,7 +32,7 @@ impl Run {
         } else {
             self.vanish();
         }
-        // A replica that waits notes its watch in the record.
+        // A replica notes in the record how long it has waited for the permit to expire.
         let has_notes = self.dice.percent(50);
         let mut successor = self.add(usize::from(has_notes));
         self.wait(0, if has_notes { 30 } else { 0 });
@@ -68,7 +68,8 @@ impl Run {
         self.hide_group(&successor, &old);
     }
 
-    /// A replica watches one nonce before the claim, and finds it again after the failover.
+    /// A replica waits for the permit of one nonce to expire before the claim, and finds that nonce
+    /// again after the failover.
     fn blind_watcher(&mut self) {
         self.found_with_timeline();
         self.vanish();

@@ -235,7 +235,7 @@ impl Fleet {
     }
 
     /// A replica that starts may have read the record before both objects were deleted. It then
-    /// misses the backup, and rightly refuses to start. Its next start has to succeed.
+    /// misses the saved state, and rightly refuses to start. Its next start has to succeed.
     pub fn note_wipe(&mut self) {
         self.pods.values_mut().for_each(|pod| pod.was_anchor_wiped = true);
     }
@@ -501,7 +501,7 @@ impl Fleet {
         self.pods.get(&host).is_some_and(|pod| pod.with(|_| ()).is_none())
     }
 
-    /// The verdict of `quorate health`, without the alarms that say nothing about the backup.
+    /// The verdict of `quorate health`, without the alarms that say nothing about the saved state.
     pub fn is_healthy(&self) -> bool {
         let is_calm = |it: Status| {
             it.alarms.iter().all(|it| matches!(it, Alarm::AnchorNearlyFull | Alarm::ReplicaLost))

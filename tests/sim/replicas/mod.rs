@@ -40,7 +40,7 @@ use std::path::Path;
 const EXPECT: usize = 3;
 /// The number of heartbeats within which a group must be ready when no fault is left.
 const READY_BEATS: u64 = 400;
-/// The number of heartbeats within which two groups must notice each other.
+/// The number of heartbeats within which the two groups of a split brain must notice each other.
 const ALARM_BEATS: u64 = 100;
 
 /// The points at which a replica is killed or paused.
@@ -59,7 +59,7 @@ pub const POINTS: [Point; 12] = [
     Point::ClosingRetired,
 ];
 
-/// The documented condition that a run keeps. Under A or B there are never two groups.
+/// The documented condition that a run keeps. Under A or B there is no split brain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     /// A list omits no replica that exists. It may have dead ones.
@@ -109,7 +109,7 @@ struct Run {
     may_lose_majority: bool,
     /// Whether the faults allow a later group, which lacks the writes of the first one.
     may_found_again: bool,
-    /// The writes that a later group must have too, because it is founded from a copy that has them.
+    /// The writes that a later group must have too, because it is founded from data that has them.
     kept: Vec<Ack>,
 }
 
@@ -258,7 +258,8 @@ impl Run {
         self.may_found_again = true;
     }
 
-    /// Only one copy is left. The replicas must not found a group beside it, unless an operator asks.
+    /// Only one member with data is left. The replicas must not found a group beside it, unless an
+    /// operator asks.
     fn lost_majority(&mut self) {
         let refounds = self.dice.percent(50);
         let mut hosts = self.found(3);

@@ -2,8 +2,8 @@
 //!
 //! | rule | check |
 //! |---|---|
-//! | only a copy of the anchor's group counts | saved writes stay, and no foreign one appears |
-//! | a copy of the store is another service | no group acknowledges writes of both services |
+//! | only data of the anchor's group counts | saved writes stay, and no foreign one appears |
+//! | a clone of the store is another service | no group acknowledges writes of both services |
 //! | revisions never fall or repeat | they rise, and no key has the revision of another write |
 
 use super::Run;
@@ -79,7 +79,7 @@ impl Run {
         self.fleet.refound(deposed);
     }
 
-    /// Another service starts on a fresh copy of the store, or gets that copy while it runs.
+    /// Another service starts on a fresh clone of the store, or gets that clone while it runs.
     pub(super) fn cloned_store(&mut self) {
         let other = self.other_service();
         let count = self.dice.within(1, 2) as usize;

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | no change that returned `Ok` is lost | unless the store lost it in the replicas' last permit |
 //! | a write that does not fit is refused | unless the release before leads |
-//! | a group without an alarm has a current backup | one permit after each write and each loss |
+//! | a group without an alarm has a current saved state | one permit after each write and each loss |
 
 use super::anchored::PERMIT;
 use super::fleet::{End, Fleet};
@@ -131,7 +131,7 @@ impl Run {
             }
             return;
         }
-        // The backup has to be whole before the data stops fitting.
+        // The saved state has to be whole before the data stops fitting.
         if !changes.is_too_large {
             let left = (changes.lost_at + PERMIT).saturating_sub(self.fleet.now);
             self.watch_health(left.div_duration_f64(HEARTBEAT).ceil() as u64, changes);

@@ -28,7 +28,7 @@ pub enum StoreFault {
     /// Swaps fail, and take effect up to 15 s later.
     Late,
     ReadOnly,
-    /// Only swaps of the backup fail. Random faults do not include this one.
+    /// Only swaps of the saved state fail. Random faults do not include this one.
     RefusesBackups,
     /// The replica uses [`Store::standby`]. Random faults do not include this one either.
     UsesStandby,
@@ -103,7 +103,7 @@ impl Store {
         }
     }
 
-    /// The bytes of the backup and of all changes.
+    /// The bytes of the saved state and of all changes.
     pub fn data(&self) -> Vec<u8> {
         let mut parts = at_once(self.objects.read_changes());
         parts.extend(self.objects.get(AnchorSlot::Backup));
@@ -142,7 +142,7 @@ impl Store {
         self.late.clear();
     }
 
-    /// Whether the record has a saved position, by which a successor would miss the backup.
+    /// Whether the record has a saved position, by which a successor would miss the saved state.
     pub fn counts_saves(&self) -> bool {
         self.saved().is_some()
     }
@@ -318,7 +318,7 @@ impl StoreClient {
     fn version_suffix(&self, store: &Store) -> String {
         let mut timeline = store.timeline;
         if store.faults.get(&self.host) == Some(&StoreFault::UsesStandby) {
-            // That store is a copy without the history of this one.
+            // That store is a clone without the history of this one.
             timeline = None;
         } else if store.on_old_primary.contains(&self.host) {
             timeline.iter_mut().for_each(|timeline| timeline.number -= 1);

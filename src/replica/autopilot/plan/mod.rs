@@ -1,4 +1,5 @@
-//! The rules by which the leader changes the members. They are pure functions of a [`Situation`].
+//! The rules by which the Raft leader changes the members. They are pure functions of a
+//! [`Situation`].
 //!
 //! | situation, in the order of priority | change |
 //! |---|---|
@@ -19,7 +20,8 @@
 //! over, it counts as staying. So it gets a vote back if the other members shut down first.
 //!
 //! Invariants
-//! - Without an anchor, silence never lowers the number of voters. A silent voter may have a copy that the group will need.
+//! - Without an anchor, silence never lowers the number of voters. A silent voter may have data
+//!   that the group will need.
 //! - Only a learner that answers and has caught up becomes a voter.
 //! - A leaving member stays until a committed membership lacks it, and the leader never removes itself. So the last
 //!   voter leaves only after another member has its data.
@@ -299,7 +301,7 @@ impl Situation {
         {
             return None;
         }
-        // Go round the voters, because one that only reads the store reports no fault.
+        // Try the voters in turn, because one that only reads the store reports no fault.
         let ids = self.voters().filter(can_lead).map(|it| it.id).filter(|id| *id != self.leader);
         let id = ids.min_by_key(|id| id.wrapping_sub(self.leader))?;
         let why = format!("cannot renew its permit, and hands the leadership to member {id}");
@@ -457,8 +459,8 @@ impl Situation {
         waits.then_some(Instruction::Wait)
     }
 
-    /// The instruction for a replica whose disk has no room for a copy. If it were always ready, a
-    /// rollout could replace all members by such replicas.
+    /// The instruction for a replica whose disk has no room for the data. If it were always ready,
+    /// a rollout could replace all members by such replicas.
     pub(super) fn instruct_without_disk(&self) -> Option<Instruction> {
         (self.working_voters().count() < self.wanted().0).then_some(Instruction::Wait)
     }

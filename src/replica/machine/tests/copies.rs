@@ -58,7 +58,7 @@ fn a_restored_folder_counts_only_if_the_anchor_has_no_data() {
     let restored = Some(EarlierRevisions::default());
     assert_eq!(state(Ok(None), None), Ok(FirstState::Empty));
     assert_eq!(state(Ok(None), restored), Ok(FirstState::Restored));
-    // The backup is chosen, and then refused because it has no content.
+    // The saved state is chosen, and then refused because it has no content.
     assert!(state(backup_at(10), restored).unwrap_err().to_string().contains("cannot restore"));
 }
 

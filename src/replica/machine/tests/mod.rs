@@ -1,5 +1,5 @@
 //! Transcripts of a replica's decisions. Each line has a time in seconds, the answers of the other
-//! replicas in a round that ends then, and the steps that follow. A heartbeat is 0.2 s.
+//! replicas in a probe that ends then, and the steps that follow. A heartbeat is 0.2 s.
 
 mod anchored;
 mod copies;

@@ -1,4 +1,4 @@
-//! Complete transcripts. Each line has the phase after the round, and all steps. Together with the
+//! Complete transcripts. Each line has the phase after the probe, and all steps. Together with the
 //! other transcripts they show each transition in the diagram of ARCHITECTURE.md, and each step.
 
 use super::rig::{

@@ -1,4 +1,4 @@
-//! Makes rounds from short descriptions of replicas, and shows the machine's steps as text.
+//! Makes probes from short descriptions of replicas, and shows the machine's steps as text.
 
 use crate::anchor::objects::{AnchorRecord, CopyPosition, RecordPhase};
 use crate::anchor::rules::AnchorRules;
@@ -224,20 +224,20 @@ impl Transcript {
         self.rules.as_mut().unwrap()
     }
 
-    /// Checks the steps of a round that ends at `second`, apart from the routine ones.
+    /// Checks the steps of a probe that ends at `second`, apart from the routine ones.
     #[track_caller]
     pub(super) fn at<const N: usize>(&mut self, second: u32, others: [Described; N], steps: &str) {
         let taken = self.next(second, others.into());
         let mut shown: Vec<String> =
             taken.iter().filter(|step| !is_routine(step)).map(show).collect();
-        // Each round without a leader begins with this step.
+        // Each probe without a leader begins with this step.
         if shown.len() > 1 {
             shown.retain(|step| step != "wait for Peers");
         }
         assert_eq!(shown.join(", "), steps);
     }
 
-    /// Checks the phase after a round, and all its steps.
+    /// Checks the phase after a probe, and all its steps.
     #[track_caller]
     pub(super) fn in_full<const N: usize>(
         &mut self,
@@ -293,7 +293,7 @@ impl Transcript {
         }
     }
 
-    /// The decision of a shutdown. Without `other`, the round is that of a leader.
+    /// The decision of a shutdown. Without `other`, the probe is that of a leader.
     pub(super) fn leaves(&mut self, other: Option<Described>) -> LeavingStep {
         if let (Some(rules), Some(record)) = (&mut self.rules, &self.record) {
             rules.note_record(self.now, record.clone(), Some("v".into()));

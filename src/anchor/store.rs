@@ -1,4 +1,5 @@
-//! What the library needs from the store of an anchor.
+//! What the library needs from the external store behind an anchor: reads that bypass every cache,
+//! and a durable compare-and-swap. The protection against split brain rests on these two.
 
 use crate::types::StoreTimeline;
 use std::pin::Pin;
@@ -14,9 +15,16 @@ pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 
 /// A store with an atomic compare-and-swap. Test an implementation with `quorate_anchors::check`.
 ///
-/// The futures run on a tokio runtime of the replica. They must not block. A future is dropped when
-/// it has not been woken for a sixth of the permit, and can be after 5 s if the previous call took
-/// less than a second. So each round trip has that time, and a whole call twelve times as much.
+/// The futures run on a tokio runtime of the replica, and must not block.
+///
+/// The replica drops a future that takes too long. Its time limit applies to each round trip, and
+/// starts again whenever the future is woken. The limit is a sixth of the permit (the group's
+/// lease), and a whole call may take twelve times as long. With the default permit of 30 s, that is
+/// 5 s for each round trip and 60 s for the call.
+///
+/// A longer permit does not always give more time. If the previous call took less than a second, a
+/// late answer is probably lost, so the replica may keep to the limit of 5 s. With a permit of
+/// 120 s, a round trip therefore has either 20 s or 5 s.
 ///
 /// The errors are logged, so they must contain no password. An error of the kind
 /// `PermissionDenied`, `InvalidInput` or `InvalidData` ends a replica that has not been ready yet.
@@ -26,8 +34,9 @@ pub trait Anchor: Send + Sync + 'static {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>>;
 
     /// Writes an object durably if it has the version `old`, or if it is missing and `old` is
-    /// `None`. A call that fails may have written the object. If a later read of this adapter
-    /// shows such a write of the record, it counts as durable.
+    /// `None`. A call that fails may have written the object. After a failed write of the record,
+    /// the library reads the record through the same adapter. If it finds its write there, it takes
+    /// that write as durable.
     fn swap(
         &self,
         slot: AnchorSlot,
@@ -35,8 +44,9 @@ pub trait Anchor: Send + Sync + 'static {
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome>;
 
-    /// The version that [`read`](Self::read) would return. The Raft leader asks for that of the
-    /// saved state at least three times in a permit. By default this reads the whole object.
+    /// The version that [`read`](Self::read) would return. The Raft leader asks for the version of
+    /// the saved state at least three times in a permit, to notice if the store has lost it. By
+    /// default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
         Box::pin(async move { Ok(self.read(slot).await?.map(|object| object.version)) })
     }
@@ -86,8 +96,10 @@ pub trait Anchor: Send + Sync + 'static {
 
     /// Gives the record a new version, whichever it has, and returns it with its unchanged bytes.
     ///
-    /// Beside a Raft leader that appends all the time, no other swap would find the version that it
-    /// has read. This call makes the leader's next append fail, and the leader then waits a moment.
+    /// Each append changes the record's version. While the Raft leader appends all the time,
+    /// another process could never swap the record, because the version would change between its
+    /// read and its swap. This call makes the leader's next append fail, and the leader then pauses
+    /// for that swap.
     fn interrupt(&self) -> AnchorFuture<'_, Option<StoredObject>> {
         self.read(AnchorSlot::Record)
     }
@@ -102,8 +114,8 @@ pub trait Anchor: Send + Sync + 'static {
 
     /// The library calls this before its first write, if it has a key for the anchor. A saved state
     /// or a change in a new anchor then begins with one of
-    /// [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. An adapter that enforces that need
-    /// not hide them from readers of the store.
+    /// [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. If the adapter makes the store
+    /// refuse all other bytes, it need not hide these objects from the readers of the store.
     fn expect_sealed(&self) {}
 
     /// Tells an operator where an object is, such as "the Lease billing-anchor".
@@ -117,8 +129,8 @@ pub trait Anchor: Send + Sync + 'static {
 pub enum AnchorSlot {
     /// A short JSON text, which the Raft leader writes at least six times in a permit.
     Record,
-    /// Up to [`Anchor::backup_bytes_max`] of data, and a header. It has all values and the hashes
-    /// of passwords, which are encrypted unless the group has chosen plain text.
+    /// The saved state: up to [`Anchor::backup_bytes_max`] of data, and a header. It has all values
+    /// and the hashes of passwords, which are encrypted unless the group has chosen plain text.
     Backup,
 }
 
@@ -134,9 +146,9 @@ pub struct StoredObject {
 /// The result of [`Anchor::swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SwapOutcome {
-    /// The object is written. Has the version that this very write has made, if the store tells
-    /// that: the Raft leader then saves without reading the saved state first. Do not look the
-    /// version up in a second call, which could find that of another writer.
+    /// The object is written. The value is the version that this very write has made, if the store
+    /// returns it. The Raft leader can then make its next save without reading the saved state
+    /// first. Do not look the version up in a second call, which could find that of another writer.
     Written(Option<String>),
     /// The object did not have the expected version, and is unchanged.
     Refused,

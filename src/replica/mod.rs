@@ -1,13 +1,32 @@
-//! A *replica*: one of the identical processes of a service, which run a group among themselves. A replica is a voter,
-//! a learner or a client, as the leader decides ([`crate::replica::autopilot`]). The application has one client throughout.
+//! A *replica*: one of the identical processes of a service, usually pods, which run a *group* (a
+//! Raft cluster) among themselves. A replica is a voter, a learner or only a client, as the Raft
+//! leader decides ([`crate::replica::autopilot`]). The application has one client throughout.
 //!
 //! One state machine decides what the replica does, and one driver does it. Begin with [`machine`].
+//!
+//! # What prevents split brain
+//!
+//! While a majority of the voters runs, Raft does. The risk comes when pods lose their disks, and
+//! the replicas that are left have to *found* (bootstrap) a new group although the old one may only
+//! be cut off from them.
+//!
+//! - **With an anchor** (an external store), a group serves only while it holds a *permit* (a
+//!   lease) from that store: 30 s by default. [`renewal`] renews it only for a leader with a
+//!   majority. A replica founds a new group only after the permit has expired or the old group has
+//!   provably stopped, and only if it wins a compare-and-swap in the store.
+//!   [`crate::anchor::rules`] has the rules and an example.
+//! - **Without an anchor**, the replicas rely on their list of peers. They found a group by
+//!   themselves only if every listed address answers, and none has a member with data. If such a
+//!   member is left, the group stays down until an operator asserts that the lost voters are gone.
+//!   [`machine::founding`] has the rules, and `docs/replicas.md` says what the list must guarantee.
+//!
+//! # Files
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`machine`] | decides when to found, join, serve and leave, without I/O and without a clock |
 //! | [`driver`] | the task that observes, asks the other replicas, and carries the steps out |
-//! | [`round`] | the answers of the other replicas, and what follows from them |
+//! | [`round`] | the answers to one probe of the other replicas, and what follows from them |
 //! | [`renewal`] | the task that reads the anchor's record, and renews the permit |
 //! | [`deployment`] | the hooks of the replica's member, which lead to the next three |
 //! | [`autopilot`] | on the Raft leader: keeps the wanted voters and learners |
@@ -22,7 +41,7 @@
 //! | [`log`], [`awaited`] | what the replica tells its operator |
 //! | [`locate_port`] | the port of a replica that is not a member |
 //! | [`folder_note`] | what a process leaves for the next one on its folder |
-//! | [`saved_keys`] | reads the keys in the anchor's backup |
+//! | [`saved_keys`] | reads the keys in the anchor's saved state |
 //!
 //! Invariant: a replica deletes the files of its member at once only if they have no write, or if
 //! the group has removed the member and a majority has answered since. It sets all others aside.

@@ -1,5 +1,18 @@
-//! The task that reads the anchor's record. While the replica's member leads, the task also renews
-//! the permit (rule 2 of [`crate::anchor::rules`]), and runs the [saver](super::saving::saver).
+//! The task that reads the record in the anchor (the external store), every 5 s by default. While
+//! the replica's member is the Raft leader, the task also renews the group's permit (its lease),
+//! and runs the [saver](super::saving::saver).
+//!
+//! A renewal is rule 2 of [`crate::anchor::rules`], and its order matters:
+//!
+//! ```text
+//! note the time ─▶ read the record ─▶ confirm the majority ─▶ swap the record
+//! ```
+//!
+//! - A leader without a majority does not swap. So its permit expires, and the other replicas can
+//!   recover the group.
+//! - The swap fails if another replica has claimed the record since the read.
+//! - The permit counts from the noted time. Other replicas begin to wait when they read the swap,
+//!   which is later. So the permit ends before their wait does, however late the store answers.
 
 use super::saving::saver::save_while_leading;
 use crate::anchor::link::{AnchorFailure, AnchorLink};
@@ -119,8 +132,9 @@ impl<'a> RecordTask<'a> {
         RecordRead { call: call.boxed(), began: Instant::now(), nonce }
     }
 
-    /// An attempt with many slow steps goes on, but counts as failing until it ends. The leader can
-    /// then hand over while the permit lasts.
+    /// Reports an attempt as failing once it has taken a third of the permit (10 s of 30 s),
+    /// although the attempt goes on. The leader can then hand its leadership over while the permit
+    /// lasts.
     async fn report_delay(&self, began: Instant) -> ! {
         sleep_until(began + self.anchor.permit / 3).await;
         let error = AnchorError::Away("the anchor's store answers slowly. Check its load".into());
@@ -149,7 +163,8 @@ impl<'a> RecordTask<'a> {
         troubles.record = error.map(|error| AnchorFailure { error, at });
     }
 
-    /// Renews the permit after a read that has begun at `began`. Returns whether it has.
+    /// Renews the permit after a read that has begun at `began`. Returns whether the permit was
+    /// renewed.
     async fn renew(&self, leader: &MemberContext, began: Instant) -> Result<bool, AnchorError> {
         let anchor = self.anchor;
         let group = leader.origin();
@@ -158,7 +173,8 @@ impl<'a> RecordTask<'a> {
             self.roster.own().read_cut_off = Some(Instant::now());
         }
         let is_resuming = own.is_some() && anchor.permit_left(group.id).is_zero();
-        // A founder has asked just before its claim, and silent addresses would delay its start.
+        // After a new claim, the timelines are not compared again. The founder has asked the other
+        // replicas just before it, and silent addresses would delay its start.
         let is_new_claim = anchor.rules().is_new_claim(Instant::now());
         if let Some(record) = &own
             && is_resuming
@@ -167,7 +183,9 @@ impl<'a> RecordTask<'a> {
         {
             self.compare_timelines(leader, record, timeline).await;
         }
-        // Replicas without an anchor may have renewed sessions for longer than a permit.
+        // If the claimant has waited for the old permit to expire, no client still trusts a session
+        // (a lease) of the old group, so these can end at once. That does not hold while the anchor
+        // is adopted: replicas without it may have renewed sessions for longer than a permit.
         let ends_sessions =
             !anchor.is_adopting && own.is_some_and(|own| own.has_only_dead_sessions());
         let swap = anchor.rules().renewal(Instant::now(), group.into(), random());
@@ -219,7 +237,8 @@ impl<'a> RecordTask<'a> {
     }
 
     /// Whether the confirmed `leader` has all that its group has written into `record`. Raft cannot
-    /// notice that the folders of a majority, such as a single voter, were put back.
+    /// notice that the data directories of a majority were put back to an older state, as when the
+    /// volume of a single voter is restored from a snapshot.
     async fn is_current(&self, leader: &MemberContext, record: &AnchorRecord) -> bool {
         let has_saved = match record.saved_in(leader.identity.group) {
             Some(entry) => leader.has_entry(entry).await,

@@ -1,33 +1,74 @@
-//! The rules of the anchor, as a state machine without I/O. Each replica has one.
+//! The rules that prevent split brain after a group (a Raft cluster) has lost its majority. They
+//! are a state machine without I/O, and each replica has one.
 //!
-//! Empty replicas cannot tell a dead group from one that is cut off. So a group serves only for a
-//! time after it has written the record, the *permit*, and other replicas wait longer than that
-//! before they *claim* the record for a successor group.
+//! A replica cannot tell a dead group from one that is cut off, so only time can prove that a group
+//! has stopped. The *record* in the anchor (an external store) names the only group that may serve.
+//! Each time the Raft leader renews the record, the group gets a *permit* (a lease). Other replicas
+//! wait until that permit has certainly expired. Then one of them *claims* the record: it writes
+//! the name of a new, *recovered group* into it.
+//!
+//! # An example
+//!
+//! With the defaults, a permit lasts 30 s and the leader renews it every 5 s. A partition separates
+//! the voters A and B from the store, and from the voter C.
+//!
+//! | second | A and B | C |
+//! |---|---|---|
+//! | 0 | The leader A begins to read the record, confirms its majority, and swaps. The permit ends at second 30 | |
+//! | 1 | The partition begins. The group goes on serving | reads A's write, and begins to wait |
+//! | 20 | A renews a session (a client's lease) of 60 s, but promises the client only 10 s | reads the same write again and again |
+//! | 30 | The permit expires. A refuses writes and linearizable reads, and the client gives up its locks | |
+//! | 32.5 | | has waited 30 s, and 5% more for clock drift. It claims the record, and starts the recovered group |
+//! | 50 | The partition ends. A finds a later group in the record, and gets no permit. A and B join that group | |
+//!
+//! Each process measures these times on its own monotonic clock. If two replicas claim at once, or
+//! if A renews just before the claim, the compare-and-swap lets only one of them win.
+//!
+//! # The rules
+//!
+//! Comments elsewhere refer to the rules by these numbers. Rules 1 to 4 are the core.
 //!
 //! | | rule |
 //! |---|---|
-//! | 1 | Every write of the record is a compare-and-swap. It has a new nonce, unless it only adds notes |
-//! | 2 | The leader reads the record, confirms its majority, and swaps. The permit counts from before the read |
-//! | 3 | Without a permit the leader serves nothing. No client trusts a session beyond the permit |
-//! | 4 | When replicas have watched one nonce for a whole permit, one may claim. It keeps all saved writes, and no uncommitted entry |
-//! | 5 | A voter that every majority needs may stop its member and claim at once. It has every write |
-//! | 6 | At its shutdown such a voter saves everything and *closes* the record. Any replica may then claim |
-//! | 7 | A successor begins above all earlier revisions. After rules 5 and 6 it keeps the sessions |
-//! | 8 | A missing record proves nothing. It becomes a blank, which only a group with a permit overwrites |
-//! | 9 | A write is saved when its group has swapped the record together with a change that has it, or after a backup that has it |
-//! | 10 | A copy counts only if it descends from the anchor's data, or if the anchor has none |
-//! | 11 | A replica joins only after it has read a write of the record that followed its request |
-//! | 12 | A tool may *block* the record at any time. It claims when the last permit has ended |
-//! | 13 | A replica does not claim under rule 4 while its own leader has a permit, from any store |
+//! | 1 | Every write of the record is a compare-and-swap. It sets a new random *nonce*, by which readers see that a permit may have begun. Only saves and *notes*, which give no permit, keep the nonce |
+//! | 2 | To renew, the leader reads the record, confirms its majority, and swaps. The permit counts from before the read: if the read begins at second 0 and the swap is answered at second 4, it ends at second 30, not 34 |
+//! | 3 | Without a permit, the leader refuses writes, linearizable reads and renewals of leases. It never promises a client a session beyond the end of the permit |
+//! | 4 | When the record has had the same nonce for a whole permit, a replica may claim it. The recovered group keeps all saved writes, and no uncommitted log entry |
+//!
+//! Two cases need no wait, because the old group has provably stopped:
+//!
+//! | | rule |
+//! |---|---|
+//! | 5 | A voter that is part of every majority, such as one of two, may stop its member and claim at once. The other voter can commit nothing without it, and its log has every write |
+//! | 6 | When such a voter shuts down, it saves everything and *closes* the record. Any replica may then claim at once |
+//!
+//! These rules keep the data and the fencing tokens right:
+//!
+//! | | rule |
+//! |---|---|
+//! | 7 | A recovered group begins above all earlier revisions, so fencing tokens keep rising. After rules 5 and 6 it also keeps the sessions |
+//! | 8 | A missing record does not prove that no group runs. A replica replaces it by a *blank*, which names no group. A group that still has a permit may overwrite the blank, and any other replica waits as in rule 4 |
+//! | 9 | A write is *saved* once its group has swapped the record, either together with a change that has the write, or after storing a saved state that has it. So a claim either sees that save, or makes it fail |
+//! | 10 | A member's data counts only if it descends from the anchor's data, or if the anchor has none. Any other data is *foreign*, such as a volume from another environment |
+//! | 11 | A replica joins a group only after it has read a write of the record that the leader made after its request. That proves that both use the same store, and not a clone of it |
+//!
+//! The remaining rules cover operators, moved replicas and a failover of the store:
+//!
+//! | | rule |
+//! |---|---|
+//! | 12 | An operator's tool may *block* the record at any time, which ends the renewals. It claims when the last permit has expired |
+//! | 13 | A replica does not claim under rule 4 while its own leader reports a permit, even one from another store |
 //! | 14 | An operator may end the wait of rules 4 and 13, by asserting that no group runs |
-//! | 15 | A copy's replica notes its address if the record lacks it. A claimant asks there |
-//! | 16 | A record of another [timeline](timelines) is *stale*. Rules 5, 6 and 14 do not apply, each watch begins anew, and only a group with a permit renews it |
-//! | 17 | A replica does not claim while another one has a permit on another timeline, nor once it knows of a later timeline |
+//! | 15 | A replica with data notes its address in the record if it is missing there. A claimant asks those addresses first, in case one has newer data |
+//! | 16 | A record whose nonce was written before a failover of the store is *stale* (see [`timelines`]). The shortcuts of rules 5, 6 and 14 do not apply, the wait of rule 4 begins again, and only a group that still has a permit may renew it |
+//! | 17 | A replica does not claim while another replica has a permit on another timeline of the store, nor once it knows that the store has a later timeline |
 //!
-//! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`.
+//! The replica's state machine decides when to claim, in `src/replica/machine/founding.rs`. Rule 2
+//! is carried out in `src/replica/renewal.rs`.
 //!
-//! A permit belongs to the group, so the leader passes it to the other replicas. A new leader then
-//! serves at once, also during an outage of the store.
+//! A permit belongs to the group and not to its leader, so the leader passes the remaining time on
+//! to the other replicas. A newly elected leader can then serve at once, even while the store is
+//! down.
 
 mod sources;
 mod timelines;
@@ -45,9 +86,10 @@ use crate::types::LostWrites;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A claimant waits longer than the permit by this part of it, because clocks differ in speed.
+/// Clocks differ in speed, so a claimant waits a twentieth longer than the permit: 31.5 s for 30 s.
 pub(crate) const CLOCK_PART: u32 = 20;
-/// How many addresses of earlier members a claim keeps. Their copies count if the claimant dies.
+/// How many addresses of earlier members a claim keeps. If the claimant dies, the next one can
+/// still find their data.
 const EARLIER_MEMBERS_MAX: usize = 7;
 
 /// What one replica knows about the anchor.
@@ -62,8 +104,9 @@ pub(crate) struct AnchorRules {
     /// Rule 13: the latest time at which the permit of the replica's leader can end.
     leaders_permit_ends: Option<Instant>,
     /// Whether the replica *adopts* the anchor: it also has a list of peers, and these may still
-    /// serve without a permit. An unrenewed record then proves nothing while a peer is silent, so
-    /// the replica does not trust the time for which other replicas have watched the record.
+    /// serve without a permit. While a peer is silent, an unrenewed record then does not prove that
+    /// the group has stopped. So the replica counts only its own wait, and ignores the waits that
+    /// other replicas have noted.
     is_adopting: bool,
     /// Rule 17: the latest time at which a permit from another timeline can end.
     rivals_permit_ends: Option<Instant>,
@@ -83,16 +126,18 @@ struct HeldPermit {
     ends: Instant,
 }
 
-/// What the record shows, and the leader's own data lacks. Such a leader gets no permit.
+/// What the leader's data lacks although the record shows it, as after a restore of an old volume.
+/// Such a leader gets no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MissingData {
-    /// The copy does not count.
+    /// The data lacks saved writes, so no group may begin from it.
     SavedWrites,
-    /// The copy counts, but only a successor is above all tokens.
+    /// The data has all saved writes, but its revision is too low, so it would repeat fencing
+    /// tokens. Only a recovered group may use it.
     Revisions,
 }
 
-/// Whether a copy counts under rule 10.
+/// Whether a member's data counts under rule 10.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyOrigin {
     /// The replica has not read enough of the anchor.
@@ -109,16 +154,19 @@ pub(crate) struct SeenRecord {
     pub(crate) version: Option<String>,
     /// When the latest successful call has ended.
     answered: Instant,
-    /// A time after the write of this nonce.
+    /// When the replica first saw this nonce. Its permit has begun before that.
     pub(crate) since: Instant,
-    /// The sum of the times between two successful reads of this nonce. An outage of the store does
-    /// not count, or replicas would replace a healthy group when the store returns.
+    /// How long the replica has waited for the permit of this nonce to expire: the sum of the times
+    /// between two successful reads. An outage of the store does not count, or replicas would
+    /// replace a healthy group when the store returns.
     watched: Duration,
-    /// When the replica has last reached a newer copy than its own, or voters that can resume.
+    /// When the replica has last reached a member with newer data than its own, or enough voters
+    /// for the old group to resume. Either should go first.
     outranked: Option<Instant>,
     /// When the replica's leader has first reported a later permit than this record covers.
     surpassed: Option<Instant>,
-    /// Set if the replica has read the backup since this record: the group of that backup, if any.
+    /// Set if the replica has read the saved state since this record: the group of that state, if
+    /// there is one.
     backup: Option<Option<RecordedGroup>>,
     /// Whether the replica has learned of a later timeline than the one of this read.
     is_superseded: bool,
@@ -184,8 +232,8 @@ impl SeenRecord {
         self.watched > self.record.period() * 11 / 10
     }
 
-    /// The most watched time that notes can pass on. In the last period, a claimant looks for
-    /// newer copies.
+    /// The longest wait that notes can pass on: 25 s of a permit of 30 s. A replica that has just
+    /// started spends the rest looking for members with newer data.
     fn shared_watch_max(&self) -> Duration {
         self.record.permit().saturating_sub(self.record.period())
     }
@@ -194,7 +242,7 @@ impl SeenRecord {
         Duration::from_millis(self.record.notes.watched_ms.into()).min(self.shared_watch_max())
     }
 
-    /// The write that changes only the notes. It gives no permit, so the watch of rule 4 goes on.
+    /// The write that changes only the notes. It gives no permit, so the wait of rule 4 goes on.
     pub(crate) fn with_notes(&self, notes: RecordNotes) -> RecordSwap {
         let record = AnchorRecord { notes, ..self.record.clone() };
         RecordSwap { version: self.version.clone(), record }
@@ -206,7 +254,8 @@ impl SeenRecord {
         Some(RecordSwap { version: self.version.clone(), record })
     }
 
-    /// Other replicas may have watched at the same time as this one, so the times are not added.
+    /// Takes the longer of this replica's wait and the noted one. They may overlap: if two replicas
+    /// have both waited for the same 16 s, the sum of 32 s would allow a claim during the permit.
     fn take_noted_watch(&mut self) {
         if bug(Bug::WatchesAreAdded) {
             self.watched += self.noted_watch();
@@ -269,7 +318,8 @@ impl AnchorRules {
             |seen: &&mut SeenRecord| seen.record.nonce == record.nonce && is_same_timeline;
         if let Some(same) = self.seen.as_mut().filter(is_same) {
             if same.version.is_some() {
-                // The limit keeps a pause of all processes, as of their host, from counting.
+                // One gap counts for at most a third of the permit. If all processes were paused,
+                // as when their host is suspended, the leader gets time to renew first.
                 same.watched += (now - same.answered).min(self.permit / PERIODS * 2);
             }
             let has_new_notes = same.record.notes != record.notes;
@@ -301,7 +351,8 @@ impl AnchorRules {
         }
     }
 
-    /// The write that passes this replica's watch on to later processes, once in each period.
+    /// The write that notes how long this replica has waited, once in each period. A replica that
+    /// restarts after 20 s then goes on from the note, and does not begin the wait again.
     pub(crate) fn watch_to_note(&self) -> Option<RecordSwap> {
         let old = self.current()?;
         // The next reader would ignore the note.
@@ -325,7 +376,7 @@ impl AnchorRules {
         self.held.is_some_and(|held| now < held.ends)
     }
 
-    /// Whether only the backup can show to which group the anchor's data belongs.
+    /// Whether only the saved state can show to which group the anchor's data belongs.
     pub(super) fn needs_backup(&self, now: Instant) -> bool {
         let is_unknown = |seen: &SeenRecord| seen.record.saved.is_none() && seen.backup.is_none();
         !self.has_any_permit(now) && self.current().is_some_and(is_unknown)
@@ -337,11 +388,13 @@ impl AnchorRules {
         }
     }
 
-    /// Rule 10 for a copy of `group`.
+    /// Rule 10 for data of `group`.
     ///
-    /// A successor that the record does not know may have been founded on a clone of the store, and
-    /// then belongs to another environment. It counts only if this replica has held its permit, or
-    /// adopts the anchor: the peers may then have founded it without any store.
+    /// A group that is later than the one in the record may have been founded on a clone of the
+    /// store, and then belongs to another environment. Its data counts only if something else
+    /// explains why the record lacks it: this replica has held that group's permit, the record is
+    /// stale, or the replica is adopting the anchor, so that its peers may have founded the group
+    /// without any store.
     pub(crate) fn origin(&self, group: RecordedGroup) -> CopyOrigin {
         let Some(SeenRecord { record, backup, .. }) = &self.seen else {
             return CopyOrigin::Unknown;
@@ -438,7 +491,7 @@ impl AnchorRules {
     }
 
     /// Rule 8: replaces a missing record. It keeps what this replica remembers, except the saved
-    /// position: an operator deletes the record to accept the loss of the backup.
+    /// position: an operator deletes the record to accept the loss of the saved state.
     pub(crate) fn blank(&self, nonce: u64) -> RecordSwap {
         let last = self.record().cloned().unwrap_or_default();
         let record = AnchorRecord {
@@ -457,8 +510,11 @@ impl AnchorRules {
         RecordSwap { version: None, record }
     }
 
-    /// Rule 1: the start of any write over `old`. If replicas differ in their permits, the record
-    /// still covers the rest of a longer one.
+    /// Rule 1: the basis of any write that gives `old` a new nonce.
+    ///
+    /// Replicas can be set to different permits, and the record has to cover the rest of a longer
+    /// one. If a leader with a permit of 30 s writes 20 s after one with 120 s, the record says
+    /// 101 s: the remaining 100 s, and 5% of the 20 s for clock drift.
     pub(crate) fn swap_over(
         &self,
         now: Instant,
@@ -521,7 +577,7 @@ impl AnchorRules {
         may_write.then_some(swap)
     }
 
-    /// Rule 6: the write that closes the record, after the backup has reached `position`.
+    /// Rule 6: the write that closes the record, after the saved state has reached `position`.
     pub(crate) fn closing(
         &self,
         now: Instant,
@@ -538,19 +594,21 @@ impl AnchorRules {
         Some(swap)
     }
 
-    /// Whether the record has not changed for so long that the replica has to look for newer copies.
+    /// Whether the record has not changed for so long that the replica has to look for members with
+    /// newer data.
     pub(crate) fn is_overdue(&self) -> bool {
         let Some(SeenRecord { record, watched, .. }) = &self.seen else { return false };
         *watched >= record.period() * (PERIODS / 2) || record.notes.is_wait_ended
     }
 
-    /// How long rule 4 still makes the replica wait. A replica with a newer copy goes first, but
-    /// that replica may be unable to reach the store.
+    /// How long rule 4 still makes the replica wait. By default the whole wait is 31.5 s. It is
+    /// 60 s while a replica with newer data answers, so that this other replica claims first. The
+    /// extra wait is limited, because that replica may be unable to reach the store.
     pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
         let SeenRecord { record, watched, outranked, .. } = self.current()?;
         let is_ended = record.notes.is_wait_ended;
         let period = record.period();
-        // Under rule 14, the replicas still need a moment to find the newest copy.
+        // Under rule 14, the replicas still need a moment to find the newest data.
         let permit = if is_ended { self.period / 6 } else { record.permit() };
         let mut wait = match outranked {
             Some(at) if now - *at < period * 2 => {
@@ -595,8 +653,10 @@ impl AnchorRules {
         let Claimant { reason, address, copy, restored, clock, random } = claimant;
         let kept = copy.map_or(0, |copy| copy.revision);
         let has_waited = reason == ClaimReason::Expired;
-        // A group makes less than one revision per microsecond of its last permit. The clock keeps
-        // the revisions rising if the record was deleted.
+        // The old group may have gone on writing during its last permit, at less than one revision
+        // per microsecond. If the record has revision 1,000 and a permit of 30 s, the new group
+        // therefore begins above 30,001,000. It begins at the clock if that is higher, which keeps
+        // the revisions rising even if the record was deleted.
         let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
         let last = old.record.revision.saturating_add(unknown).max(kept);
         let mut first_revision = restored.unwrap_or_default().and_up_to(last).first_revision(clock);

@@ -63,9 +63,12 @@ pub(crate) fn choose_source(
 
 /// What a successor does with the tail of the claimant's log, which belongs to `group`.
 ///
-/// Under rule 4, a later leader may have acknowledged other writes with the same revisions. The
-/// successor drops the tail then, and reports the loss. The entries up to `saved` are committed, if
-/// the log has that position. [`choose_source`] refuses any other data.
+/// The tail is the entries that the claimant does not know to be committed. Under rule 4, a later
+/// leader may have acknowledged other writes with the same revisions, so the recovered group drops
+/// the tail and reports the loss. It keeps the entries up to `saved`, because a leader saves only
+/// committed entries. If the claimant knows of commits up to 90, its log ends at 100 and 95 is
+/// saved, it keeps the entries up to 95. [`choose_source`] refuses data that lacks the saved
+/// position.
 pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
     match reason {
         ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),

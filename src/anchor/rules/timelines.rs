@@ -1,13 +1,23 @@
-//! Rules 16 and 17: a failover of the store can lose a claim, or leave two writable primaries.
+//! Rules 16 and 17, which prevent split brain after a failover of the anchor's store.
+//!
+//! A *timeline* is one history of the store, as in PostgreSQL: each promotion of a standby begins a
+//! new one. The standby may lack the latest writes, so the new primary may not know of a claim
+//! whose group is still running:
 //!
 //! ```text
 //! timeline 1   closed ─▶ claimed by A ─▶ renewed ─▶ …      the old primary, if it stays writable
 //!                 ╰─ the standby lacks the rest
-//! timeline 2   closed, with the stamp of timeline 1        a claim at once would make two groups
+//! timeline 2   closed, with the stamp of timeline 1        a claim at once would cause split brain
 //! ```
 //!
-//! Each write with a new nonce *stamps* the record with the store's [`StoreTimeline`]. Notes and
-//! saves keep the stamp, or they would make a stale record look new.
+//! So each write with a new nonce *stamps* the record with the store's [`StoreTimeline`]. A replica
+//! that reads it on another timeline treats it as *stale*, and waits one full permit (30 s) before
+//! it claims, even if the record is closed. Notes and saves keep the stamp, or they would make a
+//! stale record look new.
+//!
+//! Waiting is not enough if the old primary stays writable, because A's group goes on renewing its
+//! permit there. So replicas also tell each other their timelines and permits (rule 17). That helps
+//! only if they reach each other.
 
 use super::{AnchorRules, CLOCK_PART, SeenRecord};
 use crate::anchor::objects::RecordPhase;
@@ -18,8 +28,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl SeenRecord {
-    /// Whether another timeline may name a later group. Its tokens may then be above those of the
-    /// recorded group, and its permit may last.
+    /// Whether another timeline may name a later group. That group may have handed out higher
+    /// fencing tokens than the recorded one, and may still have a permit.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.record.is_stale() || self.is_superseded || self.has_rival
     }
@@ -86,7 +96,9 @@ impl AnchorRules {
         })
     }
 
-    /// Whether `group` may not write the record again, and has to be replaced by a successor.
+    /// Whether `group` may not renew the record, and has to be replaced by a recovered group. Once
+    /// its permit has expired, another timeline may have a later group. If `group` resumed, its
+    /// fencing tokens would be lower than those of that group.
     pub(crate) fn forbids_resuming(&self, now: Instant, group: u128) -> bool {
         if bug(Bug::ResumesAfterFailover) {
             return false;

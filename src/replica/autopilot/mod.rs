@@ -1,6 +1,6 @@
-//! Autopilot, on the Raft leader: keeps the wanted numbers of voters and learners among identical
-//! *replicas*, the processes that were started with `NodeBuilder::autopilot`. The part that runs in
-//! each replica is in `replica`.
+//! Autopilot, on the Raft leader: keeps the wanted numbers of voters and learners of a group (a
+//! Raft cluster) among identical *replicas*, the processes that were started with
+//! `NodeBuilder::autopilot`. The part that runs in each replica is in `replica`.
 //!
 //! ```text
 //! each replica ── `Locate`, every five heartbeats ──▶ roster ─┬─▶ plan ─▶ one change of the members at a time

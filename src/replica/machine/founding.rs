@@ -1,34 +1,47 @@
-//! When a replica may *found* a group, that is, start a new one, and from which data.
+//! When a replica may *found* (bootstrap) a group, and from which data. Founding one while another
+//! still serves is split brain, so each rule here needs evidence that no other group serves.
 //!
-//! Without an anchor, the replicas look each other up in their *list* of peers:
+//! A replica founds nothing, with or without an anchor, while a listed process has a version that
+//! it cannot talk to. That process may have the group: see [`version_error`].
+//!
+//! # Without an anchor
+//!
+//! The replicas look each other up in their *list* of peers, such as a DNS name. 25 heartbeats are
+//! 5 s by default.
 //!
 //! | the replica founds if | its data | see |
 //! |---|---|---|
 //! | at least `expect` listed replicas have answered for 25 heartbeats, none has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
 //! | the first founder has chosen it as a further voter | none | [`as_named`] |
-//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks | its own copy | [`MajorityLoss::successor`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks | its own | [`MajorityLoss::successor`] |
 //!
-//! - Without an operator, a founding begins only if all listed replicas answer.
-//! - Without an operator, no new group begins while a session of the old one can still run, as far
-//!   as the replicas know. It would lack the locks, and grant them again.
+//! Unless an operator asks, two more conditions hold:
 //!
-//! A replica founds nothing, with or without an anchor, while a listed process has a version that
-//! it cannot talk to: see [`version_error`].
+//! - All listed replicas answer. If four are listed and three empty ones answer, they wait, because
+//!   the silent one may have the group.
+//! - No session (a client's lease) of the old group can still run, as far as the replicas know. The
+//!   replicas of a lost group wait for the longest session that they know of, and for at least
+//!   30 s. The new group lacks the old locks, and would grant them a second time.
 //!
-//! With an anchor, the replica has to win a compare-and-swap of the anchor's record, the [`claim`].
-//! The numbers of rules are those of [`crate::anchor::rules`].
+//! # With an anchor
+//!
+//! The replica has to win a compare-and-swap of the record in the anchor (the external store),
+//! which is the [`claim`]. The numbers are those of [`crate::anchor::rules`].
 //!
 //! | the replica claims if | its data | rule |
 //! |---|---|---|
-//! | no group has renewed the record for a permit. A new anchor needs that wait too | the newer of its copy and the anchor's backup. If neither exists, a restored backup or none | 4 |
-//! | it is one of two voters, and the other one is gone | its own copy | 5 |
+//! | no group has renewed the record for a whole permit (the group's lease, 30 s by default). The first start on a new anchor waits too | the newer of its own data and the anchor's saved state. If neither exists, a restored backup or none | 4 |
+//! | it is one of two voters, and the other one is gone | its own | 5 |
 //! | the last replica has *closed* the record at its shutdown | as under rule 4 | 6 |
 //!
-//! Rules 4 and 6 do not apply while replicas without the anchor [may be
-//! serving](may_serve_without_permit). A claim fails if its data lacks a write that the record
-//! counts as saved. Rule 4 waits longer while a newer copy answers, or a majority of the voters.
-//! After a failover of the store only rule 4 applies. A replica that has had data founds no empty
-//! group.
+//! - While a service adopts an anchor, its older replicas [may be
+//!   serving](may_serve_without_permit) without any permit. Rules 4 and 6 do not apply as long as
+//!   that is possible.
+//! - A claim fails if its data lacks a write that the record counts as saved.
+//! - Rule 4 waits longer, 60 s by default, while a member with newer data answers, or a majority of
+//!   the old voters. Either would keep more writes.
+//! - After a failover of the store, only rule 4 applies.
+//! - A replica that knows that the anchor has had data does not found an empty group.
 
 use super::folder::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
@@ -186,8 +199,8 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     if seen.round.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
         rules.note_newer_copy(seen.now);
     }
-    // The old group has every committed write, and a successor only those that its founder knows
-    // to be committed.
+    // Give the old group time to resume. It has every committed write, while a recovered group has
+    // only those that its founder knows to be committed.
     let may_resume = record_group.is_some_and(|group| !rules.forbids_resuming(seen.now, group.id));
     if may_resume && is_about_to_elect(seen, record_group) {
         rules.note_newer_copy(seen.now);
@@ -227,7 +240,9 @@ pub(super) fn claim(
     let has_expired = rules.wait_left(seen.now)?.is_zero();
     // If the member's files cannot be read, only rule 4 can use the saved state instead.
     let needs_backup = failure.is_some() && has_expired;
-    // Rule 16: only a whole permit outlasts a group that another timeline names.
+    // Rule 16: after a failover, the store may not know of a newer group that is still running. So
+    // the shortcuts of rules 5 and 6 could cause split brain, and the replica waits for one full
+    // permit.
     let may_hurry = !old.is_doubtful();
     let reason = if may_hurry && old.record.phase == RecordPhase::Closed {
         ClaimReason::Closed
@@ -250,8 +265,10 @@ pub(super) fn claim(
     Some(Claim { reason, old: old.clone() })
 }
 
-/// Rule 5. The other voter has to miss a probe, after a time without a leader or a time of silence.
-/// That takes 1.6 s by default, so a session of 5 s has at least 3 s left.
+/// Rule 5: whether this replica is one of two voters, and the other one is gone. The replica must
+/// have had no leader for five heartbeats, or not have heard the other voter for four, and that
+/// voter must then miss a probe. That takes 1.6 s by default, so a session of 5 s has at least 3 s
+/// left.
 fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
     let lacks_leader =
         seen.own.leader().is_none() && seen.leaderless_for() >= seen.heartbeats(ALONE_HEARTBEATS);

@@ -1,8 +1,10 @@
 //! The decisions of a replica, as a state machine without I/O and without a clock.
 //!
-//! The [driver](super::driver) asks the other replicas in *probes*. After each probe it passes what
-//! it has [`observed`] to [`ReplicaMachine::next`], and carries out the returned [`steps`].
-//! ARCHITECTURE.md has the diagram of the [`phases`].
+//! The [driver](super::driver) regularly *probes* the other replicas: it asks them which group
+//! (Raft cluster) they belong to, and who leads it. After each probe it passes what it has
+//! [`observed`] to [`ReplicaMachine::next`], and carries out the returned [`steps`]. Only a new
+//! group can cause split brain, so [`founding`] has the rules against it. ARCHITECTURE.md has the
+//! diagram of the [`phases`].
 //!
 //! | question | file |
 //! |---|---|
@@ -41,7 +43,7 @@ use readiness::PortChecks;
 use steps::{Departure, ReplicaStep};
 use tokio::time::Instant;
 
-/// The phase, and what outlasts a change of the phase.
+/// The phase, and the state that is kept when the phase changes.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaMachine {
     phase: ReplicaPhase,
@@ -107,7 +109,7 @@ impl ReplicaMachine {
     /// The driver has started a member, which needs time to find its leader.
     pub(super) fn note_new_member(&mut self) {
         self.searched = None;
-        // The timers of that phase describe the record, and not the member.
+        // `Unserved` stays, because its timers describe the anchor's record, and not the member.
         if !matches!(self.phase, ReplicaPhase::Unserved(_)) {
             self.phase = ReplicaPhase::Starting;
         }

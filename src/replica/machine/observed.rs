@@ -127,8 +127,9 @@ impl Observed<'_> {
         known
     }
 
-    /// Whether every majority needs the replica's member, and no majority has answered. A leader
-    /// asks no other replica, so its probe proves nothing after it has handed the leadership over.
+    /// Whether every majority needs the replica's member, and no majority has answered. Only a
+    /// probe that has asked all replicas shows that. A leader usually asks none, so just after a
+    /// hand-over its empty probe would look like a dead voter.
     pub(super) fn lacks_other_voter(&self) -> bool {
         let (Some(member), Some(group)) = (&self.own.member, self.own.group) else { return false };
         self.round.has_asked_all

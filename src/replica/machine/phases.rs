@@ -59,7 +59,8 @@ pub(super) fn take_turn(next: &mut Instant, now: Instant, pause: Duration) -> bo
     is_due
 }
 
-/// The processes of the latest probes, if those were complete and equal, and the end of the first.
+/// The processes that have answered, and since when each probe has been complete and has had
+/// exactly these.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StableAnswers(Option<Timed<BTreeSet<u64>>>);
 
@@ -127,12 +128,13 @@ impl LostGroup {
 
     /// Starts the wait for the lost group's sessions, or starts it anew.
     ///
-    /// Voters could be renewing sessions at a listed address that does not answer. An address whose
-    /// latest answer came from no member is excepted for [`RESTART`]. Otherwise each lost answer,
-    /// and each replica that reopens its port after it has forgotten the group, would add a wait.
-    ///
-    /// Failed lookups are excepted for the same time. The replica then asks the former members in
-    /// place of the list, and those never answer.
+    /// Voters could be renewing sessions at a listed address that does not answer. So such silence
+    /// starts the wait again. There are two exceptions, each for [`RESTART`] (15 s):
+    /// - The latest answer at that address came from a replica without a member. Otherwise each
+    ///   lost answer, and each replica that reopens its port after it has forgotten the group,
+    ///   would add a wait.
+    /// - The lookup of the list has failed. The replica then asks the former members in place of
+    ///   the list, and those never answer.
     pub(super) fn note_loss(&mut self, seen: &Observed<'_>) {
         let Observed { round, now, .. } = *seen;
         if bug(Bug::FailedLookupRestartsWait) {

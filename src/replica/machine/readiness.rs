@@ -25,8 +25,9 @@
 //! | `Released` | with a list, if the replica [may go without a group](may_release): for 25 heartbeats, the list has had this replica and at least `expect` addresses. Each other one has answered without a member of a working group, refuses connections, or is silent after a replica has seen it refuse | [`PortChecks`] |
 //! | `Holds` | with a list: for 25 heartbeats, a group has had a leader | [`PortChecks`] |
 //!
-//! Invariant: no rule for founding tells `Released` from `Holds`. A firewall can make the port of a
-//! running member refuse connections.
+//! Invariant: these states never decide whether a replica founds a group. `Released` does not prove
+//! that the old group has stopped, because a firewall can make the port of a running member refuse
+//! connections.
 
 use super::folder::has_foreign_folder;
 use super::observed::RolloutState::{Holds, Joined, Released};

@@ -1,5 +1,6 @@
-//! The phases of a replica with an anchor, and the order of its rules. The record decides to which
-//! group the replica belongs, unless the replica is adopting the anchor.
+//! The phases of a replica with an anchor, and the order of its rules. The record in the anchor
+//! (the external store) decides to which group the replica belongs, unless the replica is adopting
+//! the anchor.
 //!
 //! A replica that also has a list of peers is *adopting* the anchor: other replicas may still run
 //! without one, and serve without a permit. It follows such a leader too.
@@ -170,8 +171,9 @@ fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRule
     if !seen.round.has_asked_all || record.phase == RecordPhase::Closed {
         return false;
     }
-    // That replica has learned this one's address from the request, and tells it to other members.
-    // So one note is enough for a group of any size.
+    // A recorded replica whose data is as new stands in for this one. It has learned this replica's
+    // address from the probe, and tells it to other members. So one noted address is enough for a
+    // group of any size.
     let stands_in = |answer: &Answer| {
         let node = &answer.located.callee;
         let is_as_new = CopyPosition::of(node) >= Some(own) && !folder::is_foreign(node, rules);
@@ -213,7 +215,8 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
     seen.record_error.clone()
 }
 
-/// The answers that the replica may follow.
+/// The answers that the replica may follow: those of its own group, or of the recorded group if it
+/// has none yet. An adopting replica also follows peers without an anchor.
 fn trusted_answers(seen: &Observed<'_>, record: Option<&AnchorRecord>) -> Round {
     let is_trusted = |node: &Presence| match (seen.own.group, record) {
         (Some(group), _) if node.is_in(group.id) => true,
@@ -227,7 +230,9 @@ fn trusted_answers(seen: &Observed<'_>, record: Option<&AnchorRecord>) -> Round 
     Round { answers, ..Round::default() }
 }
 
-/// A permit belongs to the group, so a replica takes over the rest of its leader's.
+/// A permit belongs to the group, so a replica takes over the rest of its leader's. It counts from
+/// before its own request, so that it never ends later here: if the probe began at second 10 and
+/// the leader reports 25 s, it ends at second 35, however late that answer arrives.
 fn take_leaders_permit(trusted: &Observed<'_>, rules: &mut AnchorRules) {
     for leader in trusted.round.nodes().filter(|node| node.leads() && !trusted.own.leads()) {
         if let (Some(group), Some(report)) = (leader.group, leader.anchor()) {

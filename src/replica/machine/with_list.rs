@@ -35,7 +35,8 @@ impl ReplicaMachine {
     }
 }
 
-/// The stability of the answers describes the other replicas, so it outlasts the own group.
+/// The phase of a replica that finds no leader. The time for which the answers have been stable
+/// describes the other replicas, so it is kept when this replica gains or loses its group.
 fn without_leader(phase: ReplicaPhase, group: Option<GroupOrigin>) -> ReplicaPhase {
     let answers = match phase {
         ReplicaPhase::Seeking(_) if group.is_none() => return phase,

@@ -521,7 +521,7 @@ impl Replica {
     }
 
     /// Ends the replica's sessions, hands its Raft leadership and its vote to other replicas, and
-    /// leaves the group. That waits for a successor for up to
+    /// leaves the group. That waits for a replacement for up to
     /// [`leave_within`](Autopilot::leave_within). With
     /// [`durable_folder`](Autopilot::durable_folder) the replica stays a member.
     ///
@@ -587,7 +587,7 @@ async fn run(driver: ReplicaDriver, shared: Arc<ReplicaShared>, roster: Arc<Rost
     outcome
 }
 
-/// Makes the member leave without a successor. Returns when it has left, or when it cannot.
+/// Makes the member leave without a replacement. Returns when it has left, or when it cannot.
 async fn leave_at_once(shared: Arc<ReplicaShared>, roster: Arc<Roster>) {
     roster.own().must_leave_now = true;
     shared.stops.send_replace(true);

@@ -266,7 +266,7 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
     let mut situation = situation();
     if is_draining(report) {
         if situation.has_staying_replica() {
-            // The voters that drain must not wait for this replica as their successor.
+            // The voters that drain must not wait for this replica as their replacement.
             roster.reports().clients.remove(&caller.process);
         }
         // It takes only a free place. Otherwise all clients that drain would join.

@@ -93,7 +93,7 @@ impl ReplicaDriver {
 
     /// Takes the listed address at which this replica has answered itself.
     ///
-    /// A DNS cache can hide that address for longer than the old members wait for a successor. So
+    /// A DNS cache can hide that address for longer than the old members wait for a replacement. So
     /// the replica meanwhile guesses its address. The leader tests the guess before it adds a
     /// member.
     async fn find_address(&mut self, own: &Presence, round: &Round) {

@@ -23,7 +23,7 @@ pub(crate) struct OwnState {
     pub(crate) is_cut_off: bool,
 
     // The destructor of the replica writes this field.
-    /// Makes a replica that leaves report that its time is up, so the leader awaits no successor.
+    /// Makes a replica that leaves report that its time is up, so the leader awaits no replacement.
     pub(crate) must_leave_now: bool,
 
     // The port of a replica that is no member writes this field.

@@ -8,7 +8,7 @@
 //! | the leader cannot renew its permit | hands the leadership to a voter that reaches the store |
 //! | a voter is leaving, or has been silent for ten heartbeats | exchanges it for a learner, in one joint change |
 //! | too few voters stay | promotes a learner |
-//! | a voter is leaving, and no successor is in sight | makes it a learner |
+//! | a voter is leaving, and no replacement is in sight | makes it a learner |
 //! | with an anchor: a voter has been silent for 30 s, or for a shorter permit | makes it a learner |
 //! | with an anchor: the next crash of voters that have just crashed would stop the others | makes one a learner |
 //! | there are too many voters | makes one a learner |

@@ -37,7 +37,7 @@ pub(super) fn of_anchor(
         RecordPhase::Blank => {
             format!("{wait}, because a new anchor looks like a deleted one. {END_WAIT}")
         }
-        RecordPhase::Closed => "the founding of a group from the anchor's backup".to_owned(),
+        RecordPhase::Closed => "the founding of a group from the anchor's saved state".to_owned(),
         _ if record.is_stale() => {
             format!("{wait}, because the store has failed over, and may have lost a later group")
         }

@@ -134,8 +134,8 @@ impl fmt::Display for AnchorStatus {
         let left = self.permit_left.as_secs();
         write!(f, "the anchor's permit has {left} of {} s left, ", self.permit.as_secs())?;
         match self.backup_age {
-            Some(age) => write!(f, "and its backup is {} s old", age.as_secs())?,
-            None => f.write_str("and the store has no backup of this leader")?,
+            Some(age) => write!(f, "and its saved state is {} s old", age.as_secs())?,
+            None => f.write_str("and the store has no saved state of this leader")?,
         }
         self.usage.iter().try_for_each(|usage| write!(f, "; {usage}"))?;
         self.error.iter().try_for_each(|error| write!(f, "; {error}"))

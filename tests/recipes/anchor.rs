@@ -320,7 +320,7 @@ async fn an_anchor_that_cannot_be_used_ends_the_start_and_is_not_overwritten() {
     let other = Group::builder(1).node(|it| it.group_name("mail")).anchor(anchor.clone());
     assert_refused(&other.start_service(serve).await.unwrap_err(), "an anchor of its own");
     anchor.put(Backup, "QANC");
-    refuses("backup is damaged").await;
+    refuses("saved state is damaged").await;
     anchor.delete(Backup);
     refuses("quorate anchor accept-loss").await;
     anchor.put(Record, "");

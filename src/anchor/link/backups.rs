@@ -106,8 +106,8 @@ impl AnchorLink {
         Box::pin(async move {
             let FoundBackup { version, position, opened } = self.fetch_backup().await?;
             if position.is_some_and(|old| old.group > new.position.group) {
-                let text = "the anchor has the backup of a later group, which may still run: if \
-                            this lasts, check that no other environment uses this anchor";
+                let text = "the anchor has the saved state of a later group, which may still run: \
+                            if this lasts, check that no other environment uses this anchor";
                 return Err(AnchorError::Refused(text.to_owned()));
             }
             if position > Some(new.position) {
@@ -122,7 +122,7 @@ impl AnchorLink {
             match self.swap_backup(version, backup, level).await? {
                 SwapOutcome::Written(version) => Ok(version),
                 SwapOutcome::Refused => {
-                    Err(AnchorError::Away("another replica writes the backup too".to_owned()))
+                    Err(AnchorError::Away("another replica writes the saved state too".to_owned()))
                 }
             }
         })

@@ -278,7 +278,8 @@ impl AnchorLink {
         let record = self.store.object_name(AnchorSlot::Record);
         let backup = self.store.object_name(AnchorSlot::Backup);
         AnchorError::Refused(format!(
-            "{error}. The record is {record}, and the backup is {backup}: see `quorate anchor show`"
+            "{error}. The record is {record}, and the saved state is {backup}: see \
+             `quorate anchor show`"
         ))
     }
 

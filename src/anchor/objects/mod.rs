@@ -331,7 +331,7 @@ impl AnchorBackup {
     /// Fails unless the saved state is intact, and belongs to the group `name`.
     pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<(Self, StoredForm), AnchorError> {
         let (backup, form) = unframe::<Self>(BACKUP_MAGIC, bytes)?;
-        check_name("backup", &backup.name, name)?;
+        check_name("saved state", &backup.name, name)?;
         Ok((backup, form))
     }
 }
@@ -360,7 +360,7 @@ fn unframe<T: Layout>(magic: &[u8; 4], bytes: &[u8]) -> Result<(T, StoredForm), 
     let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(magic)) else {
         return Err(AnchorError::DamagedBackup);
     };
-    check_format("backup", (*format).into(), StoredForm::Sealed as u8)?;
+    check_format("saved state", (*format).into(), StoredForm::Sealed as u8)?;
     let is_sealed = *format == StoredForm::Sealed as u8;
     let object = T::from_bytes(Bytes::copy_from_slice(body));
     let form = if is_sealed { StoredForm::Sealed } else { StoredForm::Plain };
@@ -429,20 +429,20 @@ impl fmt::Display for AnchorError {
         match self {
             Self::Away(text) | Self::Refused(text) => f.write_str(text),
             Self::DamagedBackup => f.write_str(
-                "the anchor's backup is damaged: start a replica that still has its directory, or \
-                 restore a file with `quorate restore FILE --into-anchor`, or give up all data with \
-                 `quorate anchor accept-loss`",
+                "the anchor's saved state is damaged: start a replica that still has its \
+                 directory, or restore a file with `quorate restore FILE --into-anchor`, or give \
+                 up all data with `quorate anchor accept-loss`",
             ),
             Self::OtherSecret => f.write_str(
-                "the anchor's backup is encrypted, and this process has no secret that opens it: \
-                 set QUORATE_SECRET, or with certificates QUORATE_ANCHOR_KEY, as the last replicas \
-                 had it. After a change of the secret, list the old one too. If it is lost, add \
-                 --secret-is-lost to `quorate restore FILE --into-anchor`, or to `quorate anchor \
-                 accept-loss`, which gives up all data",
+                "the anchor's saved state is encrypted, and this process has no secret that opens \
+                 it: set QUORATE_SECRET, or with certificates QUORATE_ANCHOR_KEY, as the last \
+                 replicas had it. After a change of the secret, list the old one too. If it is \
+                 lost, add --secret-is-lost to `quorate restore FILE --into-anchor`, or to \
+                 `quorate anchor accept-loss`, which gives up all data",
             ),
             Self::DamagedRecord => f.write_str(
                 "the anchor's record is damaged: delete the record, which loses nothing, or go on \
-                 from the backup with `quorate anchor accept-loss`",
+                 from the saved state with `quorate anchor accept-loss`",
             ),
         }
     }

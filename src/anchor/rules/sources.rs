@@ -16,8 +16,8 @@ impl AnchorRules {
             return Ok(());
         }
         let text = "this replica has had data, but the anchor is empty, as after a dropped table \
-            or         with a wrong address: correct the address, restore the store, or start a \
-                    replica that still has its copy. A directory retired-<time> in a replica's \
+                    or with a wrong address: correct the address, restore the store, or start a \
+                    replica that still has its data. A directory retired-<time> in a replica's \
                     data directory may have the data: see \"Data is missing\" in the manual. To go \
                     on without it, run `quorate anchor accept-loss`";
         Err(AnchorError::Refused(text.to_owned()))
@@ -48,9 +48,9 @@ pub(crate) fn choose_source(
         backup => backup?,
     };
     if own.max(backup) < record.saved {
-        let text = "the anchor's backup is missing, or lacks saved writes: put it back, start a \
-                    replica that still has its directory, or go on without those writes with \
-                    `quorate anchor accept-loss`. After a shutdown, a replica's directory \
+        let text = "the anchor's saved state is missing, or lacks saved writes: put it back, \
+                    start a replica that still has its directory, or go on without those writes \
+                    with `quorate anchor accept-loss`. After a shutdown, a replica's directory \
                     retired-<time> may have them: see \"Data is missing\" in the manual";
         return Err(AnchorError::Refused(text.to_owned()));
     }

@@ -124,7 +124,7 @@ fn a_group_that_adopts_an_anchor_does_not_overwrite_the_data_of_another_one() {
         let group = RecordedGroup { first_revision: 200, id };
         watcher.rules.renewal(watcher.now, group, 1).is_some()
     };
-    assert!(!may_renew(&watcher, 1), "the backup is not read yet");
+    assert!(!may_renew(&watcher, 1), "the saved state is not read yet");
     watcher.rules.note_backup(Some(GROUP.into()));
     assert!(!may_renew(&watcher, 1));
     assert!(may_renew(&watcher, GROUP.successor_id(3)));

@@ -268,7 +268,7 @@ impl ReplicaDriver {
         if let Some(read) = claim.log_read(&own, &backup)? {
             match self.read_log(read).await {
                 Ok(copy) => stopped = Some(copy),
-                Err(error) => self.log.cannot_found("a group from its own copy", &error),
+                Err(error) => self.log.cannot_found("a group from its own data", &error),
             }
         }
         let chosen = claim.first_state(&own, stopped.as_ref(), backup, self.restored)?;

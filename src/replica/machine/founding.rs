@@ -296,8 +296,8 @@ impl FirstState {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Empty => "no data",
-            Self::OwnCopy(_) => "its own copy",
-            Self::AnchorBackup(..) => "the anchor's backup",
+            Self::OwnCopy(_) => "its own data",
+            Self::AnchorBackup(..) => "the anchor's saved state",
             Self::Restored => "the restored directory",
         }
     }
@@ -356,7 +356,7 @@ impl Claim {
         };
         if self.reason == ClaimReason::NeededVoter && !stopped.is_some_and(has_every_write) {
             let text =
-                "the replica's copy is unreadable, or may lack writes: it waits for a permit";
+                "the replica's data is unreadable, or may lack writes: it waits for a permit";
             return Err(AnchorError::Away(text.to_owned()));
         }
         let own_copy = own.group.zip(stopped);

@@ -79,8 +79,8 @@ pub(crate) fn verified(backup: &[u8]) -> Result<BackupInfo, AnchorError> {
     let mut verifier = BackupVerifier::new();
     verifier.inspect(backup).and_then(|()| verifier.info()).map_err(|error| {
         AnchorError::Refused(format!(
-            "this version of quorate cannot restore the anchor's backup: {error}. Run the version \
-             that has written it"
+            "this version of quorate cannot restore the anchor's saved state: {error}. Run the \
+             version that has written it"
         ))
     })
 }

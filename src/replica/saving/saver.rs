@@ -369,7 +369,8 @@ impl<'a> Saver<'a> {
                 self.anchor.doubt_backup();
                 if self.logged.missing.holds().is_some() {
                     tracing::warn!(
-                        "the anchor's store has lost the latest backup: the leader writes it again"
+                        "the anchor's store has lost the latest saved state: the leader writes it \
+                         again"
                     );
                 }
             }

@@ -368,7 +368,7 @@ impl Run {
             objects.delete(AnchorSlot::Backup);
         }
         let is_wiped = objects.get(AnchorSlot::Backup).is_none();
-        self.fleet.book.say(|| format!("the record is deleted; the backup is missing: {is_wiped}"));
+        self.fleet.book.say(|| format!("the record is deleted; the saved state too: {is_wiped}"));
         self.work().done.lock().unwrap().is_wiped |= is_wiped;
         if is_wiped {
             self.fleet.note_wipe();

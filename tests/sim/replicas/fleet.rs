@@ -414,7 +414,7 @@ impl Fleet {
         let (ended, is_copy) = (pod.seen.lock().unwrap().ended.take(), pod.is_copy);
         match ended {
             None => match failure {
-                Some(health) if may_miss_backup && health.contains("backup is missing") => {
+                Some(health) if may_miss_backup && health.contains("saved state is missing") => {
                     self.restart(host, 0)
                 }
                 Some(health) if is_wiped && health.contains("has had data") => {

@@ -177,7 +177,7 @@ impl Run {
             changes.lost_at + PERMIT <= fleet.now && fleet.is_healthy() && due.is_some_and(lacks)
         };
         if self.fleet.until(beats, is_wrong) {
-            self.fleet.violation("health: the group is healthy without a current backup");
+            self.fleet.violation("health: the group is healthy without a current saved state");
         }
     }
 

@@ -164,8 +164,8 @@ fn a_follower_outlasts_the_permit_that_its_leader_has_from_another_store() {
 fn a_stalled_member_stops_early_only_if_the_others_can_go_on_at_once() {
     let mut replica = Transcript::anchored(leader(1).of_two(), record(1));
     replica.stalled_for = Some(SECOND * 5);
-    replica.at(0, [member(2).of_two()], "give up the copy");
+    replica.at(0, [member(2).of_two()], "give up the disk");
     replica.at(0, [member(2).of_two().without_disk()], "wait for Anchor");
     replica.stalled_for = Some(SECOND * 30);
-    replica.at(0, [member(2).of_two().without_disk()], "give up the copy");
+    replica.at(0, [member(2).of_two().without_disk()], "give up the disk");
 }

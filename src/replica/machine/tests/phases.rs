@@ -95,7 +95,8 @@ fn a_replica_with_an_anchor_is_unserved_until_it_joins_and_again_without_a_leade
     replica.rollout = Joined;
     replica.in_full(1, [leader(1)], "Following: leader, Stay, serve");
     replica.in_full(2, [], &format!("Unserved: {waits}"));
-    let all = format!("Unserved: follow the backup, write notes, {waits}, serve without a leader");
+    let all =
+        format!("Unserved: follow the saved state, write notes, {waits}, serve without a leader");
     replica.in_full(7, [], &all);
     replica.in_full(33, [], "Unserved: claim: Expired");
     replica.machine.note_won_claim();

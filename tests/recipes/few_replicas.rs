@@ -38,7 +38,7 @@ async fn the_successor_of_the_only_replica_is_ready_before_it_has_a_group() {
 }
 
 #[tokio::test]
-async fn a_missing_backup_holds_the_rollout() {
+async fn a_missing_saved_state_holds_the_rollout() {
     let anchor = MemoryAnchor::default();
     let group = start(1, &anchor).await.unwrap();
     set_limit(&group, 0, 2).await;
@@ -73,7 +73,7 @@ async fn the_wait_for_a_permit_outlasts_the_patience() {
 }
 
 #[tokio::test]
-async fn a_cut_off_replica_follows_the_backup_and_both_sides_report_the_fault() {
+async fn a_cut_off_replica_follows_the_saved_state_and_both_sides_report_the_fault() {
     let group = start(3, &MemoryAnchor::default()).await.unwrap();
     let leader = group.leader().await;
     let lost = (leader + 1) % 3;

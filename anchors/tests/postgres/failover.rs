@@ -277,7 +277,7 @@ async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_
 
 #[needs(postgres)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tool_does_not_take_the_other_primary_for_a_copy() {
+async fn a_tool_does_not_take_the_other_primary_for_a_clone() {
     let mut primary = Postgres::new().await;
     stored_group(&primary.url()).end_wait().await.unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -34,7 +34,7 @@ impl Watcher {
 }
 
 #[test]
-fn an_outage_of_the_store_does_not_count_as_watching() {
+fn an_outage_of_the_store_does_not_count_as_waiting_for_the_permit_to_expire() {
     let mut watcher = Watcher::new();
     watcher.read(11);
     watcher.rules.note_failed_read();
@@ -44,7 +44,7 @@ fn an_outage_of_the_store_does_not_count_as_watching() {
 }
 
 #[test]
-fn a_newer_copy_goes_first_for_at_most_another_permit() {
+fn a_replica_with_newer_data_goes_first_for_at_most_another_permit() {
     let mut watcher = Watcher::new();
     for _ in 0..60 {
         assert_eq!(watcher.read(1), None);
@@ -79,7 +79,7 @@ fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions(
 }
 
 #[test]
-fn a_missing_or_damaged_backup_is_replaced_only_by_a_copy_with_all_saved_writes() {
+fn a_missing_or_damaged_saved_state_is_replaced_only_by_data_with_all_saved_writes() {
     let at = |index| Some(CopyPosition::new(GROUP, LastEntry { term: 1, leader: 1, index }));
     let record = AnchorRecord { saved: at(5), ..Default::default() };
     for backup in [Ok(None), Ok(at(4)), Err(AnchorError::DamagedBackup)] {

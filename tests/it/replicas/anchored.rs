@@ -131,7 +131,7 @@ async fn replicas_that_return_in_turn_at_new_addresses_resume_their_group() {
 }
 
 #[tokio::test]
-async fn the_only_copy_that_returns_at_a_new_address_wins_the_claim_against_empty_replicas() {
+async fn the_only_member_with_data_returns_at_a_new_address_and_wins_against_empty_replicas() {
     let service = Anchored::new();
     let group = service.crash_with_unsaved_writes().await;
     // These have waited longer, so each of them could claim first.

@@ -182,7 +182,7 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
 }
 
 #[tokio::test]
-async fn new_replicas_wait_beside_the_last_copy_until_an_operator_refounds() {
+async fn new_replicas_wait_beside_the_last_member_with_data_until_an_operator_refounds() {
     let service = Service::new(|it| it);
     let mut pods = service.start(3).await;
     pods[0].replica.client().put("key/1", "").await.unwrap();
@@ -242,7 +242,7 @@ async fn a_replica_with_an_empty_folder_refuses_the_log_folder_of_another_one() 
 }
 
 #[tokio::test]
-async fn two_groups_that_meet_raise_an_alarm() {
+async fn the_groups_of_a_split_brain_raise_an_alarm_when_they_meet() {
     let services = [Service::new(|it| it), Service::new(|it| it)];
     let groups = join_all(services.iter().map(|service| service.start(3))).await;
     services[0].list.lock().unwrap().extend(groups[1].iter().map(|pod| pod.address.clone()));

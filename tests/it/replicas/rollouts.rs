@@ -137,7 +137,7 @@ async fn a_list_that_lacks_the_new_replica_holds_the_rollout() {
 }
 
 #[tokio::test]
-async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protects_its_copy() {
+async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protects_its_data() {
     let service = Service::new(|it| it);
     let mut pods = service.start(3).await;
     pods[0].replica.client().put("key/1", "").await.unwrap();

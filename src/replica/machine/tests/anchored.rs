@@ -17,7 +17,7 @@ fn a_joiner_follows_the_leader_only_after_it_has_read_a_new_write() {
 }
 
 #[test]
-fn a_replica_on_a_copy_of_the_store_founds_its_own_group_after_one_permit() {
+fn a_replica_on_a_clone_of_the_store_founds_its_own_group_after_one_permit() {
     let mut replica = Transcript::anchored(vacant(2), record(1));
     let production = || [leader(1).at_index(99).says(Wait).offers(2)];
     replica.at(0, production(), "read the record, wait for LeadersWrite");
@@ -44,7 +44,7 @@ fn a_foreign_folder_serves_nothing_and_is_set_aside_before_a_claim() {
 }
 
 #[test]
-fn without_a_record_the_backup_decides_whether_a_folder_counts() {
+fn without_a_record_the_saved_state_decides_whether_a_folder_counts() {
     let blank = AnchorRecord { permit_ms: 30_000, ..AnchorRecord::default() };
     let mut replica = Transcript::anchored(leader(1).of(OTHER), blank);
     replica.at(0, [], "wait for Anchor");
@@ -56,7 +56,7 @@ fn without_a_record_the_backup_decides_whether_a_folder_counts() {
 }
 
 #[test]
-fn a_newer_copy_delays_a_claim_and_a_foreign_one_does_not() {
+fn newer_data_delays_a_claim_and_foreign_data_does_not() {
     let mut replica = Transcript::anchored(vacant(4), record(1));
     replica.at(0, [], "wait for Anchor");
     replica.at(32, [member(7).of(OTHER)], "claim: Expired");
@@ -107,7 +107,7 @@ fn a_joiner_that_leaves_before_it_knows_any_voter_does_not_close_the_record() {
 }
 
 #[test]
-fn a_leader_claims_as_soon_as_its_silent_standby_misses_a_round() {
+fn a_leader_claims_as_soon_as_its_silent_standby_misses_a_probe() {
     let mut replica = Transcript::anchored(leader(1).of_two(), record(1));
     replica.at(0, [silent(2)], "wait for Anchor");
     replica.silent_for = SECOND;
@@ -139,7 +139,7 @@ fn a_new_replica_lets_a_rollout_go_on_only_while_no_group_lives() {
 }
 
 #[test]
-fn a_round_that_has_ended_early_does_not_show_that_the_replica_is_cut_off() {
+fn a_probe_that_has_ended_early_does_not_show_that_the_replica_is_cut_off() {
     let mut replica = Transcript::anchored(vacant(2), record(1));
     replica.at(0, [], "wait for Anchor");
     replica.at(4, [], "wait for Anchor");

@@ -26,7 +26,7 @@ fn backup_at(index: u64) -> Result<Option<AnchorBackup>, AnchorError> {
 }
 
 #[test]
-fn a_claimant_stops_its_member_only_for_a_copy_that_is_newer_than_the_backup() {
+fn a_claimant_stops_its_member_only_for_data_that_is_newer_than_the_saved_state() {
     let claim = claim(ClaimReason::Expired, record(1));
     let own = |index| Transcript::of(member(1).at_index(index)).observe(&Round::default()).own;
     assert!(claim.log_read(&own(10), &backup_at(10)).unwrap().is_none());

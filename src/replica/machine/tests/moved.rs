@@ -23,7 +23,7 @@ fn a_member_that_has_moved_notes_its_address_at_once_and_keeps_the_nonce() {
 }
 
 #[test]
-fn a_replica_notes_no_address_if_it_is_recorded_has_no_copy_or_finds_its_leader() {
+fn a_replica_notes_no_address_if_it_is_recorded_has_no_data_or_finds_its_leader() {
     for (own, other) in
         [(member(1), silent(2)), (vacant(4).moved(), silent(2)), (member(1).moved(), leader(2))]
     {
@@ -35,7 +35,7 @@ fn a_replica_notes_no_address_if_it_is_recorded_has_no_copy_or_finds_its_leader(
 }
 
 #[test]
-fn a_member_notes_its_address_only_if_no_recorded_copy_is_as_new() {
+fn a_member_notes_its_address_only_if_no_recorded_replica_has_data_as_new() {
     let mut replica = Transcript::anchored(member(2).moved(), record_with("moved1:1"));
     replica.at(0, [member(1).moved()], WAITS);
     assert_eq!(waiting(&replica), ["moved1:1"]);

@@ -1,7 +1,7 @@
 //! Says who calls a gateway: a client in this process, a remote client, or another member.
 //!
 //! The kind of caller is fixed when its gateway is created. Which *user* calls
-//! ([`Caller`](crate::api::auth::Caller)) follows from the proof, and a `Login` can change it.
+//! ([`Caller`]) follows from the proof, and a `Login` can change it.
 
 use crate::api::auth::Caller;
 use crate::member::credentials::proof::CallerProof;

@@ -97,7 +97,8 @@ impl Gateway {
         Ok(client)
     }
 
-    /// Handles a leader-only request: calls `as_leader` if this member leads, and otherwise sends `to_leader` to the leader.
+    /// Handles a request that only the leader answers: calls `as_leader` if this member leads, and otherwise sends
+    /// `to_leader` to the leader.
     pub(crate) fn on_leader<'a>(
         &'a self,
         as_leader: &'a (dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),

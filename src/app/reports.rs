@@ -184,7 +184,7 @@ impl App {
                     _ = changes.changed().await;
                 }
             }
-            // Each round visits all rows, so thousands of changes have to share one.
+            // Each pass visits all rows, so thousands of changes have to share one.
             sleep(SAMPLE_EVERY / 10).await;
         }
     }

@@ -19,7 +19,7 @@
 //! # Guarantees
 //!
 //! - A wait succeeds only after the given number of parties has waited at the same time. One write releases exactly that
-//!   many, the oldest first. Further parties wait for the next round, so a barrier can be used again and again.
+//!   many, the oldest first. Further parties wait for the next release, so a barrier can be used again and again.
 //! - A party that is cut off during the release learns of it later, as long as its session is alive.
 //! - **There is no fencing**, because a party holds nothing. A party that has died counts until its session ends, and any
 //!   party can die or give up right after it was counted.

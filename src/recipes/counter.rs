@@ -40,7 +40,7 @@ pub struct Counter {
     map: Map<i64>,
 }
 
-/// What one addition of a round learns.
+/// What one addition of a batch learns.
 struct Addition {
     before: i64,
     /// The revision of the counter's last write.

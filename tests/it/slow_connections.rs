@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Longer than an election, a round of a replica, and a question of a client's router.
+/// Longer than an election, a probe of a replica, and a question of a client's router.
 const OPENING: Duration = Duration::from_millis(2200);
 
 /// Three members with default options, which reach each other through proxies.

@@ -1,4 +1,4 @@
-//! Serves all callers that arrive during one request with the next one.
+//! Batches the callers of a key: all that arrive during one request are served together by the next one.
 
 use super::line::Line;
 use crate::client::Client;
@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The next round waits at most this long, because that time adds to the timeout of its callers.
+/// The next batch waits at most this long, because that time adds to the timeout of its callers.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
 struct KeyRounds<Q, A> {
@@ -20,7 +20,7 @@ struct KeyRounds<Q, A> {
     next: Mutex<Option<NextRound<Q, A>>>,
 }
 
-/// The calls that wait for the round in flight.
+/// The calls that wait for the batch in flight.
 struct NextRound<Q, A> {
     calls: Vec<(Q, oneshot::Sender<Result<A>>)>,
     /// The callers own this future, and any of them can poll it.
@@ -34,13 +34,13 @@ impl<Q, A> Default for KeyRounds<Q, A> {
 }
 
 impl Client {
-    /// Adds `question` to the next round of `key`, and returns its answer. The `serve` of the
-    /// round's first caller answers all questions, in their order. It begins after all their calls
+    /// Adds `question` to the next batch of `key`, and returns its answer. The `serve` of the
+    /// batch's first caller answers all questions, in their order. It begins after all their calls
     /// have begun, so its requests are linearizable for each caller.
     ///
     /// # Cancel safety
     ///
-    /// A round that has begun goes on as long as any of its callers waits.
+    /// A batch that has begun goes on as long as any of its callers waits.
     pub(crate) async fn in_round<Q: Send + 'static, A: Send + 'static>(
         &self,
         key: &str,

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 /// The temporary lease's TTL exceeds the holder's by this much, to cover the steps before the revocation.
 const EXTRA_TTL: Duration = Duration::from_secs(10);
-/// The maximum number of rounds in which `force_out` reads the holder's keys and moves them to the temporary lease.
+/// The maximum number of passes in which `force_out` reads the holder's keys and moves them to the temporary lease.
 const ROUNDS_MAX: usize = 8;
 /// The maximum number of keys that are moved to the temporary lease concurrently.
 const MOVES_MAX: usize = 1024;
@@ -80,7 +80,7 @@ impl Client {
         }
         let temporary = client.grant_at_least(ttl + EXTRA_TTL).await?;
         let mut has_all_keys = true;
-        // The session may take further locks meanwhile. The number of rounds is limited, because it may do so for ever.
+        // The session may take further locks meanwhile. The number of passes is limited, because it may do so for ever.
         for _ in 0..ROUNDS_MAX {
             has_all_keys &= client.move_keys(&keys, lease, temporary).await?;
             match client.held_keys(lease).await? {

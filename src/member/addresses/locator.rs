@@ -1,7 +1,7 @@
-//! Sends the request `Locate` to many addresses at once.
+//! Runs a *probe*: sends the request `Locate` to many addresses at once.
 //!
-//! A round is short, because a replica concludes from it that another one has died. A connection
-//! can take longer to open. The locator keeps such an attempt, so a later round gets the answer.
+//! A probe is short, because a replica concludes from it that another one has died. A connection
+//! can take longer to open. The locator keeps such an attempt, so a later probe gets the answer.
 
 use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};
@@ -22,21 +22,21 @@ use tokio::time::Instant;
 const TIMEOUT_HEARTBEATS: u32 = 4;
 const TIMEOUT_MIN: Duration = Duration::from_millis(400);
 
-/// The limit of requests in flight. A round that ends early then does not connect to all replicas of a large service.
+/// The limit of requests in flight. A probe that ends early then does not connect to all replicas of a large service.
 const CALLS_AT_ONCE: usize = 8;
 
-/// The limit of connections that stay open after a round. A large service would otherwise use up the descriptors of
+/// The limit of connections that stay open after a probe. A large service would otherwise use up the descriptors of
 /// its processes.
 const KEPT_MAX: usize = 32;
 
-/// For how long a slow connection stays open after its last request. Rounds with the leader, with
+/// For how long a slow connection stays open after its last request. Probes with the leader, with
 /// the members and with all replicas take turns, and must not close each other's connections.
 const SLOW_KEPT_FOR: Duration = Duration::from_secs(15);
 
 /// The address that was asked, and its answer.
 pub(crate) type Asked = (String, Result<Located, Error>);
 
-/// Keeps the connections to the first addresses of its latest round, and those that were slow.
+/// Keeps the connections to the first addresses of its latest probe, and those that were slow.
 #[derive(Debug)]
 pub(crate) struct Locator {
     security: Security,
@@ -48,7 +48,7 @@ pub(crate) struct Locator {
 struct KeptClient {
     client: RpcClient,
     asked: Instant,
-    /// Whether a round has ended before the connection was open.
+    /// Whether a probe has ended before the connection was open.
     is_slow: bool,
 }
 
@@ -64,7 +64,7 @@ impl Locator {
     }
 
     /// Sends each request to its address, and returns the results in the order of their arrival. `arrived` sees each
-    /// answer at once. If it returns true, the round ends without the outstanding results.
+    /// answer at once. If it returns true, the probe ends without the outstanding results.
     pub(crate) fn ask<'a>(
         &'a mut self,
         requests: Vec<(String, Locate)>,
@@ -95,7 +95,7 @@ impl Locator {
         });
     }
 
-    /// Keeps the client before its call begins, because the round may be cancelled.
+    /// Keeps the client before its call begins, because the probe may be cancelled.
     fn call(
         &mut self,
         (address, locate): (String, Locate),
@@ -110,8 +110,8 @@ impl Locator {
                 let caller = Endpoint { features: LOCATES, ..Endpoint::client() };
                 let security = self.security.clone();
                 let client = RpcClient::new(address.clone(), caller, security, Handle::current());
-                // Without room for this client, the next round cannot continue its attempt. So if
-                // other connections were slow, it gets the time to connect in this round.
+                // Without room for this client, the next probe cannot continue its attempt. So if
+                // other connections were slow, it gets the time to connect in this probe.
                 if !self.keep(&address, &client) && self.has_slow_connection() {
                     timeout += OPENING_TIME;
                 }

@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// The pause before retrying, after a round of requests to the seeds has failed.
+/// The pause before retrying, after the requests to all seeds have failed.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// The timeout for one join request. It includes the time that the leader needs to connect to this
 /// node and to commit the membership entry, but not the time to connect to the seed.

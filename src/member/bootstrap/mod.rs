@@ -60,7 +60,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause between two rounds of requests.
+/// The pause between two attempts to ask the other founders.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// The time limit for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -21,7 +21,7 @@ fn crowd() -> usize {
     if has_hook() { 3 } else { 64 }
 }
 
-/// The pause between two rounds of asking the other members, and the timeout of a round.
+/// The pause between two polls of the other members, and the timeout of a poll.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A member that answers later than this is far away or busy, and gets no clients from this member.
 const NEAR: Duration = Duration::from_millis(20);

@@ -1,4 +1,5 @@
-//! Gets the read index for linearizable reads. In one *round*, a quorum confirms the leader for all waiting reads.
+//! Gets the read index for linearizable reads. In one *ReadIndex round*, a quorum confirms the leader for all waiting
+//! reads.
 //!
 //! ```text
 //! read ─┐                    ┌─ this member leads: heartbeats to a quorum ─┐
@@ -24,12 +25,12 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// The maximum number of reads that one round serves.
+/// The maximum number of reads that one ReadIndex round serves.
 const ROUND_READS_MAX: usize = 4096;
 
 type ReadIndexReply = oneshot::Sender<Result<LogPosition, Error>>;
 
-/// Queues reads for the next round.
+/// Queues reads for the next ReadIndex round.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadIndexQueue {
     /// The queue is unbounded. A bounded channel reserves a freed slot for a waiting sender. If that sender's future
@@ -57,7 +58,7 @@ impl ReadIndexQueue {
     }
 }
 
-/// Runs one round after the other, until the queue closes.
+/// Runs one ReadIndex round after the other, until the queue closes.
 pub(crate) fn answer_read_index(
     context: ReadIndexContext,
     mut waiting: mpsc::UnboundedReceiver<ReadIndexReply>,
@@ -76,7 +77,7 @@ pub(crate) fn answer_read_index(
     })
 }
 
-/// The parts of the member that `answer_read_index` uses to run a round.
+/// The parts of the member that `answer_read_index` uses to run a ReadIndex round.
 pub(crate) struct ReadIndexContext {
     pub(crate) timing: Timing,
     pub(crate) leader: Arc<LeaderTracker>,

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! granted, ended (applied) ─▶ ┌ leadership term 7 ─────────────┐
-//! renewed (quorum round)   ─▶ │ lease 12  ttl 5 s  due at 41.2 │ ─ due ─▶ Expire { deciding term 7, leases } ─▶ log
+//! renewed (ReadIndex)      ─▶ │ lease 12  ttl 5 s  due at 41.2 │ ─ due ─▶ Expire { deciding term 7, leases } ─▶ log
 //!                             └────────────────────────────────┘
 //! ```
 //!
@@ -19,8 +19,8 @@
 //!   then counts from the last moment at which an earlier leader could have acknowledged a renewal.
 //! - A new leader's clock begins at the last logged reading, plus at most the time since this member applied that
 //!   reading. So the clock never gains on real time, and no logged deadline passes early.
-//! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
-//!   arrived.
+//! - A renewal is acknowledged only after a quorum has confirmed this leader, in a ReadIndex round that began after the
+//!   renewal arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
 
 mod clock;
@@ -251,8 +251,9 @@ impl Lessor {
         self.tick_changed.notify_one();
     }
 
-    /// Renews leases. The caller must have confirmed that this member is the leader, in a round that began after the
-    /// request arrived. Returns `None` if this member is not the leader of `term`, or does not know the leases yet.
+    /// Renews leases. The caller must have confirmed that this member is the leader, in a ReadIndex round that began
+    /// after the request arrived. Returns `None` if this member is not the leader of `term`, or does not know the
+    /// leases yet.
     pub(crate) fn renew(&self, term: u64, ids: &[LeaseId]) -> Option<Renewed> {
         let mut term_leases = self.term_leases();
         let term_leases = term_leases.as_mut().filter(|term_leases| term_leases.term == term)?;

@@ -7,7 +7,7 @@
 //! | [`reversions`] | on the leader: holds back a follower that has lost acknowledged entries |
 //! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
 //! | [`spare_connections`] | reuses connections in an election or a hand-over |
-//! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
+//! | [`group_commit`] | on the leader: joins the writes of several calls, so that they are replicated and synced together |
 //! | [`connection_log`] | logs outages of the connections to other members |
 //! | [`addresses`] | the address at which this member dials each other member |
 //! | [`process_exits`] | notices that the connections of another member have closed |

@@ -307,7 +307,7 @@ impl<T> Mirror<T> {
                 )));
             }
             let arrives = async {
-                // If the task has ended, the next round returns the cause.
+                // If the task has ended, the next iteration returns the cause.
                 if reached.wait_for(|reached| *reached >= revision).await.is_err() {
                     std::future::pending().await
                 }

@@ -72,7 +72,7 @@ pub(super) struct Idle {
 struct LastLoss(Mutex<Option<(usize, Instant)>>);
 
 impl LastLoss {
-    /// Without this, each round that has no loser would race for the oldest tasks again.
+    /// Without this, each batch that has no loser would race for the oldest tasks again.
     fn widen(&self, asked: usize) -> usize {
         let mut last = self.0.lock().ignore_poison();
         let recent = last.filter(|(_, lost)| lost.elapsed() < CHOICE_KEPT);

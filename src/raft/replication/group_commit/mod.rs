@@ -1,21 +1,21 @@
-//! Joins the writes of several calls into one round of replication, on the leader.
+//! Group commit: the leader joins the writes of several calls, so that they are replicated and synced together.
 //!
-//! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Clients
-//! that write in a loop tend to split into two groups, A and B, that take turns: each group waits for the other's
-//! round, and then for its own. So the leader *holds* (delays) new writes until the callers of the last round have
-//! *returned*, that is, have sent their next writes.
+//! Each commit costs every member a sync of its log and several wake-ups of threads, however few writes it carries.
+//! Clients that write in a loop tend to split into two sets, A and B, that take turns: each set waits for the other's
+//! commit, and then for its own. So the leader *holds* (delays) new writes until the callers of the last group commit
+//! have *returned*, that is, have sent their next writes.
 //!
 //! ```text
-//! without   ├─ round of A ─┼─ round of B ─┼─ round of A ─┼─ round of B ─┤    a write takes two rounds
-//! with      ├─ round of A and B ─┤ they return ├─ round of A and B ─┤        one round, and the way back
+//! without   ├─ commit of A ─┼─ commit of B ─┼─ commit of A ─┼─ commit of B ─┤    a write takes two commits
+//! with      ├─ commit of A and B ─┤ they return ├─ commit of A and B ─┤          one commit, and the way back
 //! ```
 //!
 //! Holding helps only if the callers return soon. Each time they do not, the leader backs off: it appends a number of
 //! calls without holding them, and that number doubles with each such failure.
 //!
 //! Invariants
-//! - A write is held until the latest round ends (at most [`ROUND_MAX`]), and then for at most twice that round's
-//!   duration. If that round had a single caller and no other call has arrived, the caller's next write is not held.
+//! - A write is held until the latest group commit ends (at most [`ROUND_MAX`]), and then for at most twice as long as
+//!   that commit took. If it had a single caller and no other call has arrived, the caller's next write is not held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
 use crate::raft::calls;
@@ -33,9 +33,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-/// The longest time for which held writes wait for a running round to end.
+/// The longest time for which held writes wait for a running group commit to end.
 const ROUND_MAX: Duration = Duration::from_millis(20);
-/// A round with this many writes or bytes is large enough: waiting for more would only leave the members idle.
+/// A group commit with this many writes or bytes is large enough: waiting for more would only leave the members idle.
 const ENOUGH_WRITES: usize = 256;
 const ENOUGH_BYTES: usize = 128 << 10;
 /// The limit of the back-off: at most this many calls are appended at once before the leader tries holding again.
@@ -64,12 +64,13 @@ struct Rounds {
 struct Round {
     number: u64,
     began: Instant,
-    /// The time after which the next round no longer waits for this one, nor for its callers.
+    /// The time after which the next group commit no longer waits for this one, nor for its callers.
     until: Instant,
     calls: usize,
-    /// How many calls of this round are still waiting for their answers.
+    /// How many calls of this group commit are still waiting for their answers.
     unanswered: usize,
-    /// How many writes the next round waits for: those of this round, and those that have arrived during it.
+    /// How many writes the next group commit waits for: those of this group commit, and those that have arrived during
+    /// it.
     expected: usize,
 }
 
@@ -100,7 +101,7 @@ impl std::fmt::Debug for HeldCall {
     }
 }
 
-/// A guard that counts one call of a round as unanswered until the guard is dropped.
+/// A guard that counts one call of a group commit as unanswered until the guard is dropped.
 pub(crate) struct InRound {
     owner: GroupCommit,
     number: u64,
@@ -127,14 +128,15 @@ impl Drop for InRound {
 }
 
 impl Rounds {
-    /// Until when held writes with a total of `size` must wait for more writes. `None` if their round can begin now.
+    /// Until when held writes with a total of `size` must wait for more writes. `None` if their group commit can begin
+    /// now.
     fn waits_until(&self, size: CallSize) -> Option<Instant> {
         let round = self.latest?;
         let are_all_back = round.unanswered == 0 && size.writes >= round.expected;
         (!size.is_enough() && !are_all_back).then_some(round.until)
     }
 
-    /// Begins a round, and returns its number.
+    /// Begins a group commit, and returns its number.
     fn begin(&mut self, calls: usize, writes: usize) -> u64 {
         let (number, began) = (self.latest.map_or(0, |it| it.number + 1), Instant::now());
         let (until, unanswered, expected) = (began + ROUND_MAX, calls, writes);
@@ -164,7 +166,8 @@ impl GroupCommit {
         Some((answers.ok()?, in_round))
     }
 
-    /// Queues the writes of a call for the next round. Returns `Err` if the caller must instead append them at once.
+    /// Queues the writes of a call for the next group commit. Returns `Err` if the caller must instead append them at
+    /// once.
     fn hold(
         &self,
         batch: &[&Payload],
@@ -172,8 +175,8 @@ impl GroupCommit {
         let bytes = batch.iter().map(|payload| payload.proposal.bytes().len()).sum();
         let size = CallSize { writes: batch.len(), bytes };
         let mut rounds = self.rounds();
-        // A cancelled call stays in `held` until the next round. The check of `held_size` keeps `held` from growing
-        // without limit if openraft stalls.
+        // A cancelled call stays in `held` until the next group commit. The check of `held_size` keeps `held` from
+        // growing without limit if openraft stalls.
         if rounds.skips > 0 || !rounds.is_open || rounds.held_size.is_enough() {
             rounds.skips = rounds.skips.saturating_sub(1);
             return Err(None);
@@ -197,8 +200,8 @@ impl GroupCommit {
         Ok(receiver)
     }
 
-    /// The task that appends held writes. It passes all calls of a round to openraft in one poll, so that openraft
-    /// appends them together.
+    /// The task that appends held writes. It passes all calls of a group commit to openraft in one poll, so that
+    /// openraft appends them together.
     pub(crate) fn run(self, raft: Raft) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let _open = Open::new(&self);
@@ -216,7 +219,7 @@ impl GroupCommit {
         })
     }
 
-    /// Waits until the next round is due, begins it, and returns the held calls that belong to it.
+    /// Waits until the next group commit is due, begins it, and returns the held calls that belong to it.
     async fn next_round(&self) -> Vec<(HeldCall, InRound)> {
         loop {
             match self.try_next_round() {
@@ -227,7 +230,8 @@ impl GroupCommit {
         }
     }
 
-    /// Begins the next round if it is due. Otherwise `Err` has the time to check again, or `None` if no call is held.
+    /// Begins the next group commit if it is due. Otherwise `Err` has the time to check again, or `None` if no call is
+    /// held.
     fn try_next_round(&self) -> Result<Vec<(HeldCall, InRound)>, Option<Instant>> {
         let mut rounds = self.rounds();
         if rounds.held.is_empty() {
@@ -248,7 +252,7 @@ impl GroupCommit {
         Ok(calls.into_iter().map(|call| (call, InRound { owner: self.clone(), number })).collect())
     }
 
-    /// Whether the next round will probably follow the latest one at once.
+    /// Whether the next group commit will probably follow the latest one at once.
     pub(crate) fn expects_round(&self) -> bool {
         let rounds = self.rounds();
         let has_company = |round: Round| round.calls > 1 || !rounds.held.is_empty();

@@ -25,7 +25,8 @@ fn held(owner: &GroupCommit, writes: usize) -> Held {
     call(owner, writes).ok().expect("the call must be held")
 }
 
-/// Runs a round of one call to its end. A second call arrives meanwhile and is held; returns the receiver of that call.
+/// Runs a group commit of one call to its end. A second call arrives meanwhile and is held; returns the receiver of
+/// that call.
 async fn two_callers(owner: &GroupCommit) -> Held {
     let first = at_once(owner, 1).expect("it begins a round");
     let second = held(owner, 1);
@@ -47,7 +48,7 @@ async fn the_writes_of_a_single_caller_are_never_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn delayed_writes_are_released_once_all_callers_of_the_last_round_write_again() {
+async fn delayed_writes_are_released_once_all_callers_of_the_last_group_commit_write_again() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _second = two_callers(&owner).await;
@@ -68,7 +69,7 @@ async fn the_leader_backs_off_exponentially_from_batching_if_callers_do_not_writ
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unanswered_replication_round_delays_only_the_next_round_and_only_briefly() {
+async fn an_unanswered_group_commit_delays_only_the_next_one_and_only_briefly() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let (_never_polled, began) = (at_once(&owner, 1), Instant::now());
@@ -79,7 +80,7 @@ async fn an_unanswered_replication_round_delays_only_the_next_round_and_only_bri
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_batch_of_writes_does_not_wait_for_the_running_round() {
+async fn a_full_batch_of_writes_does_not_wait_for_the_running_group_commit() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _running = (at_once(&owner, 1), at_once(&owner, ENOUGH_WRITES));

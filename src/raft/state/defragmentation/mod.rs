@@ -83,8 +83,8 @@ const REST: Duration = Duration::from_secs(300);
 /// The upper limit for the doubling pause between two copies. The member should still try several times a day: a group
 /// that writes too fast for a copy now is probably quieter at another hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
-/// The copy is aborted if it has not caught up after this many rounds of writing the recorded flushes to it. Each
-/// round is shorter than the previous one, unless the flushes alone keep the disk busy.
+/// The copy is aborted if it has not caught up after this many passes of writing the recorded flushes to it. Each
+/// pass is shorter than the previous one, unless the flushes alone keep the disk busy.
 const ROUNDS: usize = 16;
 
 /// The thresholds, rates and pauses of defragmentation. The constants above describe the normal values.
@@ -530,7 +530,7 @@ impl State {
         }
     }
 
-    /// One round of catching up: writes the flushes that are recorded so far to the copy, and returns their number.
+    /// One pass of catching up: writes the flushes that are recorded so far to the copy, and returns their number.
     async fn catch_up(
         self: &Arc<Self>,
         copy: &mut Option<Loaded>,
@@ -541,7 +541,7 @@ impl State {
             && let Some((flush, behind)) = self.flush_recorder.next()?
             && let Some(loaded) = copy.take()
         {
-            // Flushes that are recorded during this round are left for the next round.
+            // Flushes that are recorded during this pass are left for the next one.
             left = left.min(behind + 1) - 1;
             flushes += 1;
             point(Point::DefragmentCatchesUp);

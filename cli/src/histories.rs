@@ -25,7 +25,7 @@ pub(crate) async fn delete(
         Err(error) if matches!(error.reason(), Reason::KeyTooLong { .. }) => return Ok(()),
         _ => {}
     }
-    // If the key is set again meanwhile, its processes delete the old copies themselves.
+    // If the key is set again meanwhile, its processes delete the old history entries themselves.
     let is_deleted = Compare::create_revision(keys).equals(0);
     match client.txn().when(is_deleted).then(Op::delete(KeyRange::prefix(history))).await {
         Ok(outcome) if outcome.succeeded => out.note("the configuration's history is deleted too"),

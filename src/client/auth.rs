@@ -64,7 +64,7 @@ impl Auth {
     /// Switches authentication on. The policy needs the [user `root`](User::root). Running watches of clients without
     /// the right to read end at once.
     ///
-    /// Replicas answer after ten heartbeats, so that those without a copy of the data know of the
+    /// Replicas answer after ten heartbeats, so that those without the group's data know of the
     /// change too. A timeout of less than forty heartbeats can shorten that wait.
     pub async fn enable(&self) -> Result<()> {
         self.change(PolicyChange::Enable).await

@@ -225,8 +225,8 @@ pub enum Reason {
     /// this client. Either the client has not written for an hour, or the group was restored from a backup. The client
     /// registers again with its next write. Earlier writes that got no answer may have been applied.
     ClientForgotten,
-    /// A delayed copy of a write reached the group after the client had reported that it no longer waits for that
-    /// write. The group does not apply the copy. The client handles this error itself.
+    /// A delayed duplicate of a write reached the group after the client had reported that it no longer waits for that
+    /// write. The group does not apply the duplicate. The client handles this error itself.
     AlreadyAnswered,
     /// The write was applied, but its answer was lost on the way to the client. The group normally stores an answer so
     /// that a retry can get it, but this answer exceeded 16 KiB, or too many were stored already. Read the keys to see

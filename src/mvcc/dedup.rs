@@ -16,7 +16,7 @@
 //!
 //! Rejected designs
 //! - Random ids that clients choose. Once the group had forgotten a client, it could not tell a
-//!   late copy of its first write from the first write of a new client.
+//!   late duplicate of its first write from the first write of a new client.
 //! - A lease for each client. All clients would renew all the time, so that the group could forget
 //!   a few.
 //! - Retries by the member. A member repeats only what was certainly not written to a log, while

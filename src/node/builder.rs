@@ -279,7 +279,7 @@ impl NodeBuilder {
     ///
     /// The quota is not an exact limit, so the disk needs more space:
     ///
-    /// - The log, free pages in the file, and the copy that a defragmentation makes do not count.
+    /// - The log, free pages in the file, and the new file that a defragmentation writes do not count.
     /// - Writes that were accepted before the quota was reached are still applied. That can be about 64 MiB.
     ///
     /// The group also refuses writes that need space while the free space on the leader's disk is below a reserve. The
@@ -334,8 +334,8 @@ impl NodeBuilder {
 
     /// How long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
     /// founders when the group is founded, and [`join`](Self::join) for a member that accepts this node. If the node's
-    /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for a copy from another
-    /// member. A start logs what it is waiting for after five seconds, and then once a minute.
+    /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for the state from
+    /// another member. A start logs what it is waiting for after five seconds, and then once a minute.
     pub fn patience(mut self, others: Duration) -> Self {
         self.0.patience = Some(others);
         self

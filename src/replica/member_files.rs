@@ -213,7 +213,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
         // The incomplete state is a copy. The member's own files were retired before the restore began.
         retire(data, None, Disposal::Delete)?;
     }
-    // A claim can go on without its copy, and leave an incomplete file.
+    // A claim can go on without the member's data, and leave an incomplete file.
     let mut is_interrupted =
         retire::is_empty(data)? && (clock.is_some() || inspect(&path, &|| true).is_ok());
     if bug(Bug::InterruptedRefoundingIsEmpty) {

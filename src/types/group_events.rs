@@ -93,7 +93,7 @@ pub enum GroupEvent {
         decision: String,
     },
     /// This replica's group had lost its majority, and another group has replaced it. The latest
-    /// writes may be missing, or all data if no replica had a copy.
+    /// writes may be missing, or all data if no replica had the group's data.
     Refounded {
         /// The id of the new group.
         group: u128,

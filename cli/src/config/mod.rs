@@ -321,8 +321,8 @@ async fn roll_back(client: &Client, key: &str, revision: Revision) -> Result<Rev
     Ok(client.put(key, copy.value).await?)
 }
 
-/// The history's copy of the value of `revision`. A write of the same bytes shares the copy before
-/// it. The copy's key with `+` has the revision of the last such write.
+/// The history entry for the value of `revision`. A write of the same bytes shares the entry before
+/// it. The entry's key with `+` has the revision of the last such write.
 async fn copy_of(
     client: &Client,
     key: &str,
@@ -403,7 +403,7 @@ fn print_value(value: &[u8], out: Output) -> Result<(), Failure> {
 }
 
 /// Whether the history has the stored value; `None` if it is empty. A write of the same bytes gets
-/// no copy of its own.
+/// no history entry of its own.
 pub(crate) async fn is_accepted(
     client: &Client,
     key: &str,
@@ -484,7 +484,7 @@ fn copy_key(key: &str, revision: Revision) -> String {
     format!("{}{:020}", recipe_prefix("config", key), revision.get())
 }
 
-/// The revision of the value in a copy; `None` for a key that the library does not take for a copy.
+/// The revision of the value in a history entry; `None` for a key that the library does not take for one.
 fn revision_of(key: &str, copy: &KeyValue) -> Option<Revision> {
     let digits = str::from_utf8(&copy.key).ok()?.rsplit('/').next()?;
     let revision = Revision::from(digits.parse::<u64>().ok()?);

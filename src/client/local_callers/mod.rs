@@ -5,7 +5,7 @@
 //!     ├─ Line, one caller at a time, in the order of arrival
 //!     │    ├─ KeyTurn            updates and transactions
 //!     │    └─ Client::in_round   one request serves all waiters: counters, tasks, worker ids
-//!     └─ any other type          the copy of a wait queue, in `recipes/support/shared_queue`
+//!     └─ any other type          the mirror of a wait queue, in `recipes/support/shared_queue`
 //! ```
 //!
 //! Invariant: a line is only advice. Each write still has its conditions, so a caller may go on

@@ -369,7 +369,7 @@ impl BootstrapState {
     }
 
     /// For the only member of a group: fails if it has founded the group alone, and is now given other founders. They
-    /// would never become members, and the application would believe that it has several copies.
+    /// would never become members, and the application would believe that its data is replicated.
     pub(crate) fn check_alone(&self) -> Result<(), Error> {
         let Founders { name, addresses, .. } = &self.founders;
         let founding = self.founding().filter(|it| it.founders.len() == 1 && !self.has_joined());

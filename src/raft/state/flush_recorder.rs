@@ -60,10 +60,10 @@ impl From<LoadError> for DefragmentError {
     }
 }
 
-/// Tells a defragmentation what was flushed since its copy began, and whether a snapshot is being received.
+/// Tells a defragmentation what was flushed since it began, and whether a snapshot is being received.
 #[derive(Debug, Default)]
 pub(super) struct FlushRecorder {
-    /// The flushes since the copy began. `None` if no copy is being made.
+    /// The flushes since the defragmentation began. `None` if none is running.
     tail: Mutex<Option<RecordedFlushes>>,
     /// Counts snapshots that are being received or installed.
     pub(super) receiving: TransferCounter,

@@ -174,7 +174,7 @@ pub(crate) struct State {
     pub(crate) watches: Arc<WatchRegistry>,
     pub(crate) lessor: Lessor,
     pub(crate) journal: journal::Journal,
-    /// The copies of this state that other members are fetching for a repair.
+    /// The snapshots of this state that other members are fetching for a repair.
     pub(crate) repair_sources: RepairSources,
     pub(crate) backups: Backups,
     /// The hashes of the state at earlier log indexes, which members compare to detect a diverged state.

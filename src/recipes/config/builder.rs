@@ -167,7 +167,7 @@ impl<T> ConfigBuilder<T> {
     /// Sets how many good values the [history](Config::history) keeps: 20 by default, and 100 at most. Give all
     /// processes the same number, because each one that adds a value deletes those beyond its own number.
     ///
-    /// With 0 this process makes no copies, and does not report its default, which suits a secret.
+    /// With 0 this process adds nothing to the history, and does not report its default, which suits a secret.
     /// It then cannot start during a bad value.
     pub fn keep(mut self, values: usize) -> Self {
         self.kept = values;
@@ -183,15 +183,15 @@ impl<T> ConfigBuilder<T> {
     }
 
     /// Lets the configuration open while the group has no majority. If the group has not answered
-    /// after two seconds, it takes the copy of the member that serves this client, or the default
+    /// after two seconds, it takes the value from the data of the member that serves this client, or the default
     /// if the key is not set there. The value [is stale](Config::is_stale) until the group answers.
-    /// Without a good copy, opening waits for the group without a limit.
+    /// Without a good value there, opening waits for the group without a limit.
     pub fn open_in_outage(mut self) -> Self {
         self.in_outage = self.in_outage.max(InOutage::TakeCopy);
         self
     }
 
-    /// Like [`open_in_outage`](Self::open_in_outage), but without a good copy the configuration
+    /// Like [`open_in_outage`](Self::open_in_outage), but without a good value in the member's data the configuration
     /// opens with its default, after three seconds. This process then differs from those that
     /// have the stored value, until it gets that value. The work of an `App` waits for it.
     pub fn default_in_outage(mut self) -> Self {

@@ -213,7 +213,7 @@ impl<T> Config<T> {
         // Without the value in use, the second entry would be the value before the previous one.
         self.history.copy_now().await;
         let mut copies = self.history.all_copies().await?;
-        // A history from version 0.1.5 begins with a copy of the default.
+        // A history from version 0.1.5 begins with an entry for the default.
         if self.history.has_room(copies.len())
             && let Ok(default) = self.rules.encode(&self.default)
             && copies.last().is_none_or(|(_, oldest)| *oldest != default)
@@ -269,7 +269,7 @@ impl<T> Config<T> {
     }
 
     /// Puts a write of this process into effect, and into the history at once. If this process is a
-    /// tool that ends now, no other process might be there to copy the value.
+    /// tool that ends now, no other process might be there to add the value to the history.
     async fn finish_write(
         &self,
         old: Option<KeyValue>,

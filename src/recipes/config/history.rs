@@ -1,5 +1,5 @@
-//! The history of a configuration: copies of its last good values. The group's own history is not enough, because it
-//! is compacted after an hour by default.
+//! The history of a configuration: its last good values, each in a key of its own, called a *history entry*. The
+//! group's own history is not enough, because it is compacted after an hour by default.
 //!
 //! ```text
 //! quorate/config/api%2Flimits/00000000000000000041 = {"burst":20}     api/limits had this value from revision 41 on
@@ -8,18 +8,18 @@
 //! quorate/config/api%2Flimits/seen                                    [`SeenWrites`]
 //! ```
 //!
-//! Only a process of the application can tell that a value is good, so the readers write the copies. A reader first
-//! waits for a random time, and then writes only copies that are still missing. So one of many readers usually writes.
+//! Only a process of the application can tell that a value is good, so the readers write the entries. A reader first
+//! waits for a random time, and then writes only entries that are still missing. So one of many readers usually writes.
 //!
 //! Invariants
-//! - A copy is written only by a process whose check has accepted the value.
-//! - The transaction that adds a copy also deletes all but the newest ones. It fails if another copy was added since
+//! - An entry is written only by a process whose check has accepted the value.
+//! - The transaction that adds an entry also deletes all but the newest ones. It fails if another entry was added since
 //!   the writer has listed them, so concurrent writers cannot exceed the limit.
-//! - A value gets no copy if the copy before it has the same bytes. The key with `+` then
+//! - A value gets no entry if the entry before it has the same bytes. The key with `+` then
 //!   has the revision of that *rewrite*, so that a rollback finds it after a compaction.
-//! - A deletion of the key deletes the copies, because they may have a secret. No copy is added
+//! - A deletion of the key deletes the entries, because they may have a secret. No entry is added
 //!   for a value from before that deletion.
-//! - A failure to write a copy fails no call, and delays no change of the value.
+//! - A failure to write an entry fails no call, and delays no change of the value.
 
 use super::open_configs::SavedKeys;
 use super::seen_writes::SeenWrites;
@@ -38,13 +38,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The longest delay before a reader writes missing copies. A value that arrives during a delay waits for two.
+/// The longest delay before a reader writes missing history entries. A value that arrives during a delay waits for two.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delays are spread for up to this many readers of one key.
 const READERS_MAX: u32 = 4096;
-/// The pause after the group has refused a copy. Each denial is a record in the audit log of a member.
+/// The pause after the group has refused a history entry. Each denial is a record in the audit log of a member.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
-/// How many earlier values of the key a process reads from the group's own history, before it turns to the copies.
+/// How many earlier values of the key a process reads from the group's own history, before it turns to this one.
 const LOOK_BACK_MAX: usize = 20;
 
 /// Stored values, each by the revision that wrote it.
@@ -62,7 +62,7 @@ pub(super) struct EarlierValue<T> {
     pub(super) value: T,
     pub(super) revision: Revision,
     pub(super) stored: Bytes,
-    /// The version of the key. 0 for a copy, which does not record it.
+    /// The version of the key. 0 for a history entry, which does not record it.
     version: u64,
     /// Whether the key may have had a later good value, which can no longer be read.
     pub(super) may_lack_later: bool,
@@ -72,11 +72,11 @@ pub(super) struct ValueHistory {
     pub(super) client: Client,
     pub(super) key: String,
     prefix: String,
-    /// How many copies stay. With 0 this process writes none.
+    /// How many history entries stay. With 0 this process writes none.
     kept: usize,
-    /// The newest values that this process has accepted, and whose copies may be missing.
+    /// The newest values that this process has accepted, and whose history entries may be missing.
     uncopied: Mutex<Values>,
-    /// A revision at which the key did not exist, while the copies before it may be left.
+    /// A revision at which the key did not exist, while the history entries before it may be left.
     deleted_at: Mutex<Option<Revision>>,
     accepted: Notify,
     /// Only a service records the writes that it has seen, and looks for gaps.
@@ -103,7 +103,8 @@ impl ValueHistory {
         }
     }
 
-    /// Fails if the keys of the copies would be too long. That depends on the client's namespace, so the client decides.
+    /// Fails if the keys of the history entries would be too long. That depends on the client's namespace, so the
+    /// client decides.
     pub(super) async fn refuse_long_key(&self) -> Result<()> {
         if self.kept == 0 {
             return Ok(());
@@ -122,7 +123,7 @@ impl ValueHistory {
         }
     }
 
-    /// Remembers a good value, so that it gets a copy.
+    /// Remembers a good value, so that it gets a history entry.
     pub(super) fn remember(&self, revision: Revision, created: Revision, stored: &[u8]) {
         if self.kept == 0 {
             return;
@@ -141,7 +142,7 @@ impl ValueHistory {
         self.accepted.notify_one();
     }
 
-    /// Notes that the key did not exist at `revision`, so that the earlier copies are deleted.
+    /// Notes that the key did not exist at `revision`, so that the earlier history entries are deleted.
     pub(super) fn note_deletion(&self, revision: Revision) {
         self.has_seen_unset.store(true, Ordering::Relaxed);
         if self.kept > 0 {
@@ -194,7 +195,7 @@ impl ValueHistory {
         self.kept > 0 && self.is_of_service
     }
 
-    /// Writes the missing copies without a delay. After a failure they are left to `copy_in_background`.
+    /// Writes the missing history entries without a delay. After a failure they are left to `copy_in_background`.
     pub(super) async fn copy_now(&self) {
         let seen = *self.seen.lock().ignore_poison();
         let values = self.uncopied.lock().ignore_poison().clone();
@@ -204,7 +205,7 @@ impl ValueHistory {
         }
     }
 
-    /// Deletes the copies of a deleted key. After a failure they are left to `copy_in_background`.
+    /// Deletes the history entries of a deleted key. After a failure they are left to `copy_in_background`.
     pub(super) async fn delete_now(&self) {
         let deleted_at = *self.deleted_at.lock().ignore_poison();
         if self.delete_copies(deleted_at).await.is_ok() {
@@ -216,7 +217,7 @@ impl ValueHistory {
         let mut was_reported = false;
         loop {
             self.accepted.notified().await;
-            // This comes first, so that the record is never ahead of the copies.
+            // This comes first, so that the record is never ahead of the history entries.
             let seen = *self.seen.lock().ignore_poison();
             // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
             let values = self.uncopied.lock().ignore_poison().clone();
@@ -244,7 +245,7 @@ impl ValueHistory {
             };
             self.settle(&values);
             let Err(error) = copied else { continue };
-            // A good value has no copy, so the history has a gap.
+            // A good value has no history entry, so the history has a gap.
             *self.seen.lock().ignore_poison() = None;
             if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut was_reported, true) {
                 let key = &self.key;
@@ -258,7 +259,7 @@ impl ValueHistory {
         self.uncopied.lock().ignore_poison().retain(|revision, _| !values.contains_key(revision));
     }
 
-    /// Deletes the copies up to `revision`, and the whole history if the key is still missing.
+    /// Deletes the history entries up to `revision`, and the whole history if the key is still missing.
     async fn delete_copies(&self, revision: Option<Revision>) -> Result<()> {
         let Some(revision) = revision else { return Ok(()) };
         let (copies, _) = self.revisions(Consistency::Linearizable).await?;
@@ -287,7 +288,7 @@ impl ValueHistory {
             });
             let Some(&revision) = left.first() else { break };
             let AcceptedValue { stored, created } = &values[&revision];
-            // `newest_before` ignores the copies from before a deletion of the key.
+            // `newest_before` ignores the history entries from before a deletion of the key.
             if let Some(&before) = copies.range(..revision).next_back().filter(|it| *it >= created)
                 && self.copy_of(before).await?.as_ref() == Some(stored)
             {
@@ -346,7 +347,7 @@ impl ValueHistory {
         }
     }
 
-    /// The revision of the last rewrite of a copy's value, and that of the key that names it.
+    /// The revision of the last rewrite of a history entry's value, and that of the key that names it.
     pub(super) async fn last_rewrite(&self, copy: Revision) -> Result<(Revision, Revision)> {
         let Some(entry) = self.client.get(self.key_of(copy) + "+").await? else {
             return Ok((copy, 0.into()));
@@ -417,25 +418,25 @@ impl ValueHistory {
         Some(EarlierValue { value: (), revision, stored, version: 0, may_lack_later })
     }
 
-    /// The revisions that have a copy, and the revision of the read.
+    /// The revisions that have a history entry, and the revision of the read.
     async fn revisions(&self, consistency: Consistency) -> Result<(BTreeSet<Revision>, Revision)> {
         let read = self.client.range(self.all_keys()).keys_only().consistency(consistency);
         let (entries, listed_at) = read.read_all().await?;
         Ok((entries.iter().filter_map(|entry| self.revision_of(entry)).collect(), listed_at))
     }
 
-    /// All copies, the newest first.
+    /// All history entries, the newest first.
     pub(super) async fn all_copies(&self) -> Result<Vec<(Revision, Bytes)>> {
         let (entries, _) = self.client.range(self.all_keys()).read_all().await?;
         let copy = |entry: KeyValue| Some((self.revision_of(&entry)?, entry.value));
         let mut copies: Vec<_> = entries.into_iter().filter_map(copy).collect();
-        // A history that version 0.1.2 has stored also has copies of unchanged values.
+        // A history that version 0.1.2 has stored also has history entries of unchanged values.
         copies.dedup_by(|one, other| one.1 == other.1);
         copies.reverse();
         Ok(copies)
     }
 
-    /// The value of `revision`, if the history has it. A rewrite shares the copy before it.
+    /// The value of `revision`, if the history has it. A rewrite shares the history entry before it.
     pub(super) async fn value_of(&self, revision: Revision) -> Result<Option<Bytes>> {
         if let Some(copy) = self.copy_of(revision).await? {
             return Ok(Some(copy));
@@ -473,8 +474,8 @@ impl ValueHistory {
             let value = accept(&stored).ok()?;
             Some(EarlierValue { value, revision, stored, version, may_lack_later: false })
         };
-        // The group's own history comes first. It also has a value whose copy is not written yet, and it needs only the
-        // permission to read the key.
+        // The group's own history comes first. It also has a value whose history entry is not written yet, and it needs
+        // only the permission to read the key.
         let mut refused = entry.clone();
         for _ in 0..LOOK_BACK_MAX {
             if refused.mod_revision <= entry.create_revision {
@@ -525,8 +526,8 @@ impl ValueHistory {
         format!("{}{:020}", self.prefix, revision.get())
     }
 
-    /// `None` for a key that is no copy. A copy is written after its value. A key that claims a later revision was
-    /// imported from another group, and would displace all real copies.
+    /// `None` for a key that is no history entry. An entry is written after its value. A key that claims a later
+    /// revision was imported from another group, and would displace all real entries.
     fn revision_of(&self, entry: &KeyValue) -> Option<Revision> {
         let digits = str::from_utf8(entry.key.strip_prefix(self.prefix.as_bytes())?).ok()?;
         let revision = Revision::from(digits.parse::<u64>().ok()?);
@@ -541,7 +542,7 @@ fn seen_in(entry: &KeyValue) -> Option<SeenWrites> {
 }
 
 /// Turns a random number into a delay. Short delays are exponentially rare, so the first reader has usually written the
-/// copy before the second one looks, however many readers there are. With even odds, the writers would grow in
+/// history entry before the second one looks, however many readers there are. With even odds, the writers would grow in
 /// proportion to the readers.
 fn delay(random: u32) -> Duration {
     DELAY_MAX.mul_f64(f64::from(random % READERS_MAX + 1).log(f64::from(READERS_MAX)))

@@ -261,7 +261,8 @@ impl<T> ValueUpdater<T> {
         self.is_provisional.load(Ordering::Acquire)
     }
 
-    /// Records whether the value is only a copy or the default, or else comes from the group.
+    /// Records whether the value is only from the member's data, the saved state or the default, or else comes from the
+    /// group.
     pub(super) fn set_provisional(&self, is_provisional: bool) {
         self.is_provisional.store(is_provisional, Ordering::Release);
         let is_strict = self.row.as_ref().is_some_and(|it| !it.allows_fallback);

@@ -4,7 +4,7 @@
 //! api/limits = {"requests_per_second":100,"burst":20}      JSON, under a key of your choice
 //!      └─ watch ─▶ decode ─▶ check ─ good ────▶ the value ─▶ get() returns an Arc, without waiting
 //!                                  │                ├─▶ map ─▶ a derived value
-//!                                  │                └─▶ a copy in quorate/config/api%2Flimits/<revision>
+//!                                  │                └─▶ the history in quorate/config/api%2Flimits/<revision>
 //!                                  └ refused ─▶ last_error(); the last good value stays
 //! ```
 //!

@@ -56,7 +56,7 @@ pub(super) enum ValueStanding {
     /// The application does not have the value yet.
     #[default]
     Opening,
-    /// The value is a copy or the default, because the group has not answered.
+    /// The value is from the member's data, the saved state or the default, because the group has not answered.
     Provisional,
     /// The process has started with an earlier value. Other processes may accept the stored one.
     Earlier,
@@ -74,7 +74,7 @@ pub(super) struct ValueStatus {
     pub(super) unknown_fields: Option<String>,
     /// Whether the anchor's backup had no better value at the latest read.
     pub(super) fits_backup: bool,
-    /// Whether the member's copy lacked the key. The default is then as good as a copied value.
+    /// Whether the member's data lacked the key. The default is then as good as a value from there.
     pub(super) is_unset_in_copy: bool,
     /// Whether the process has started with an earlier value, and cannot read all later ones.
     pub(super) may_lack_later: bool,

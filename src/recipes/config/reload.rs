@@ -18,14 +18,14 @@ use std::time::Duration;
 
 /// How long the group may take to answer before a configuration opens without it.
 const OUTAGE_AFTER: Duration = Duration::from_secs(2);
-/// The timeout of a read of the member's copy, and the pause before the next one.
+/// The timeout of a read of the member's data, and the pause before the next one.
 const COPY_TIME: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 /// The subject under which a service remembers that it has found a key missing.
 const UNSET: &str = "unset";
 
-/// How long opening waits for the group, and then for the first read of the member's copy.
+/// How long opening waits for the group, and then for the first read of the member's data.
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
     group: Duration,
@@ -147,7 +147,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         pending().await
     }
 
-    /// Takes the value from the member's copy or the anchor's backup, whichever is newer. Returns
+    /// Takes the value from the member's data or the anchor's backup, whichever is newer. Returns
     /// whether the configuration can open. With an answer of the anchor it always can.
     fn take_copy<'a>(
         &'a self,
@@ -241,7 +241,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
     }
 
     /// Keeps the value current, and returns the error that has ended that. Without `opened`, first
-    /// waits for the group. A copy replaces the default meanwhile.
+    /// waits for the group. A possibly stale value replaces the default meanwhile.
     pub(super) async fn follow(
         &self,
         opened: Option<KeyPosition>,
@@ -287,7 +287,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         if entry.version == 1 && updater.row.as_ref().is_some_and(|row| row.has_noted(UNSET)) {
             self.history.record_default_before(entry).await;
         }
-        // Without an earlier value the process may still have a copy from the outage, of any age.
+        // Without an earlier value the process may still have one that it took during the outage, of any age.
         let mut may_lack_later = true;
         if let Some(good) = self.history.newest_before(entry, accept).await?
             && good.revision >= updater.revision()

@@ -4,9 +4,9 @@
 //! quorate/config/api%2Flimits/seen = {"created":41,"first":41,"first_version":1,…}
 //! ```
 //!
-//! A value gets no copy if an operator replaces it while no process runs. After a compaction or a
+//! A value gets no history entry if an operator replaces it while no process runs. After a compaction or a
 //! recovery, only the version of the key shows that there was such a write. It may have turned a
-//! switch off, so a service must not start work with a copy from before it.
+//! switch off, so a service must not start work with a value from before it.
 
 use crate::types::{KeyValue, Revision};
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ impl SeenWrites {
         Some(Self { last: later.last, last_version: later.last_version, ..self })
     }
 
-    /// Whether a write may lie between the copy `earlier` and the write `refused` that no process
+    /// Whether a write may lie between the history entry `earlier` and the write `refused` that no process
     /// has seen.
     pub(super) fn has_gap(
         &self,
@@ -73,8 +73,8 @@ impl SeenWrites {
             return false;
         }
         let begins_later = copies.iter().any(|copy| earlier < *copy && *copy <= self.first);
-        // Clients outside of a service add copies without updating this record.
-        // Each such copy counts as one more write that was seen.
+        // Clients outside of a service add history entries without updating this record.
+        // Each such entry counts as one more write that was seen.
         let added =
             copies.iter().filter(|copy| self.last < **copy && **copy < refused.mod_revision);
         let seen = self.last_version.saturating_add(added.count() as u64);

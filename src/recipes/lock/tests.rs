@@ -52,7 +52,7 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
 
 #[tokio::test(start_paused = true)]
 async fn many_contenders_of_one_client_get_the_lock_in_order_without_reading_the_queue_again() {
-    // The last waiters are too few for a copy of the queue, but they have joined it already.
+    // The last waiters are too few for a mirror of the queue, but they have joined it already.
     check_hand_overs(20, 0).await;
 }
 

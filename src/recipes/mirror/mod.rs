@@ -2,19 +2,19 @@
 //!
 //! ```text
 //! read the range at 70 ─▶ all entries ─┐
-//! watch from 71        ─▶ 73: k = v    ├─▶ the copy ─▶ get, snapshot, changed, indexes
+//! watch from 71        ─▶ 73: k = v    ├─▶ the mirror ─▶ get, snapshot, changed, indexes
 //!                      ─▶ 78: delete k ┘
 //! history compacted    ─▶ read the range again, and report the differences as changes
 //! ```
 //!
 //! Invariants
-//! - The copy always has the state of one revision, and never goes back to an older one.
-//! - During an outage the copy stays as it is, because stale entries serve an application better than no entries.
+//! - The mirror always has the state of one revision, and never goes back to an older one.
+//! - During an outage the mirror stays as it is, because stale entries serve an application better than no entries.
 //! - After a transient failure the mirror resumes its watch.
 //! - An entry that cannot be decoded keeps its key, and has an error in place of its value. It never
 //!   keeps its earlier value, so two mirrors of one type agree at each revision.
 //!
-//! A copy may be stale. If a write depends on current data, use a transaction that compares the revisions of the keys.
+//! A mirror may be stale. If a write needs current data, use a transaction that compares the revisions of the keys.
 
 mod index;
 mod snapshot;
@@ -118,7 +118,7 @@ impl Client {
     /// Keeps a local copy of all keys that begin with `prefix`, whose values are a `T` in JSON. For another
     /// [codec](crate::Codec) use [`Map::mirror`].
     ///
-    /// Returns when the copy is complete. An entry that is no `T` does not fail this call, only the
+    /// Returns when the mirror is complete. An entry that is no `T` does not fail this call, only the
     /// [reads](Mirror::get) of that entry.
     ///
     /// # Errors
@@ -139,7 +139,7 @@ impl Client {
 impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// Keeps a local copy of all keys of the map.
     ///
-    /// Returns when the copy is complete. An entry that is no `T` does not fail this call, only the
+    /// Returns when the mirror is complete. An entry that is no `T` does not fail this call, only the
     /// [reads](Mirror::get) of that entry.
     ///
     /// # Errors
@@ -193,7 +193,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
 }
 
 impl<T: DeserializeOwned + Send + Sync + 'static> Mirror<T> {
-    /// Makes a copy of `map` that begins with these entries, and applies `updates` until the first
+    /// Makes a mirror of `map` that begins with these entries, and applies `updates` until the first
     /// error. `updates` has to report its position whenever `progress` is notified.
     pub(super) async fn follow(
         map: &Map<T>,
@@ -361,7 +361,7 @@ impl<T> Mirror<T> {
     ///
     /// # Errors
     ///
-    /// The copy does not change any more after an error:
+    /// The mirror does not change any more after an error:
     ///
     /// - [`Closed`](crate::ErrorKind::Closed) if the node or client was shut down;
     /// - the cause, if the node in this process has failed or was removed from the group;

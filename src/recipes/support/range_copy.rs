@@ -1,4 +1,5 @@
-//! A copy of a key range, for a recipe that waits under a session until the range is in a certain state.
+//! An untyped mirror of a key range: a local copy that a watch keeps current. It is for a recipe that waits under a
+//! session until the range is in a certain state.
 //!
 //! Unlike a mirror it has no task, and opens its watch only when the recipe first has to wait. Each call fails when the
 //! session is lost.
@@ -61,7 +62,7 @@ impl RangeCopy {
         from.map(|(_, kv)| kv).take_while(|kv| kv.key.starts_with(prefix.as_bytes()))
     }
 
-    /// The condition that `key` is still as in this copy.
+    /// The condition that `key` is still as in this mirror.
     pub(crate) fn unchanged(&self, key: &str) -> Compare {
         Compare::mod_revision(key).equals(self.get(key).map_or(0, |kv| kv.mod_revision.get()))
     }

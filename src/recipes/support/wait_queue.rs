@@ -16,7 +16,7 @@
 //! - when its predecessor is deleted, a contender reads the queue again before it counts as the head. Its own key may
 //!   have expired while it waited, or the predecessor may have left while older entries are still in the queue.
 //!
-//! Many waiters for one lock in one process share a copy of the queue instead (`shared_queue`).
+//! Many waiters for one lock in one process share a mirror of the queue instead (`shared_queue`).
 //!
 //! An entry can have a *note*: a second key with the same last part and lease, below a separate prefix. One transaction
 //! writes both keys, and the contender deletes both. Elections keep priorities in notes.
@@ -36,8 +36,8 @@ use crate::types::{
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// From this many waiters of one lock on, a process keeps a copy of the queue for them. Each read
-/// of a predecessor scans the whole queue, whereas a copy costs an event for each change.
+/// From this many waiters of one lock on, a process keeps a mirror of the queue for them. Each read
+/// of a predecessor scans the whole queue, whereas a mirror costs an event for each change.
 const COPY_FROM_WAITERS: usize = 8;
 
 #[derive(Clone, Debug)]

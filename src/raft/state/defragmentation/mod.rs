@@ -6,7 +6,7 @@
 //! LMDB reuses free pages, but never returns them to the file system. So the member copies all rows into a new file
 //! when most of a large file is free, or when half-empty pages use up the storage quota.
 //!
-//! The member records the flushes that happen during the copy, and then replays them on the copy until it has almost
+//! The member records the flushes that happen while it copies, and then replays them on the copy until it has almost
 //! caught up. Flushes pause only for the last step: the member replays the remaining ones, and writes the copy's name
 //! into the file `CURRENT`, which names the state in use.
 //!
@@ -17,9 +17,9 @@
 //!           └ in chunks, at a limited rate            └ flushes pause, applying and reading go on
 //! ```
 //!
-//! Let T be the tables when the copy begins. The result of a flush depends only on the tables and on the applied
-//! entries. So replaying the flushes on a copy of T gives the same rows as the tables have, except for compacted
-//! history that was not copied. The member checks that
+//! Let T be the tables when the defragmentation begins. The result of a flush depends only on the tables and on the
+//! applied entries. So replaying the flushes on a copy of T gives the same rows as the tables have, except for
+//! compacted history that was not copied. The member checks that
 //! - the copied rows have the hash that is stored in T;
 //! - each replayed flush continues where the previous one ended;
 //! - in the end both files have the same metadata (such as the revision), number of rows and newest change.
@@ -36,8 +36,8 @@
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the member aborts
-//!   the copy instead of delaying writes.
+//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the rows are copied, the member
+//!   aborts the defragmentation instead of delaying writes.
 
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
@@ -62,14 +62,14 @@ mod tests;
 
 /// A file is defragmented if more than this percentage of it is free, and more than [`FREE_BYTES`].
 const FREE_PERCENT: u64 = 50;
-/// A file with at most this many free bytes is not defragmented, because the copy would cost more than it saves.
+/// A file with at most this many free bytes is not defragmented, because that would cost more than it saves.
 const FREE_BYTES: u64 = 64 << 20;
 /// How many bytes of the copy are written and synced at once. The chunks are small because a sync of the Raft log,
 /// which every write needs, may have to wait for one chunk.
 const PIECE_BYTES: usize = 1 << 20;
 /// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is more than nothing");
-/// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is aborted.
+/// How many bytes of memory the recorded flushes may take in total. Beyond that, the defragmentation is aborted.
 const TAIL_BYTES: usize = 128 << 20;
 /// The space that a copy must leave on the disk for the log.
 const SPARE_BYTES: u64 = 512 << 20;
@@ -77,13 +77,13 @@ const SPARE_BYTES: u64 = 512 << 20;
 const SPACE_CHECK_PIECES: usize = 64;
 /// How often the free space of the file is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was aborted or that has
-/// saved little space.
+/// The shortest time between two defragmentations. It doubles, up to [`REST_MAX`], after each one that was aborted or
+/// that has saved little space.
 const REST: Duration = Duration::from_secs(300);
-/// The upper limit for the doubling pause between two copies. The member should still try several times a day: a group
-/// that writes too fast for a copy now is probably quieter at another hour.
+/// The upper limit for the doubling pause between two defragmentations. The member should still try several times a
+/// day: a group that writes too fast for one now is probably quieter at another hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
-/// The copy is aborted if it has not caught up after this many passes of writing the recorded flushes to it. Each
+/// The defragmentation is aborted if the copy has not caught up after this many passes over the recorded flushes. Each
 /// pass is shorter than the previous one, unless the flushes alone keep the disk busy.
 const ROUNDS: usize = 16;
 
@@ -182,7 +182,8 @@ pub(crate) struct Defragmented {
 }
 
 impl Defragmented {
-    /// Whether the file has become at least an eighth smaller. Otherwise the pause before the next copy gets longer.
+    /// Whether the file has become at least an eighth smaller. Otherwise the pause before the next defragmentation gets
+    /// longer.
     fn has_helped(&self) -> bool {
         self.after <= self.before / 8 * 7
     }
@@ -206,7 +207,8 @@ impl Drop for RecordingGuard {
     }
 }
 
-/// A copy in progress: the reader of the current tables, and the new state into which their rows are written.
+/// A defragmentation in progress: the reader of the current tables, and the new state into which their rows are
+/// written.
 struct Copying {
     _walk: ScanMarker,
     reader: SnapshotReader,
@@ -216,8 +218,8 @@ struct Copying {
 impl Copying {
     /// Copies the next chunk and returns its size, which is 0 after the last one.
     fn step(mut self, state: &State, bytes_max: usize) -> Result<(Self, usize), DefragmentError> {
-        // Damaged rows abort the copy, but do not stop the member. `defragment_when_needed` then requests a check of
-        // all rows, which decides whether the member has to stop.
+        // Damaged rows abort the defragmentation, but do not stop the member. `defragment_when_needed` then requests a
+        // check of all rows, which decides whether the member has to stop.
         const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
         let chunk =
             self.reader.next_chunk(bytes_max).map_err(|fault| match fault.is_of_tables() {
@@ -329,13 +331,14 @@ pub(crate) fn defragment_when_needed(
     })
 }
 
-/// Decides when a copy begins. Each member adds a random delay, so that the members are not all busy with a copy at
-/// once: they apply the same writes, so their files need a defragmentation at the same time.
+/// Decides when a defragmentation begins. Each member adds a random delay, so that the members are not all busy with a
+/// defragmentation at once: they apply the same writes, so their files need a defragmentation at the same time.
 #[derive(Debug)]
 struct Schedule {
     limits: DefragmentLimits,
     rest: Duration,
-    /// The earliest time of the next copy: after the pause that follows the previous copy, plus the random delay.
+    /// The earliest time of the next defragmentation: after the pause that follows the previous one, plus the random
+    /// delay.
     due: Option<Instant>,
 }
 
@@ -344,18 +347,19 @@ impl Schedule {
         Self { limits: *limits, rest: limits.rest, due: None }
     }
 
-    /// Whether a copy should begin now. `are_passed` tells whether the file has enough unused space to be worth a copy.
+    /// Whether a defragmentation should begin now. `are_passed` tells whether the file has enough unused space to be
+    /// worth it.
     fn is_it(&mut self, now: Instant, are_passed: bool) -> bool {
         if !are_passed {
-            // Forget a due time that has passed, so that the next copy gets a new random delay. Otherwise all members
-            // would begin that copy at once.
+            // Forget a due time that has passed, so that the next defragmentation gets a new random delay. Otherwise
+            // all members would begin it at once.
             self.due = self.due.filter(|due| now < *due);
             return false;
         }
         now >= *self.due.get_or_insert_with(|| now + random_part_of(self.rest))
     }
 
-    /// Schedules the next copy when a copy has ended. `is_made` is false if the copy was aborted or has saved little
+    /// Schedules the next defragmentation when one has ended. `is_made` is false if it was aborted or has saved little
     /// space; the pause then doubles.
     fn has_ended(&mut self, now: Instant, is_made: bool) {
         let DefragmentLimits { rest, rest_max, .. } = self.limits;
@@ -365,15 +369,15 @@ impl Schedule {
 }
 
 impl State {
-    /// Whether writes are rejected for lack of space although no compacted history is left to remove. A copy may free
-    /// space then. Deletions can leave pages half empty, because LMDB merges only pages that are nearly empty; the copy
-    /// packs the rows into full pages.
+    /// Whether writes are rejected for lack of space although no compacted history is left to remove. Defragmenting may
+    /// free space then. Deletions can leave pages half empty, because LMDB merges only pages that are nearly empty; the
+    /// new file packs the rows into full pages.
     fn has_deleted_in_vain(&self) -> bool {
         !self.has_history_to_remove()
             && self.version().is_ok_and(|version| version.is_short_of_room())
     }
 
-    /// Whether a copy is in progress. If so, part of the used disk space will be free again soon.
+    /// Whether a defragmentation is in progress. If so, part of the used disk space will be free again soon.
     pub(crate) fn is_copying(&self) -> bool {
         self.flush_recorder.with_tail(|tail| tail.is_some())
     }

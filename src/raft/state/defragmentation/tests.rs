@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
 impl State {
-    /// Simulates a copy in progress until the guard is dropped.
+    /// Simulates a defragmentation in progress until the guard is dropped.
     pub(crate) fn pretend_to_copy(self: &Arc<Self>) -> impl Sized + use<> {
         RecordingGuard::begin(self, self.store().unwrap(), TAIL_BYTES)
     }

@@ -3,7 +3,7 @@
 //! Each rule admits the entries in the order of their create revisions. So a change needs only a
 //! look at the oldest entry that waits, however long the queue is.
 //!
-//! Invariant: a stale copy admits no entry too early. It can list older entries that are gone, or a
+//! Invariant: a stale mirror admits no entry too early. It can list older entries that are gone, or a
 //! writer that has become a reader, but it cannot miss an older entry.
 
 use crate::error::Result;
@@ -43,7 +43,7 @@ pub(crate) struct QueueCopy {
     waiting_values: BTreeMap<Bytes, usize>,
 }
 
-/// The key `released` of a barrier, as a copy has it.
+/// The key `released` of a barrier, as a mirror has it.
 pub(crate) struct ReleaseMark {
     pub(crate) key: Bytes,
     /// The create revision of the newest party that may go on.
@@ -196,7 +196,7 @@ mod tests {
     proptest! {
         /// A step creates a reader or a writer, downgrades an entry, or deletes kv.
         #[test]
-        fn a_copy_admits_the_entries_that_the_rule_allows_and_reports_each_one(
+        fn a_mirror_admits_the_entries_that_the_rule_allows_and_reports_each_one(
             permits in 0u32..4,
             steps in prop::collection::vec((0u8..8, any::<bool>()), 0..80),
         ) {

@@ -1,4 +1,4 @@
-//! One copy of a wait queue, for all its waiters in this process.
+//! One mirror of a wait queue, for all its waiters in this process.
 //!
 //! If each waiter read and watched the queue, the work would grow with the square of their number.
 //! So one task follows the queue while any of them waits, and wakes only those that a change
@@ -54,7 +54,7 @@ struct QueueState {
     waiters_for_any_change: Vec<oneshot::Sender<!>>,
 }
 
-/// When a waiter looks at the copy again.
+/// When a waiter looks at the mirror again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wake {
     /// When its own entry has changed, or may go on.
@@ -118,7 +118,7 @@ impl SharedQueue {
         self.until(own, Wake::ForOwnEntry, |copy| copy.has_admitted(own).then_some(())).await
     }
 
-    /// Waits until the copy has `own`, and `decide` returns a result for it. Fails with
+    /// Waits until the mirror has `own`, and `decide` returns a result for it. Fails with
     /// `SessionLost` if the session or the entry is lost.
     pub(crate) async fn until<T>(
         &self,
@@ -210,7 +210,7 @@ impl FollowedQueue {
                 Some(mark) if copy.is_release_due() => mark,
                 _ => return Ok(()),
             };
-            // While those conditions hold in the copy, it has yet to see the outcome.
+            // While those conditions hold in the mirror, it has yet to see the outcome.
             let is_behind =
                 |(written, party): &_| *written == mark.written && copy.has_place(party);
             if last.as_ref().is_some_and(is_behind) {

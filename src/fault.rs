@@ -129,7 +129,7 @@ named! {
         MovedCopyStaysHidden, StaleRecordIsTrusted, WatchOutlivesTimeline,
         ResumesAfterFailover, ClaimsBesideOtherPrimary, OldPrimaryFounds, ResumesWithoutAsking,
         JointStepIsSkipped,
-        // The leader's backups, and a command that replaces the data of an anchor.
+        // The leader's saves, and a command that replaces the data of an anchor.
         BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
         // Writes that wait for the anchor, and its changes.
         WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,

@@ -65,7 +65,7 @@ pub(crate) struct Connection {
     recorded: Option<Vec<String>>,
     #[arg(skip)]
     unserved: Option<Unserved>,
-    /// The client of a copy of the anchor's backup.
+    /// The client of a copy of the anchor's saved state.
     #[arg(skip)]
     copy: Option<Client>,
 }

@@ -187,7 +187,7 @@ tests:
           - { value: 1, labels: '{alertname="QuorateMajorityLost", severity="critical", group="g"}' }
           - { value: 1, labels: '{alertname="QuorateTwoGroups", severity="critical", group="h"}' }
 
-  - name: the leader of a group with an anchor alerts for its permit and its backup, and no other member does
+  - name: the leader of a group with an anchor alerts for its permit and its saved state, and no other member does
     interval: 1m
     input_series:
       - { series: 'quorate_anchor_permit_seconds{group="g", member="1"}', values: 30x17 }

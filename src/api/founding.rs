@@ -63,13 +63,13 @@ pub(crate) enum Tail {
     Keep,
     /// Keeps the writes, and gives their keys revisions just below the first one of the new group.
     Renumber,
-    /// Drops the tail, except for the entries up to this one. They are in a backup that a leader
+    /// Drops the tail, except for the entries up to this one. They are in a saved state that a leader
     /// has written, so they are committed.
     DropAfter(Option<LastEntry>),
 }
 
 impl Tail {
-    /// The rule without an anchor. No backup has the tail then, so it is never dropped.
+    /// The rule without an anchor. No saved state has the tail then, so it is never dropped.
     pub(crate) fn of_log(has_every_write: bool) -> Self {
         if has_every_write { Self::Keep } else { Self::Renumber }
     }

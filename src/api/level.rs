@@ -24,7 +24,7 @@
 //! | 3 | 0.1.2 | comparisons of counts, `LeaseTick` with the clock and the deadlines of leases, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
 //! | 5 | 0.1.4 | only messages |
-//! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its backup, and its encryption |
+//! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its saved state, and its encryption |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.

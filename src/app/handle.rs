@@ -274,7 +274,7 @@ impl App {
     /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
     /// with [`Closed`](Reason::Closed).
     ///
-    /// - Without a group, it opens from the anchor's backup. Work waits for the group's value.
+    /// - Without a group, it opens from the anchor's saved state. Work waits for the group's value.
     /// - The process may refuse the stored value, and find no earlier one that is still valid.
     ///   During its start, it then does no work and does not become ready. After its start, and
     ///   inside of supervised work, only this call fails, with

@@ -46,7 +46,7 @@ pub(crate) struct StoppedCopy {
     pub(crate) voters: Vec<Vec<u64>>,
 }
 
-/// The backup that the last replica leaves in its anchor.
+/// The saved state that the last replica leaves in its anchor.
 #[derive(Debug)]
 pub(crate) struct LastExcerpt {
     pub(crate) copy: StoppedCopy,
@@ -123,7 +123,7 @@ impl ReplicaFiles {
         copy
     }
 
-    /// Writes the backup of an anchor to the backup file.
+    /// Writes an anchor's saved state to the backup file.
     pub(crate) fn stage(&self, backup: &[u8]) -> Result<(), Error> {
         Ok(lmdb::replace_file(&self.data.join(BACKUP), backup)?)
     }
@@ -170,7 +170,7 @@ impl ReplicaFiles {
         }
     }
 
-    /// The member's data as a backup for an anchor. Leaves the sessions out only if they do not fit
+    /// The member's data as a saved state for an anchor. Leaves the sessions out only if they do not fit
     /// beside the needed data.
     pub(crate) fn excerpt(
         &self,

@@ -187,7 +187,7 @@ async fn a_leader_that_stops_with_an_unanswered_write_logs_nothing_of_openraft()
 }
 
 #[tokio::test]
-async fn a_lost_majority_and_a_missing_backup_bring_no_advice_for_groups_without_an_anchor() {
+async fn a_lost_majority_and_a_missing_saved_state_bring_no_advice_for_groups_without_an_anchor() {
     let (log, _guard) = Log::capture();
     let anchor = MemoryAnchor::default();
     let group = Group::builder(3).anchor(anchor.clone()).start_service(billing).await.unwrap();

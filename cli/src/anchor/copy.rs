@@ -1,4 +1,4 @@
-//! A private node with the data of a backup, to which a command connects as to a group.
+//! A private node with the data of a backup or of an anchor's saved state, to which a command connects as to a group.
 
 use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
@@ -54,7 +54,7 @@ impl BackupCopy {
         }
     }
 
-    /// Copies the anchor's backup, and tells the operator how current that is.
+    /// Copies the anchor's saved state, and tells the operator how current that is.
     pub(crate) async fn to_read(
         Unserved { group, cause }: &Unserved,
         out: Output,
@@ -69,12 +69,12 @@ impl BackupCopy {
     }
 }
 
-/// The backup, unless it is missing or damaged.
+/// The saved state, unless it is missing or damaged.
 pub(crate) fn data_of(contents: &AnchorContents) -> Option<&[u8]> {
     contents.backup.as_ref().and(contents.bytes.as_deref())
 }
 
-/// Fails if the backup is missing or damaged.
+/// Fails if the saved state is missing or damaged.
 pub(crate) fn require_data<'a>(
     group: &StoredGroup,
     contents: &'a AnchorContents,
@@ -85,7 +85,7 @@ pub(crate) fn require_data<'a>(
     })
 }
 
-/// Whether the anchor has no backup, and its record knows of none that is lost.
+/// Whether the anchor has no saved state, and its record knows of none that is lost.
 pub(super) fn is_empty(contents: &AnchorContents) -> bool {
     contents.bytes.is_none() && contents.fault.is_none()
 }
@@ -103,7 +103,7 @@ pub(super) fn no_backup(group: &StoredGroup) -> Failure {
     )
 }
 
-/// A backup has all values and the hashes of passwords.
+/// The data has all values and the hashes of passwords.
 pub(crate) fn private_folder() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
     made.map_err(|it| Failure::from(it).hint("set TMPDIR to a directory for a copy of the data"))

@@ -164,7 +164,7 @@ async fn local_replica(connection: &Connection) -> Option<Answer> {
 }
 
 /// Returns the address of a member, or why there is none. Fails if a member runs without a
-/// majority: it may have writes that the backup lacks.
+/// majority: it may have writes that the saved state lacks.
 pub(super) async fn search(
     group: &StoredGroup,
     record: Option<&RecordInfo>,

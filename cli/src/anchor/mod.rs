@@ -4,7 +4,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`locate`] | finds the running members |
-//! | [`copy`] | serves reads from a copy of the backup |
+//! | [`copy`] | serves reads from a copy of the saved state |
 //! | [`replace`] | changes the data while no member serves |
 //! | [`wait`] | says for how long replicas wait for a permit |
 

@@ -1,7 +1,7 @@
 //! Replaces the data of an anchor while no member serves.
 //!
 //! ```text
-//! try it on a copy ─▶ take the anchor over ─▶ keep the old backup in a file ─▶ write the new one
+//! try it on a copy ─▶ take the anchor over ─▶ keep the old saved state in a file ─▶ write the new one
 //! ```
 //!
 //! A takeover stops the service for a permit. So each refusal that can come before it does.
@@ -160,7 +160,7 @@ fn report(keys: u64, old: Option<PathBuf>, out: Output) -> Result<(), Failure> {
     out.either(text, &json!({ "keys": keys, "old_backup": old.map(|it| it.display().to_string()) }))
 }
 
-/// Fails if a replica would refuse the backup.
+/// Fails if a replica would refuse the saved state.
 fn complete_data<'a>(
     group: &StoredGroup,
     contents: &'a AnchorContents,
@@ -215,7 +215,7 @@ fn refuse_without_secret(cause: &str) -> Result<(), Failure> {
     Err(failure.hint("set QUORATE_SECRET as the replicas have it"))
 }
 
-/// Also returns the file with the old backup, if the anchor has one.
+/// Also returns the file with the old saved state, if the anchor has one.
 async fn take_over(
     group: &StoredGroup,
     flags: &Replacing,

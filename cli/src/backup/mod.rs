@@ -201,7 +201,7 @@ async fn fill_from_anchor(
     Ok(Backup::inspect(draft.path()).await?)
 }
 
-/// Why the anchor's backup may lack acknowledged writes, if it may.
+/// Why the anchor's saved state may lack acknowledged writes, if it may.
 fn doubt_about(contents: &AnchorContents) -> Option<String> {
     if contents.has_all_writes() {
         return None;

@@ -124,7 +124,7 @@ impl Args {
     }
 
     pub(crate) fn can_read_backup(&self) -> bool {
-        // The backup can have the reports of processes that have ended.
+        // The saved state can have the reports of processes that have ended.
         self.replacing().is_none() && !matches!(self.action, Action::Status { .. })
     }
 

@@ -227,7 +227,7 @@ impl ValueHistory {
             }
             // Only this record lets a process that restarts now take its default again.
             let refuses_first = values.is_empty() && seen.is_some_and(|seen| seen.follow_default());
-            // The backup of an anchor has no other history, and its replicas are few.
+            // The saved state of an anchor has no other history, and its replicas are few.
             if !has_anchor && !refuses_first {
                 self.client.sleep(delay(random() as u32)).await;
             }
@@ -398,7 +398,7 @@ impl ValueHistory {
         Ok(self.revisions(Consistency::Linearizable).await?.0.last() > Some(&revision))
     }
 
-    /// The last accepted value before `entry`, according to the keys of a backup.
+    /// The last accepted value before `entry`, according to the keys of a saved state.
     pub(super) fn newest_in(
         &self,
         saved: &SavedKeys,

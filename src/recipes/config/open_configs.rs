@@ -39,14 +39,14 @@ tokio::task_local! {
     pub(crate) static IN_WORK: Arc<str>;
 }
 
-/// The revision and the keys of an anchor's backup.
+/// The revision and the keys of an anchor's saved state.
 pub(crate) type SavedKeys = Arc<(Revision, BTreeMap<Bytes, KeyValue>)>;
 
-/// How a service reads the backup of its anchor.
+/// How a service reads the saved state of its anchor.
 pub(crate) struct SavedKeysReader {
     /// Returns `None` if the anchor cannot tell which keys the group has.
     pub(crate) read: Box<dyn Fn() -> BoxFuture<'static, Option<SavedKeys>> + Send + Sync>,
-    /// Notified when no group serves the process, and the backup has changed.
+    /// Notified when no group serves the process, and the saved state has changed.
     pub(crate) changes: watch::Receiver<()>,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct ValueStatus {
     pub(super) revision: Revision,
     pub(super) refused: Option<ConfigRefusal>,
     pub(super) unknown_fields: Option<String>,
-    /// Whether the anchor's backup had no better value at the latest read.
+    /// Whether the anchor's saved state had no better value at the latest read.
     pub(super) fits_backup: bool,
     /// Whether the member's data lacked the key. The default is then as good as a value from there.
     pub(super) is_unset_in_copy: bool,

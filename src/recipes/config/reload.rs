@@ -147,7 +147,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         pending().await
     }
 
-    /// Takes the value from the member's data or the anchor's backup, whichever is newer. Returns
+    /// Takes the value from the member's data or the anchor's saved state, whichever is newer. Returns
     /// whether the configuration can open. With an answer of the anchor it always can.
     fn take_copy<'a>(
         &'a self,
@@ -172,7 +172,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
             .boxed()
     }
 
-    /// Takes the value in the anchor's backup, unless the process knows a later state of the key.
+    /// Takes the value in the anchor's saved state, unless the process knows a later state of the key.
     /// Returns whether the anchor has answered.
     async fn take_backup(&self, updater: &ValueUpdater<T>) -> bool {
         let Some(reader) = updater.backup_reader() else { return false };
@@ -189,7 +189,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         true
     }
 
-    /// Keeps the value as current as the anchor's backup, whenever no group serves the process.
+    /// Keeps the value as current as the anchor's saved state, whenever no group serves the process.
     pub(super) fn follow_backup<'a>(&'a self, updater: &'a ValueUpdater<T>) -> BoxFuture<'a, !> {
         Box::pin(async move {
             let Some(reader) = updater.backup_reader() else { return pending().await };
@@ -206,7 +206,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         })
     }
 
-    /// Takes `entry` if it is good, or else the last accepted value in the backup. Returns whether
+    /// Takes `entry` if it is good, or else the last accepted value in the saved state. Returns whether
     /// one of them is good.
     async fn take_entry(
         &self,

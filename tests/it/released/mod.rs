@@ -62,7 +62,7 @@ const VERSIONS: [&str; 7] =
     ["5fdf7b6", "level-2", "1a65871d", "159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a group of replicas, with users and the records of recipes.
 const WITH_REPLICAS: [&str; 5] = ["1a65871d", "159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
-/// The archives that also have the records and backups of anchors.
+/// The archives that also have the records and saved states of anchors.
 const WITH_ANCHORS: [&str; 4] = ["159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a backup of format 2, and a record with notes.
 const SINCE_LEVEL_5: [&str; 3] = ["9b011ff7", "ed280927", "7a7f9811"];

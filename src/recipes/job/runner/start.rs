@@ -101,7 +101,7 @@ impl Runner<'_> {
             patience = Duration::MAX;
         }
         let may_begin = async {
-            // After a recovery from an older backup, another process would run this slot again.
+            // After a recovery from an older saved state, another process would run this slot again.
             let is_saved = self.save_start(&key).await?;
             self.until_precondition().await.map(|()| is_saved)
         };

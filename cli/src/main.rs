@@ -98,9 +98,9 @@ enum Command {
     Health,
     /// Show where each election, job and set of shards of a service runs, or why it does not
     Work(work::Args),
-    /// Show the recent changes of leader, members and alarms
+    /// Show the recent changes of Raft leader, members and alarms
     Events,
-    /// List the members as the leader sees them
+    /// List the members as the Raft leader sees them
     Members,
     /// Make a learner a voter, when it has caught up
     Promote(members::Promote),
@@ -108,7 +108,7 @@ enum Command {
     Replace(members::Replace),
     /// Remove a member for good
     Remove(members::One),
-    /// Hand the leadership of the group to a voter
+    /// Make a voter the Raft leader
     MoveLeader(members::One),
     /// Read a key, or a range of keys
     Get(keys::Get),

@@ -265,7 +265,7 @@ impl fmt::Display for Alarm {
             Self::LooseIdentity => {
                 f.write_str("a caller was accepted that quorate 0.2 refuses: the log says why")
             }
-            Self::NotSaved => f.write_str("the anchor has no current backup: `quorate status` says why"),
+            Self::NotSaved => f.write_str("the anchor has no current saved state: `quorate status` says why"),
             Self::AnchorNearlyFull => {
                 f.write_str("the anchor is nearly full: `quorate status` names the largest prefixes")
             }

@@ -63,7 +63,7 @@ impl BackupCopy {
         let data = require_data(group, &contents)?;
         let doubt =
             if contents.has_all_writes() { "" } else { ", which may lack the latest writes" };
-        out.note(format!("{cause}: the command reads the anchor's backup{doubt}"));
+        out.note(format!("{cause}: the command reads the anchor's saved state{doubt}"));
         contents.fault.iter().for_each(|fault| out.note(format!("warning: {fault}")));
         Self::of_bytes(data).await
     }

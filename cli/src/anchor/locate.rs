@@ -256,7 +256,7 @@ pub(super) async fn search(
     match is_running {
         true => Err(Failure::new(Exit::Unavailable, cause).hint(
             "a member runs, and can replace the group within a permit: try again then. With \
-             --take-over, `config` and `restore` change the backup, and lose unsaved writes",
+             --take-over, `config` and `restore` change the saved state, and lose unsaved writes",
         )),
         false => Ok(Err(cause)),
     }

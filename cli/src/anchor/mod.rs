@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Action {
-    /// Show the record and the backup. Exits with 7 if new replicas could not start from them
+    /// Show the record and the saved state. Exits with 7 if new replicas could not start from them
     Show,
     /// Let replicas start from what is left, after the store has lost or damaged saved data
     AcceptLoss(ReplacingAll),
@@ -34,7 +34,7 @@ pub(crate) enum Action {
     ///
     /// Beside a group that is only cut off from the store, this makes two leaders.
     ///
-    /// The command watches the record for ten seconds, and refuses if that is renewed.
+    /// The command keeps reading the record for ten seconds, and refuses if that is renewed.
     ///
     /// No remote client may hold a lock.
     EndWait,

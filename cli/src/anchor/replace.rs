@@ -25,7 +25,7 @@ pub(crate) struct Replacing {
     /// Change the anchor although replicas renew it. They stop serving for one permit
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// The directory for the anchor's old backup, if the command replaces that
+    /// The directory for the anchor's old saved state, if the command replaces that
     #[arg(long, value_name = "DIR", default_value = ".")]
     keep_in: PathBuf,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Replacing {
 pub(crate) struct ReplacingAll {
     #[command(flatten)]
     pub(crate) flags: Replacing,
-    /// Also replace a backup that is encrypted for another secret than this command has
+    /// Also replace a saved state that is encrypted for another secret than this command has
     #[arg(long)]
     secret_is_lost: bool,
 }
@@ -143,7 +143,9 @@ pub(super) async fn accept_loss(
     let advice = "it has the data, so run `quorate backup`, and see `quorate status`";
     refuse_if_serving(group, &contents, flags, connection, advice).await?;
     if contents.backup.is_none() {
-        out.note("warning: no backup is left, so the service will start without data and users");
+        out.note(
+            "warning: no saved state is left, so the service will start without data and users",
+        );
     }
     let folder = private_folder()?;
     let (takeover, old) = take_over(group, flags, out).await?;
@@ -222,7 +224,7 @@ async fn take_over(
     out: Output,
 ) -> Result<(Takeover, Option<PathBuf>), Failure> {
     let cannot_keep = |error| {
-        let failure = Failure::from(error).context("cannot keep the old backup");
+        let failure = Failure::from(error).context("cannot keep the old saved state");
         failure.hint("the data is unchanged: name another directory with --keep-in")
     };
     let mut names = tempfile::Builder::new();
@@ -265,7 +267,7 @@ async fn take_over(
     std::fs::File::open(&flags.keep_in).and_then(|it| it.sync_all()).map_err(cannot_keep)?;
     let (_, path) = file.keep().map_err(|it| cannot_keep(it.error))?;
     out.note(match takeover.contents().backup {
-        Some(_) => format!("the anchor's old backup is in {} (not encrypted)", path.display()),
+        Some(_) => format!("the anchor's old saved state is in {} (not encrypted)", path.display()),
         None => format!("the old object, which no command can read, is in {}", path.display()),
     });
     Ok((takeover, Some(path)))

@@ -107,7 +107,7 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
     };
     let (info, doubt) = match connection.unserved() {
         Some(Unserved { group, cause }) => {
-            out.note(format!("{cause}: the command reads the anchor's backup"));
+            out.note(format!("{cause}: the command reads the anchor's saved state"));
             let contents = group.contents().await?;
             copy::require_data(group, &contents)?;
             (fill_from_anchor(&draft, &contents, connection).await?, doubt_about(&contents))
@@ -178,7 +178,7 @@ async fn fill_from_member(
         && let Ok(contents) = group.contents().await
         && contents.has_all_writes()
     {
-        out.note("no majority answers: the command reads the anchor's backup");
+        out.note("no majority answers: the command reads the anchor's saved state");
         return Ok((fill_from_anchor(draft, &contents, connection).await?, None));
     }
     let doubt = format!("no majority answers ({error})");

@@ -293,7 +293,7 @@ async fn save(
     let group = match connection.unserved() {
         Some(unserved) => {
             out.note(format!(
-                "{}: the command tries to change the anchor's backup",
+                "{}: the command tries to change the anchor's saved state",
                 unserved.cause
             ));
             unserved.group.clone()

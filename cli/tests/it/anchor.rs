@@ -97,7 +97,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     run(service.command("put mode 9").env("QUORATE_ANCHOR", copy)).exits(4, "store is a copy");
 
     drop(replica);
-    assert_eq!(service.run("config get mode").exits(0, "the anchor's backup").stdout, "2");
+    assert_eq!(service.run("config get mode").exits(0, "the anchor's saved state").stdout, "2");
     assert_eq!(service.run("backup killed --json").ok().json()["is_current"], true);
     service.run("put mode 3").exits(4, "without members");
     service.run("config rollback mode 7").exits(3, "no value of revision 7");
@@ -158,7 +158,7 @@ async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
     wait_for("three voters", || service.run("status").stdout.contains("3 of 3 voters"));
     service.run("config set mode 1 --no-wait").ok();
     drop(others);
-    let saved = service.run("backup file --json --timeout 1s").exits(0, "the anchor's backup");
+    let saved = service.run("backup file --json --timeout 1s").exits(0, "the anchor's saved state");
     assert_eq!(saved.json()["is_current"], true);
     service.store.stop().await;
 }
@@ -192,7 +192,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     as_root("backup file").exits(4, "lacks saved writes");
     assert_eq!(as_root("backup file --allow-stale --json").ok().json()["is_current"], false);
     service.run("anchor accept-loss").exits(6, "log in");
-    as_root("anchor accept-loss").exits(0, "old backup is in");
+    as_root("anchor accept-loss").exits(0, "old saved state is in");
     assert_eq!(as_root("config get mode").ok().stdout, "1");
 
     service.store.execute("UPDATE quorate_anchor SET content = substring(content FOR 20)");

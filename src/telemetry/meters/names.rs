@@ -28,7 +28,7 @@ described! {
         Committed = "quorate_proposals_committed_total": "The highest log index that this member knows to be committed",
         Applied = "quorate_proposals_applied_total": "The highest log index that this member has applied",
         Failed = "quorate_proposals_failed_total":
-            "Attempts to write that failed for lack of a leader, of time or of capacity, or through a fault of this member",
+            "Attempts to write that failed for lack of a Raft leader, of time or of capacity, or through a fault of this member",
         SlowRequests = "quorate_slow_requests_total": "Requests that took longer than the option slow_request",
         ClientReceived = "quorate_client_received_bytes_total":
             "Bytes of requests from other processes, including those that members have forwarded",
@@ -42,7 +42,7 @@ described! {
         SnapshotsSent = "quorate_snapshots_sent_total": "Snapshots that this member has sent completely",
         SnapshotsReceived = "quorate_snapshots_received_total": "Snapshots that this member has received completely",
         Decisions = "quorate_autopilot_decisions_total":
-            "Changes of the members, and hand-overs, that this member has made as the leader of a group of replicas",
+            "Changes of the members, and hand-overs, that this member has made as the Raft leader of a group of replicas",
     }
 }
 
@@ -72,15 +72,15 @@ described! {
         ClientReplicas = "quorate_autopilot_clients": "On the leader of a group of replicas: the replicas that are clients, else 0",
         MajorityLost = "quorate_majority_lost": "1 if this replica reaches no majority of the voters, else 0",
         Permit = "quorate_anchor_permit_seconds":
-            "On the leader of a group with an anchor: the length of a permit, else 0",
+            "On the Raft leader of a group with an anchor: the length of a permit, else 0",
         PermitLeft = "quorate_anchor_permit_left_seconds":
-            "On the leader of a group with an anchor: the rest of the permit, else 0",
+            "On the Raft leader of a group with an anchor: the rest of the permit, else 0",
         BackupAge = "quorate_anchor_backup_age_seconds":
-            "On the leader of a group with an anchor: the time since the backup was current, else 0",
+            "On the Raft leader of a group with an anchor: the time since the saved state was current, else 0",
         AnchorUsed = "quorate_anchor_used_bytes":
-            "On the leader of a group with an anchor: the data that the backup must hold, else 0",
+            "On the Raft leader of a group with an anchor: the data that the saved state must hold, else 0",
         AnchorLimit = "quorate_anchor_limit_bytes":
-            "On the leader of a group with an anchor: the most data that its store keeps, else 0",
+            "On the Raft leader of a group with an anchor: the most data that its store keeps, else 0",
     }
 }
 

@@ -9,7 +9,7 @@ const REQUESTS_AT_ONCE: usize = 32;
 
 /// The remaining times of leases. Keys with a time to live share a few leases.
 pub(crate) struct Expiries<'a> {
-    /// `None` if the read has to work without a leader, which alone measures the times.
+    /// `None` if the read has to work without a Raft leader, which alone measures the times.
     client: Option<&'a Client>,
     known: HashMap<LeaseId, Option<Duration>>,
 }

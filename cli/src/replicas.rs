@@ -23,7 +23,7 @@ const RISKS: &str = "warning: the new group has only the writes that the remaini
 const NO_MEMBER: &str = "a refounding needs a running member with a copy of the data. If none is \
     left, the replicas found a group by themselves, and their logs say what they wait for. Without \
     an anchor, that group is empty";
-/// A leader that has just lost its majority must not delay a command that works without one.
+/// A Raft leader that has just lost its majority must not delay a command that works without one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -108,7 +108,7 @@ pub(crate) fn has_lost_majority(status: &Status) -> bool {
     problems.any(|problem| matches!(problem, Problem::MajorityLost { .. }))
 }
 
-/// `None` if the leader is not a replica, or does not answer.
+/// `None` if the Raft leader is not a replica, or does not answer.
 pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
     timeout(ANSWER_TIMEOUT, client.autopilot_status()).await.ok()?.ok()?
 }

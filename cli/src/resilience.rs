@@ -27,7 +27,7 @@ const REPLICAS_MANAGE: &str = "The leader of a group of replicas chooses the vot
 
 /// How long a member has for an answer to this process.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a member that this process does not reach has for an answer to the leader.
+/// How long a member that this process does not reach has for an answer to the Raft leader.
 const HEARTBEATS: Duration = Duration::from_secs(1);
 
 /// How a group with these members gets a learner.
@@ -47,7 +47,7 @@ pub(crate) struct Roster {
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
     silent: BTreeSet<NodeId>,
-    /// Whether the leader is a replica, which promotes and replaces members by itself.
+    /// Whether the Raft leader is a replica, which promotes and replaces members by itself.
     is_managed: bool,
 }
 
@@ -130,7 +130,7 @@ impl Roster {
         self.after_refusal()
     }
 
-    /// The next step after the leader has refused a change that would have left no majority.
+    /// The next step after the Raft leader has refused a change that would have left no majority.
     pub(crate) fn after_refusal(&self) -> Option<String> {
         let lost = self.silent_voter()?;
         if self.is_managed {
@@ -194,7 +194,7 @@ impl Roster {
     }
 }
 
-/// Whether the member answers this process, and knows a leader.
+/// Whether the member answers this process, and knows a Raft leader.
 async fn is_following(member: &Member, connection: &Connection) -> bool {
     let Ok(builder) = connection.builder() else { return false };
     let answer = timeout(ANSWER_TIMEOUT, survey::ask(builder, &member.address)).await;

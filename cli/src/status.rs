@@ -15,7 +15,7 @@ use quorate::admin::{AnchorStatus, AnchorUsage, AutopilotStatus, RecentEvent, St
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
-/// How many of the leader's latest decisions `status` shows.
+/// How many of the Raft leader's latest decisions `status` shows.
 const DECISIONS_SHOWN: usize = 3;
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! Counts the failures in a row of one piece of work, and decides when the work has recovered.
 //!
-//! The work of a leader or a shard never reports a success: it just goes on. So an attempt counts
+//! The work of an election's leader or of a shard never reports a success: it just goes on. So an attempt counts
 //! as *proven* once it has lasted clearly longer than the attempts that have failed.
 
 use crate::recipes::work_reports::{FAILING_AFTER, shortened};

@@ -1,4 +1,4 @@
-//! Campaigns for an application that runs the leader's work itself.
+//! Campaigns for an application that runs the work of an election's leader itself.
 
 use super::handle::App;
 use crate::client::Session;

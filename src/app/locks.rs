@@ -69,8 +69,8 @@ impl App {
     /// # Cancel safety
     ///
     /// Dropping the future during the wait withdraws from the queue. Work that has begun runs in a
-    /// task of its own, and goes on, as when the client of a handler hangs up. But inside a leader,
-    /// a shard, a job or another `with_lock`, it is a part of that work, and is dropped with it.
+    /// task of its own, and goes on, as when the client of a handler hangs up. But inside the work of an election's
+    /// leader, a shard, a job or another `with_lock`, it is a part of that work, and is dropped with it.
     pub fn with_lock<T, F, E>(
         &self,
         name: impl AsRef<str>,

@@ -1,4 +1,4 @@
-//! The entrance for services: one call starts a process in its group, and ends it in order.
+//! The entrance for services: one call starts a process in its group (cluster), and ends it in order.
 //!
 //! This is a layer over replicas, nodes, clients and recipes. It has no protocol of its own.
 //!
@@ -15,7 +15,7 @@
 //! | [`handle`] | what handlers use: the client, the session, configurations and probes |
 //! | [`locks`] | runs work under a lock |
 //! | [`configs`] | makes readiness and work wait for the configurations, and reports these |
-//! | [`work`] | supervises the work of a leader, of shards and of jobs |
+//! | [`work`] | supervises the work of an election's leader, of shards and of jobs |
 //! | [`work_list`] | finds that work by its name |
 //! | [`work_states`] | knows the state of each piece of work, and sets its metrics |
 //! | [`attempts`] | counts the failures in a row |

@@ -1,4 +1,4 @@
-//! Tells a handler whether the leader or a key's shard is in this process, or at which address.
+//! Tells a handler whether an election's leader or a key's shard is in this process, or at which address.
 
 use super::handle::{App, KnownElection, KnownShards, POLL_PAUSE};
 use crate::error::{Error, Reason, Result};

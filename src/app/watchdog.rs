@@ -1,6 +1,6 @@
 //! Notices tasks of the application that cannot run, because their thread is blocked.
 //!
-//! A member renews sessions on its own thread, so a frozen leader would lead for ever. The watchdog
+//! A member renews sessions on its own thread, so a frozen process would lead an election for ever. The watchdog
 //! runs on that thread too. It pings each watched task, and counts the pings without an answer.
 //! It does not measure time, because a pause of the whole process is no freeze.
 

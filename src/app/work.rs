@@ -1,4 +1,4 @@
-//! Supervises the work of a leader, of shards and of jobs.
+//! Supervises the work of an election's leader, of shards and of jobs.
 //!
 //! ```text
 //! a session ─▶ the recipe runs the work ─ an error or a panic ─▶ the recipe lets go ─▶ a pause ─┐

@@ -341,7 +341,7 @@ impl Drop for WorkRow {
 }
 
 impl RunningAttempt<'_> {
-    /// Notes the result of work that was not asked to stop. The failure of a leader is left to
+    /// Notes the result of work that was not asked to stop. The failure of an election's leader is left to
     /// [`WorkRow::note_failure`].
     pub(super) fn note_result(&self, result: &Result<(), String>) {
         let now = Instant::now();

@@ -18,8 +18,8 @@ const IDS_TRIED: usize = 8;
 impl Client {
     /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
     ///
-    /// The lease never expires early. A new leader starts the time of a lease below 30 s again. It continues that of a
-    /// longer lease. For a single key,
+    /// The lease never expires early. A new Raft leader starts the time of a lease below 30 s again. It continues that
+    /// of a longer lease. For a single key,
     /// [`Put::ttl`](super::Put::ttl) needs no grant.
     ///
     /// ```

@@ -6,10 +6,10 @@
 //!                                      remove_member(it) ───────▶ gone; the id is never used again
 //! ```
 //!
-//! Any member forwards these requests to the leader. If the outcome of a change is unknown, the client can send it
-//! again: the leader reports a change that has already happened as a success. The exception is a replacement that does
-//! not name the learner through [`with`](ReplaceMember::with). Repeating it fails once the old member is gone, because
-//! the group does not know whether that member was replaced or just removed.
+//! Any member forwards these requests to the Raft leader. If the outcome of a change is unknown, the client can send it
+//! again: the Raft leader reports a change that has already happened as a success. The exception is a replacement that
+//! does not name the learner through [`with`](ReplaceMember::with). Repeating it fails once the old member is gone,
+//! because the group does not know whether that member was replaced or just removed.
 //!
 //! Invariant: a learner becomes a voter only after it has caught up with the log. The request waits for that until its
 //! timeout, and then fails with an error that says how many log entries the learner still lacks.
@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// Sends a request to change the members. A remote client retries after transient errors, until the timeout. Each
-    /// attempt gets all the time that is left, because the leader may have to wait for a learner to catch up.
+    /// attempt gets all the time that is left, because the Raft leader may have to wait for a learner to catch up.
     async fn change_members(
         &self,
         change: MembershipChange,

@@ -1,5 +1,5 @@
-//! The client of a group: requests, watches and sessions. It works the same for a node in this process and for a remote
-//! group.
+//! The client of a group (cluster): requests, watches and sessions (leases that it keeps alive). It works the same for
+//! a node in this process and for a remote group.
 //!
 //! A [`Client`] is a handle that is cheap to clone. All clones share two background tasks, which start when they are
 //! first needed. The first task waits for the changes of all watches in a single call. The second renews the leases of
@@ -35,7 +35,7 @@
 //!
 //! Invariants
 //! - The background tasks end when the last client, watch and session is dropped.
-//! - The client does not need to know the leader: every member forwards writes.
+//! - The client does not need to know the Raft leader: every member forwards writes.
 //! - If an answer is lost, the request is sent again until its timeout. That is safe, because reads change nothing, and
 //!   the group recognizes a write by its request id. If a member fails, a remote client continues with another one.
 

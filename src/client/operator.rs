@@ -36,11 +36,11 @@ impl Client {
     }
 
     /// Returns the leader's view of a group that changes its members by itself: how many voters it wants, and what it is
-    /// waiting for. Returns `None` unless the leader was started with `NodeBuilder::autopilot`.
+    /// waiting for. Returns `None` unless the Raft leader was started with `NodeBuilder::autopilot`.
     ///
     /// # Errors
     ///
-    /// - A retryable error if the group has no leader.
+    /// - A retryable error if the group has no Raft leader.
     /// - [`Reason::Malformed`] if the member that answers runs a version that does not know this request.
     ///
     /// ```
@@ -126,11 +126,11 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// - [`Reason::BadMembers`] if the member is a learner, or does not answer the leader.
+    /// - [`Reason::BadMembers`] if the member is a learner, or does not answer the Raft leader.
     /// - [`Reason::MemberNotFound`] if there is no member with this id.
     /// - A retryable error if the member has not caught up with the log before the timeout.
     ///
-    /// After a timeout the leadership may still move. The call can be repeated.
+    /// After a timeout the Raft leadership may still move. The call can be repeated.
     ///
     /// ```
     /// # #[tokio::main]

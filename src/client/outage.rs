@@ -32,7 +32,7 @@ pub(crate) fn unreached(status: &Status) -> Vec<(NodeId, String)> {
     status.members.iter().filter(|(id, _)| is_unreached(*id)).cloned().collect()
 }
 
-/// The error for a group without a leader, with the ids and addresses of the `missing` members.
+/// The error for a group without a Raft leader, with the ids and addresses of the `missing` members.
 pub(crate) fn no_leader(missing: &[(NodeId, String)]) -> Error {
     let error = Error::new(Reason::NoLeader);
     let named: Vec<_> = missing.iter().map(|(id, address)| format!("{id} ({address})")).collect();

@@ -99,7 +99,7 @@ async fn send(mut routes: watch::Receiver<RelayRoute>, call: Call) -> Result<Res
     if !follows_route {
         return answer.await;
     }
-    // A watch or a renewal can wait for long at a member that has no leader.
+    // A watch or a renewal can wait for long at a member that has no Raft leader.
     select_biased! {
         answer = answer.fuse() => answer,
         _ = routes.changed().fuse() => Err(Reason::ConnectionLost.into()),

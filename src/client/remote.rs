@@ -35,9 +35,9 @@ impl Client {
     ///
     /// The client also leaves a member that has many more clients than another one: see [Limits](crate::_docs::limits).
     ///
-    /// While the client writes very often, it sends small writes directly to the leader, to save a hop. It does so only
-    /// if its endpoint is an address that a member advertises, if it can reach the leader's, and if the timeout of the
-    /// write is above 6 s. See also [`ClientBuilder::only_endpoints`].
+    /// While the client writes very often, it sends small writes directly to the Raft leader, to save a hop. It does so
+    /// only if its endpoint is an address that a member advertises, if it can reach the leader's, and if the timeout of
+    /// the write is above 6 s. See also [`ClientBuilder::only_endpoints`].
     ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
@@ -129,8 +129,8 @@ impl ClientBuilder {
     }
 
     /// Makes the client use only the given endpoints, and never the addresses that the members advertise: neither after
-    /// a failure, nor to send frequent writes directly to the leader. With a single endpoint, every request then goes
-    /// to that member. This is useful for a tool that asks each member for its status.
+    /// a failure, nor to send frequent writes directly to the Raft leader. With a single endpoint, every request then
+    /// goes to that member. This is useful for a tool that asks each member for its status.
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {

@@ -447,7 +447,7 @@ pub enum Reason {
     /// [save](crate::Client::saved) it. Read whether the write is still there.
     GroupReplaced,
     /// The change is in force, but the group's [anchor](crate::_docs::anchor) does not have it. The
-    /// leader saves it as soon as the cause has ended.
+    /// Raft leader saves it as soon as the cause has ended.
     NotSaved {
         /// A revision with which [`Client::saved`](crate::Client::saved) waits for the change.
         revision: Revision,

@@ -139,7 +139,7 @@ fn not_written(error: io::Error) -> Error {
 /// 2. Start every founder with [`Node::builder`] on its folder, and [`form`](crate::NodeBuilder::form) as always.
 ///
 /// The new group has an id and a log of its own. It has all keys with their values, revisions, versions and leases. The
-/// leases get their full time to live when the group has its first leader.
+/// leases get their full time to live when the group has its first Raft leader.
 ///
 /// The new group has no history. Its first revision is the [clock](crate::_docs::backup) at its
 /// founding, and so is above the revisions of all earlier groups. A read or watch from an earlier
@@ -180,7 +180,7 @@ impl Backup {
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///
     /// The backup contains every write in the member's log, including writes that the member does not know to be
-    /// committed, because the lost leader may have acknowledged them. So a write whose [outcome was
+    /// committed, because the lost Raft leader may have acknowledged them. So a write whose [outcome was
     /// unknown](Error::may_have_applied) can take effect in the new group. A restore gives such
     /// writes new revisions, because a later leader may have used theirs for other writes.
     ///

@@ -198,7 +198,7 @@ impl NodeBuilder {
     /// The interval at which the leader sends heartbeats: 200 ms by default, from 20 ms to 10 s. It has to be the same
     /// on all members.
     ///
-    /// If a leader falls silent without its process ending, an election begins five intervals after
+    /// If a Raft leader falls silent without its process ending, an election begins five intervals after
     /// the last heartbeat. The minimum time to live is five intervals for a session, and fifteen
     /// for other leases. Choose an interval above the round trip between the members. A member
     /// whose disk takes more than five intervals for a sync counts as silent.
@@ -273,20 +273,20 @@ impl NodeBuilder {
     /// writes. A deleted key uses space until its history is compacted. [`Status`](crate::admin::Status) shows how much is in
     /// use.
     ///
-    /// The leader compares its own usage with its own quota. So if the members have different quotas, the limit changes
-    /// with the leader, and the members warn about it. A member with less space than the leader may fail, because it
-    /// cannot store what the group has accepted.
+    /// The Raft leader compares its own usage with its own quota. So if the members have different quotas, the limit
+    /// changes with the leader, and the members warn about it. A member with less space than the leader may fail,
+    /// because it cannot store what the group has accepted.
     ///
     /// The quota is not an exact limit, so the disk needs more space:
     ///
     /// - The log, free pages in the file, and the new file that a defragmentation writes do not count.
     /// - Writes that were accepted before the quota was reached are still applied. That can be about 64 MiB.
     ///
-    /// The group also refuses writes that need space while the free space on the leader's disk is below a reserve. The
-    /// reserve is a sixteenth of the disk, between 96 and 256 MiB. On a disk below 384 MiB it is a quarter of the disk.
-    /// Free pages in the state's file can make up half of the reserve.
+    /// The group also refuses writes that need space while the free space on the Raft leader's disk is below a reserve.
+    /// The reserve is a sixteenth of the disk, between 96 and 256 MiB. On a disk below 384 MiB it is a quarter of the
+    /// disk. Free pages in the state's file can make up half of the reserve.
     ///
-    /// The leader checks its disk four times a second. If the disk fills up between two checks, the leader fails,
+    /// The Raft leader checks its disk four times a second. If the disk fills up between two checks, the leader fails,
     /// without losing acknowledged writes. Any member whose disk is nearly full also compacts its log earlier. A member
     /// that is far behind then needs a snapshot.
     pub fn quota(mut self, bytes: u64) -> Self {
@@ -297,7 +297,7 @@ impl NodeBuilder {
     /// How long history is kept, so that past revisions can be read and watched: one hour by default, and at least one
     /// second. It has to be the same on all members. Older history is compacted.
     ///
-    /// History may be kept up to 10% longer than `time`, and up to 20% longer after a change of the leader.
+    /// History may be kept up to 10% longer than `time`, and up to 20% longer after a change of the Raft leader.
     ///
     /// If the group has no [space](Self::quota) left, it compacts the older half of its history early, and then half of
     /// the rest, until it has enough space. Reads and watches that need the removed history fail with
@@ -522,12 +522,12 @@ impl NodeBuilder {
     /// only to find members that have moved, or that have replaced those that it knows.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
-    /// [`group_name`](Self::group_name), the group must have that name. Before the leader accepts the node, the leader
-    /// checks that it can connect to the node's advertised address.
+    /// [`group_name`](Self::group_name), the group must have that name. Before the Raft leader accepts the node, the
+    /// leader checks that it can connect to the node's advertised address.
     ///
     /// # Errors
     ///
-    /// - [`Reason::BadAddress`] if an address is not `host:port`, or the leader cannot connect to the advertised
+    /// - [`Reason::BadAddress`] if an address is not `host:port`, or the Raft leader cannot connect to the advertised
     ///   address of this node within [`patience`](Self::patience).
     /// - [`Reason::BadMembers`] if there is no seed, the folder holds a restored backup, a copy of the folder is in use
     ///   by another member, or another process answers at this node's address. The address of a member that is down may

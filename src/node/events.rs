@@ -52,8 +52,8 @@ impl Node {
 
     /// Subscribes to changes of the group's leader, members and alarms, as this member sees them.
     ///
-    /// The first events describe the current situation: a `LeaderFound` if a leader is known, and an `AlarmRaised` for
-    /// each alarm. The stream ends after the node was shut down or dropped.
+    /// The first events describe the current situation: a `LeaderFound` if a Raft leader is known, and an `AlarmRaised`
+    /// for each alarm. The stream ends after the node was shut down or dropped.
     ///
     /// ```
     /// # #[tokio::main]

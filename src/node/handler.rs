@@ -4,8 +4,8 @@
 //! Joining ──▶ Bootstrapping ──▶ Serving ──▶ Closed
 //! ```
 //!
-//! The port is open before the node is a member of a group, because the other founders, or the leader of the group that
-//! the node joins, must be able to connect. The node answers clients only in the phase `Serving`.
+//! The port is open before the node is a member of a group, because the other founders, or the Raft leader of the group
+//! that the node joins, must be able to connect. The node answers clients only in the phase `Serving`.
 
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};

@@ -1,4 +1,4 @@
-//! A member of a group, inside this process.
+//! A member of a group (Raft cluster), inside this process.
 //!
 //! ```text
 //! Node ─┬─ tokio runtime of its own ─┬─ openraft, network, leases, reads
@@ -10,9 +10,9 @@
 //! A member has its own runtime, so it still answers heartbeats while the application blocks its own executor.
 //!
 //! [`Node::builder`] starts a node. The data folder holds the identity of the member, so a node that is started again
-//! on the same folder is the same member. [`Node::shutdown`] transfers the leadership, and ends all threads, tasks and
-//! sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its process. That is safe,
-//! because acknowledged writes are on the disk.
+//! on the same folder is the same member. [`Node::shutdown`] transfers the Raft leadership, and ends all threads, tasks
+//! and sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its process. That is
+//! safe, because acknowledged writes are on the disk.
 //!
 //! Several nodes can run in one process, each with its own data folder.
 

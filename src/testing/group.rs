@@ -26,7 +26,7 @@ use tracing::subscriber::NoSubscriber;
 
 /// The default of [`GroupBuilder::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The time in which the leader notices a skip, and deletes the expired keys.
+/// The time in which the Raft leader notices a skip, and deletes the expired keys.
 const SKIP_SETTLES: Duration = Duration::from_millis(700);
 
 /// The options of a test group. Made by [`Group::builder`].
@@ -299,9 +299,9 @@ impl Group {
     ///
     /// # Panics
     ///
-    /// If the group has no leader.
+    /// If the group has no Raft leader.
     pub async fn skip(&self, time: Duration) {
-        // A leader answers this only when it measures the leases.
+        // A Raft leader answers this only when it measures the leases.
         let count = async |client: Client| client.lease_list().without_keys().await.map(drop);
         if let Err(error) = self.on(self.leader().await, count).await {
             panic!("cannot skip the time: {error}");
@@ -425,7 +425,7 @@ impl Group {
     ///
     /// # Panics
     ///
-    /// If the process does not run, or the group has no leader.
+    /// If the process does not run, or the group has no Raft leader.
     pub async fn lose_sessions(&self, index: usize) {
         self.check(index);
         let look = move |driver: &mut Driver| driver.slots[index].running.as_ref()?.entry();

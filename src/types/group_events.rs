@@ -1,4 +1,4 @@
-//! Changes of a group's leader, members and alarms, as one member sees them.
+//! Changes of a group's Raft leader, members and alarms, as one member sees them.
 
 use super::{Alarm, LostWrites, NodeId};
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ pub enum GroupEvent {
         cause: String,
     },
     /// The application reads the events too slowly, so the oldest unread events were dropped. Read the
-    /// [`Status`](super::Status) to learn the present leader, members and alarms.
+    /// [`Status`](super::Status) to learn the present Raft leader, members and alarms.
     Missed {
         /// The number of dropped events.
         events: u64,

@@ -109,8 +109,8 @@ pub enum Alarm {
         /// The threshold that was reached: 80 or 90. At 90 % or more, the member reports one alarm for each threshold.
         percent: u8,
     },
-    /// Another member has a different storage quota. The group enforces the quota of its leader, so a change of leader
-    /// can change the limit.
+    /// Another member has a different storage quota. The group enforces the quota of its Raft leader, so a change of
+    /// leader can change the limit.
     QuotasDiffer,
     /// This member's disk is nearly full.
     DiskNearlyFull,
@@ -124,17 +124,18 @@ pub enum Alarm {
         /// The member with the wrong state.
         member: NodeId,
     },
-    /// This member's calls to another member have failed for more than five heartbeats. The leader calls each member
-    /// once per heartbeat. A follower calls the other members about every twenty heartbeats.
+    /// This member's calls to another member have failed for more than five heartbeats. The Raft leader calls each
+    /// member once per heartbeat. A follower calls the other members about every twenty heartbeats.
     Unreachable {
         /// The member that does not answer.
         member: NodeId,
     },
-    /// Another group of the same name has a leader among the listed replicas. The two groups never merge, so each can
-    /// grant the same lock. New replicas join neither while both have a leader. Stop all replicas of one group.
+    /// Another group of the same name has a leader among the listed replicas. This is a split brain: the two groups
+    /// never merge, so each can grant the same lock. New replicas join neither while both have a leader. Stop all
+    /// replicas of one group.
     TwoGroups,
     /// Replicas have different numbers of voters or learners in their options, or different times for a refounding.
-    /// The largest numbers count. Only the leader raises this alarm.
+    /// The largest numbers count. Only the Raft leader raises this alarm.
     OptionsDiffer,
     /// Authentication is on, and this member accepts connections without TLS. Any caller can then pose as a member, and so do
     /// everything. Permissions stop only mistakes, and passwords cross the network unencrypted.
@@ -150,11 +151,11 @@ pub enum Alarm {
     /// A member of version 0.1.5 has accepted a caller that this version
     /// [refuses](crate::_docs::auth#strict-identities). That member's log has the cause.
     LooseIdentity,
-    /// The data takes three quarters of what the anchor keeps. The leader's log and
+    /// The data takes three quarters of what the anchor keeps. The Raft leader's log and
     /// [`AnchorStatus::usage`](super::AnchorStatus::usage) name the largest prefixes.
     AnchorNearlyFull,
     /// A replica works without a copy of the data, because of its disk. Its log has the cause. That
-    /// replica and the leader raise this alarm.
+    /// replica and the Raft leader raise this alarm.
     NoCopy,
     /// A replica of a group with an anchor has vanished without a shutdown, or is cut off. The
     /// alarm ends when a replica joins, ten minutes after a loss, or a minute after a partition.

@@ -62,9 +62,9 @@ pub const RESERVED_FIRST_BYTE: u8 = 0;
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
 /// The most writes that one client may have in flight. Further writes wait in the client.
 pub const OUTSTANDING_MAX: usize = 4096;
-/// How long the group keeps the deduplication state of a client after the client's last write. A change of leader can
-/// extend this time by up to a tenth: the leader measures the time in ten equal intervals, and a new leader restarts
-/// the current interval.
+/// How long the group keeps the deduplication state of a client after the client's last write. A change of Raft leader
+/// can extend this time by up to a tenth: the leader measures the time in ten equal intervals, and a new leader
+/// restarts the current interval.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);
 
 /// The most [shards](crate::recipes::shards) under one name. Their plan has to fit into one value.

@@ -15,7 +15,7 @@
 //! | `reads` | the options and results of reads |
 //! | `compare`, `ops` | transactions and their results |
 //! | `status` | the status of leases, members and nodes |
-//! | `health`, `group_events` | the health and the alarms of a member, and changes of the leader and of the members |
+//! | `health`, `group_events` | the health and the alarms of a member, and changes of the Raft leader and of the members |
 //! | `backup` | the content of a backup, and the result of restoring one |
 //! | `policy`, `permission`, `credentials` | users and roles, what they allow, and how a client proves its user |
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// The read sees every write that was acknowledged before the read began, whichever member answers. The leader
+    /// The read sees every write that was acknowledged before the read began, whichever member answers. The Raft leader
     /// needs one round trip to a quorum for this, and concurrent reads share that round trip.
     #[default]
     Linearizable,

@@ -11,7 +11,7 @@ use quorate::recipes::config::ConfigUse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A member counts as ended if it answers neither this process, nor the leader for this long.
+/// A member counts as ended if it answers neither this process, nor the Raft leader for this long.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(crate) struct MemberFacts {
     pub(crate) address: String,
     pub(crate) is_voter: bool,
     pub(crate) status: Result<Status, Failure>,
-    /// The member as the leader sees it.
+    /// The member as the Raft leader sees it.
     pub(crate) listed: Option<Member>,
     /// Whether the member is not ready, and in its first minute.
     pub(crate) is_young: bool,
@@ -93,7 +93,7 @@ impl MemberFacts {
         self.status.as_ref().is_ok_and(is_ready)
     }
 
-    /// Whether the leader has had an answer of the member within `time`.
+    /// Whether the Raft leader has had an answer of the member within `time`.
     pub(crate) fn is_heard_within(&self, time: Duration) -> bool {
         self.listed.as_ref().is_some_and(|listed| {
             listed.is_leader || listed.silent_for.is_some_and(|silent_for| silent_for < time)

@@ -128,7 +128,7 @@ async fn with_second_try<T>(
     }
 }
 
-/// A member reports its leader for some heartbeats after the majority is lost, so only a read
+/// A member reports its Raft leader for some heartbeats after the majority is lost, so only a read
 /// proves a majority. An empty transaction needs no permission.
 async fn read_through_any(survey: &Survey, patience: Duration) -> Result<(), String> {
     let led = survey.answers().filter(|answer| answer.status.leader.is_some());

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a replica without a vote has for an answer to the leader.
+/// How long a replica without a vote has for an answer to the Raft leader.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 const KEYS_PER_READ: usize = 100;
 const READS_AT_ONCE: usize = 16;
@@ -122,9 +122,9 @@ impl KeyStatus {
 #[derive(Clone, Default)]
 pub(super) struct MemberAddresses {
     present: Vec<String>,
-    /// The members that the leader reaches.
+    /// The members that the Raft leader reaches.
     pub(super) in_touch: Vec<String>,
-    /// The replicas that are unreachable and have no vote. The leader gives the vote of a dead
+    /// The replicas that are unreachable and have no vote. The Raft leader gives the vote of a dead
     /// replica to its successor, and removes the dead one only much later.
     lost: Vec<String>,
 }
@@ -138,7 +138,7 @@ impl MemberAddresses {
         if uses.all(|report| report.member.is_none()) {
             return Ok(Self::default());
         }
-        // The leader answers this. A follower raises `Alarm::Unreachable` only seconds later.
+        // The Raft leader answers this. A follower raises `Alarm::Unreachable` only seconds later.
         let members = client.members().await?;
         // A member with a fixed address returns, so none takes its place.
         let has_lost_replicas =

@@ -1,4 +1,4 @@
-//! Asks every member of a group for its own status, directly and at the same time. This needs no leader.
+//! Asks every member of a group for its own status, directly and at the same time. This needs no Raft leader.
 //!
 //! The endpoints are asked first. Each answer names the members, and those that are new are asked at once.
 
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the leader has for its list of members. An election takes less.
+/// How long the Raft leader has for its list of members. An election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the members are asked, if they keep changing meanwhile.
 const SURVEYS_MAX: usize = 4;

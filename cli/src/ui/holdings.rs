@@ -3,8 +3,8 @@
 //! A lock or an election is a queue of keys, `quorate/<kind>/<escaped name>/<contender>`. The key with the smallest
 //! create revision is the holder, and that revision is its fencing token.
 //!
-//! A member visits all keys of a range to count them, and the leader lists all leases at once. So each read reports its
-//! cost, and a [`Reading`] pauses in proportion to it.
+//! A member visits all keys of a range to count them, and the Raft leader lists all leases at once. So each read
+//! reports its cost, and a [`Reading`] pauses in proportion to it.
 
 use super::text::printable;
 use crate::holders::held::{Head, Held, Timeline};
@@ -92,7 +92,7 @@ pub(super) struct Queues {
     /// The number of contenders in all queues, also in those that are not listed.
     pub(super) contenders: u64,
     pub(super) is_complete: bool,
-    /// The member that was read, if it knew no leader: its state may be out of date.
+    /// The member that was read, if it knew no Raft leader: its state may be out of date.
     pub(super) leaderless_source: Option<NodeId>,
 }
 
@@ -219,7 +219,7 @@ pub(super) struct Leases {
     pub(super) count: usize,
 }
 
-/// Reads the leases from the leader. It lists those in `holders` first, then other sessions, then plain leases.
+/// Reads the leases from the Raft leader. It lists those in `holders` first, then other sessions, then plain leases.
 pub(super) async fn read_leases(
     client: &Client,
     source: &Status,

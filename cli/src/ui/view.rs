@@ -27,7 +27,7 @@ const HEADLINE_CHARS_MAX: usize = 200;
 /// An older verdict is not shown as good. A checkup takes this long only if the group is in
 /// trouble.
 const HEALTHY_FOR: Duration = Duration::from_secs(6);
-/// If the leader has heard a member after this process has found it silent, the member runs.
+/// If the Raft leader has heard a member after this process has found it silent, the member runs.
 const HEARD_WITHIN: Duration = Duration::from_millis(300);
 
 /// How urgent a line is. The page chooses a colour by it.
@@ -166,7 +166,7 @@ fn member(member: &MemberFacts, shown: &Shown, leader: Option<NodeId>, names: &N
     };
     let role = match status.and_then(|status| status.role) {
         _ if leader == Some(member.id) && (status.is_some() || is_heard) => "leader".to_owned(),
-        // Another member knows a leader of a later term.
+        // Another member knows a Raft leader of a later term.
         Some(Role::Leader) => "former leader".to_owned(),
         Some(role) => role.to_string(),
         None => if member.is_voter { "voter" } else { "learner" }.to_owned(),

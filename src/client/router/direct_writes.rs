@@ -1,5 +1,5 @@
-//! Sends the small writes of a busy remote client directly to the leader. A write is *small* if it may share a call
-//! with others: neither its request nor its answer can be large.
+//! Sends the small writes of a busy remote client directly to the Raft leader. A write is *small* if it may share a
+//! call with others: neither its request nor its answer can be large.
 //!
 //! A client sends its requests to one member, its *endpoint*. If that is a follower, it forwards each call with writes
 //! to the leader, which takes two more messages. A *route* is a connection to the leader that avoids them. Clients that
@@ -51,7 +51,7 @@ fn timeout_floor() -> Duration {
 /// The longest pause between two attempts to connect to the same leader, which a firewall may block permanently.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The part of the router's state machine that decides which calls go directly to the leader.
+/// The part of the router's state machine that decides which calls go directly to the Raft leader.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
     /// The latest term for which the endpoint has named a leader, and that leader.

@@ -28,9 +28,9 @@ pub(crate) struct Endpoints {
     pub(super) uses_members: bool,
     /// The members with the addresses that they advertise. Any other endpoint may be a proxy.
     pub(super) members: Vec<(NodeId, String)>,
-    /// Set if the latest status or error that mentioned the leader said that there is none.
+    /// Set if the latest status or error that mentioned the Raft leader said that there is none.
     leaderless_at: Option<Uptime>,
-    /// The members that the latest status has called unreachable, if it named no leader.
+    /// The members that the latest status has called unreachable, if it named no Raft leader.
     unreached: Vec<(NodeId, String)>,
     /// When another group first answered at an endpoint. Each status of the own group clears it.
     another_group_since: Option<Uptime>,

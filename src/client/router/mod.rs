@@ -28,7 +28,7 @@
 //! ```
 //!
 //! [`Routing`] makes all decisions, without I/O or a clock. That includes sending the small writes
-//! of a busy client to the leader ([`direct_writes`]).
+//! of a busy client to the Raft leader ([`direct_writes`]).
 //!
 //! Invariants
 //! - The router sends each request once. Its caller, the `RequestSender`, decides about retries.

@@ -14,7 +14,7 @@ use crate::util::backoff::Backoff;
 use std::time::Duration;
 
 /// How long a search goes on after a member has answered that is not ready. A new member would make
-/// requests wait until it has the data. But no member is ready while the group elects a leader.
+/// requests wait until it has the data. But no member is ready while the group elects a Raft leader.
 const READY_PATIENCE: Duration = Duration::from_millis(200);
 /// The pause after a check that has found no endpoint with a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(6);

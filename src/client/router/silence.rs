@@ -15,7 +15,7 @@ use crate::error::{Reason, Result};
 use std::time::Duration;
 
 /// The wait before a ping, and the shortest timeout of a ping. Both together stay below the second
-/// in which the group replaces a silent leader by default.
+/// in which the group replaces a silent Raft leader by default.
 pub(super) const SLOW: Duration = Duration::from_millis(400);
 
 impl Routing {

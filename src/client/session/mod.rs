@@ -158,8 +158,8 @@ impl Client {
     /// deletes the keys of the session after that time. If `main` returns, the keys are deleted at once.
     ///
     /// The shortest `ttl` is five heartbeats, 1 s by default. A session with that `ttl` survives a crash, shutdown or
-    /// transfer of the Raft leader. It is lost if the leader hangs or is cut off, or if this process is paused for over
-    /// 0.55 s. [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
+    /// transfer of the Raft leader. It is lost if the Raft leader hangs or is cut off, or if this process is paused for
+    /// over 0.55 s. [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
     ///
     /// # Errors
     ///

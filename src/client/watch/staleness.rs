@@ -3,7 +3,7 @@
 //! The watches of a client share one *waiting call* (a long poll) to a member. They may be stale in three cases:
 //!
 //! ```text
-//! the member says so in its answer     it is not ready: it has no leader, or is behind
+//! the member says so in its answer     it is not ready: it has no Raft leader, or is behind
 //! the call has failed                  until a later call is answered
 //! the answer is overdue                the network has dropped the connection without telling the client
 //! ```

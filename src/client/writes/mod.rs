@@ -236,7 +236,7 @@ impl<'a> Put<'a> {
     /// The client's clock may stop while its machine is suspended. For a tenth of `time` after a suspension, a new key
     /// can therefore get a life that is shorter by the length of the suspension.
     ///
-    /// From 30 s on, changes of the leader and restarts do not start the time again.
+    /// From 30 s on, changes of the Raft leader and restarts do not start the time again.
     /// Time in which the group has no majority prolongs the life of the key.
     ///
     /// Puts with a similar time share a lease, so a million keys need only a few. Do not revoke or renew the

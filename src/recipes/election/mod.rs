@@ -22,7 +22,7 @@
 //! - When [`Election::run_as_leader`] loses the leadership, it drops the application's `work` future before it campaigns
 //!   again, so that two instances of `work` never run at once.
 //!
-//! These elections are for your application. They have nothing to do with the leader of the Raft group.
+//! These elections are for your application. They have nothing to do with the Raft leader.
 
 mod eligibility;
 mod leadership;

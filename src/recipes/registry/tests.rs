@@ -115,7 +115,7 @@ async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest
 }
 
 /// The client cannot renew its lease, and treats its session as lost. The lease still exists in the group, because each
-/// change of leader restarts its time to live.
+/// change of the Raft leader restarts its time to live.
 #[tokio::test(start_paused = true)]
 async fn an_instance_stays_listed_while_it_moves_from_a_lost_session_to_a_new_lease() {
     let (fake, session, registration) = one_instance(Fake::client).await;

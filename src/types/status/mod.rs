@@ -70,8 +70,8 @@ pub struct Status {
     /// The size of the state's file. If more than half of the file, and more than 64 MiB, is free, the node eventually
     /// defragments the file.
     pub bytes_on_disk: u64,
-    /// The limit for `bytes_in_use`. If the leader exceeds it, or the leader's disk is nearly full, the group refuses
-    /// writes that need space.
+    /// The limit for `bytes_in_use`. If the Raft leader exceeds it, or the leader's disk is nearly full, the group
+    /// refuses writes that need space.
     pub quota: u64,
     /// Whether the group refuses writes that need space now, because its quota is used up or the disk of the leader is
     /// nearly full.

@@ -44,7 +44,7 @@ pub(super) struct Rig {
     pub(super) looked_up: String,
     pub(super) term: u64,
     pub(super) leader: char,
-    /// The members that name another leader.
+    /// The members that name another Raft leader.
     pub(super) dissent: BTreeMap<char, char>,
     pub(super) connections: BTreeMap<char, u64>,
     pub(super) is_busy: bool,

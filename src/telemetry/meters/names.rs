@@ -24,7 +24,7 @@ macro_rules! described {
 described! {
     /// The counters that have only the labels `group` and `member`.
     Count {
-        LeaderChanges = "quorate_leader_changes_total": "Leaders that this member has seen, each term counted once",
+        LeaderChanges = "quorate_leader_changes_total": "Raft leaders that this member has seen, each term counted once",
         Committed = "quorate_proposals_committed_total": "The highest log index that this member knows to be committed",
         Applied = "quorate_proposals_applied_total": "The highest log index that this member has applied",
         Failed = "quorate_proposals_failed_total":
@@ -36,7 +36,7 @@ described! {
         PeerReceived = "quorate_peer_received_bytes_total": "Bytes of Raft messages and snapshots from other members",
         PeerSent = "quorate_peer_sent_bytes_total": "Bytes of Raft messages and snapshots to other members",
         LeasesGranted = "quorate_leases_granted_total": "Grants of leases that this member has applied",
-        LeasesRenewed = "quorate_leases_renewed_total": "Renewals of leases that this member has accepted as the leader",
+        LeasesRenewed = "quorate_leases_renewed_total": "Renewals of leases that this member has accepted as the Raft leader",
         LeasesRevoked = "quorate_leases_revoked_total": "Revocations of leases that this member has applied",
         LeasesExpired = "quorate_leases_expired_total": "Expiries of leases that this member has applied",
         SnapshotsSent = "quorate_snapshots_sent_total": "Snapshots that this member has sent completely",
@@ -49,7 +49,7 @@ described! {
 described! {
     /// The gauges that have only the labels `group` and `member`.
     Gauged {
-        HasLeader = "quorate_has_leader": "1 if this member knows a leader, else 0",
+        HasLeader = "quorate_has_leader": "1 if this member knows a Raft leader, else 0",
         IsLeader = "quorate_is_leader": "1 if this member leads and a majority answers it, else 0",
         IsLearner = "quorate_is_learner": "1 if this member has no vote, else 0",
         IsReady = "quorate_is_ready": "1 if this member can serve writes and current reads, else 0",
@@ -68,8 +68,8 @@ described! {
         Watches = "quorate_watches": "Watches at this member; equal watches of one client count once",
         WatchesBehind = "quorate_watches_behind": "Watches with changes that their client has not fetched yet",
         WatchLag = "quorate_watch_lag_revisions": "By how many revisions the slowest of these watches is behind",
-        VotersWanted = "quorate_autopilot_voters_wanted": "On the leader of a group of replicas: the voters that it wants, else 0",
-        ClientReplicas = "quorate_autopilot_clients": "On the leader of a group of replicas: the replicas that are clients, else 0",
+        VotersWanted = "quorate_autopilot_voters_wanted": "On the Raft leader of a group of replicas: the voters that it wants, else 0",
+        ClientReplicas = "quorate_autopilot_clients": "On the Raft leader of a group of replicas: the replicas that are clients, else 0",
         MajorityLost = "quorate_majority_lost": "1 if this replica reaches no majority of the voters, else 0",
         Permit = "quorate_anchor_permit_seconds":
             "On the Raft leader of a group with an anchor: the length of a permit, else 0",

@@ -450,9 +450,9 @@ impl NodeBuilder {
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
     ///
     /// A founder with an empty folder asks the other founders whether the group exists. So a founder that has lost its
-    /// data founds a second group if it is the only founder, or if the others have lost their folders too. To avoid
-    /// that, switch from `form` to [`join`](Self::join) once the group has other members, and pass their addresses. If
-    /// the node then loses its data, it joins as a new member.
+    /// data founds a second group (split brain) if it is the only founder, or if the others have lost their folders
+    /// too. To avoid that, switch from `form` to [`join`](Self::join) once the group has other members, and pass their
+    /// addresses. If the node then loses its data, it joins as a new member.
     ///
     /// # Errors
     ///

@@ -32,7 +32,7 @@ pub(crate) enum Action {
     AcceptLoss(ReplacingAll),
     /// Let replicas found a group without waiting for a permit, if you know that no group runs
     ///
-    /// Beside a group that is only cut off from the store, this makes two leaders.
+    /// Beside a group that is only cut off from the store, this causes a split brain: two groups that work at once.
     ///
     /// The command keeps reading the record for ten seconds, and refuses if that is renewed.
     ///

@@ -210,7 +210,8 @@ impl Founders {
         }
     }
 
-    /// Fails if the founder `sender` has a different group name or founder list, which could create two groups.
+    /// Fails if the founder `sender` has a different group name or founder list, which could create two groups (split
+    /// brain).
     fn check(&self, sender: &str, name: &str, addresses: &[String]) -> Result<(), Error> {
         if name == self.name && address::is_same_list(addresses, &self.addresses) {
             return Ok(());

@@ -129,7 +129,7 @@ generate.picture.run = python3 -B examples/tutorial/picture.py $(DEBUG)/tutorial
 sim:
 	$(call parts,seeds,short long)
 
-# The simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
+# The deterministic simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
 # With SEED, it repeats that one and prints its events. tests/sim/scenario.rs lists the scenarios.
 SEEDS ?= 200
 FROM ?= 0

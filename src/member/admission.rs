@@ -1,4 +1,4 @@
-//! Limits the bytes of the writes that a member handles at once, whether it leads or forwards them.
+//! Backpressure: limits the bytes of the writes that a member handles at once, whether it leads or forwards them.
 
 use crate::error::{Error, Reason};
 use crate::raft::Payload;

@@ -1,4 +1,5 @@
-//! What the simulation in `tests/sim` needs of the library: its network for all members, faults, and their states.
+//! What the deterministic simulation in `tests/sim` needs of the library: its network for all members, faults, and
+//! their states.
 //!
 //! This module needs the feature `sim`, is hidden, and is no part of the API. A simulation runs a whole group in one
 //! thread. It replaces random numbers and the disk by overriding functions of the C library, and sockets and worker

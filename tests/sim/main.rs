@@ -1,4 +1,4 @@
-//! Simulates whole groups in one thread, with random faults, and checks the results.
+//! Deterministic simulation: runs whole groups in one thread, with random faults, and checks the results.
 //!
 //! ```text
 //! seed ─▶ dice ─▶ setup, nemesis, work, net, disk, randomness     each seed has a process of its own, so

@@ -9,8 +9,8 @@
 //!
 //! Invariants
 //! - Every change before `next` is in the buffer, was received, or did not match.
-//! - A full buffer is *paused*: it gets no more changes until it is empty. The multiplexer adds all changes from one
-//!   answer of the member at once, so a buffer can exceed [`BUFFER_BYTES_MAX`] by at most one answer.
+//! - A full buffer is *paused*: it gets no more changes until it is empty (backpressure). The multiplexer adds all
+//!   changes from one answer of the member at once, so a buffer can exceed [`BUFFER_BYTES_MAX`] by at most one answer.
 //! - Positions never decrease.
 //!
 //! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors

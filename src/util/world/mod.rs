@@ -1,8 +1,9 @@
 //! Tells whether the calling code is part of a simulated process, which has a simulated network and a paused clock.
 //!
-//! The test groups of `quorate::testing` and this repository's simulation both run each process on a tokio runtime of
-//! its own, and control its clock. So timers and tasks need no replacement. This module covers what is left: sockets
-//! (`util/world/network.rs`), worker threads (`util/world/workers.rs`), syncs of the disk, and the wall clock.
+//! The test groups of `quorate::testing` and this repository's deterministic simulation both run each process on a
+//! tokio runtime of its own, and control its clock. So timers and tasks need no replacement. This module covers what is
+//! left: sockets (`util/world/network.rs`), worker threads (`util/world/workers.rs`), syncs of the disk, and the wall
+//! clock.
 //!
 //! Invariants
 //! - Without the feature `testing` the compiler removes all checks for a simulated process.

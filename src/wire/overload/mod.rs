@@ -1,4 +1,4 @@
-//! Makes new clients wait while the server is behind with the clients that it has.
+//! Backpressure on new connections: makes new clients wait while the server is behind with the clients that it has.
 //!
 //! If a crowd of new clients delayed the renewals of the earlier ones, those would connect to
 //! other members, and so add to the load until all sessions are lost.

@@ -6,10 +6,11 @@
 //!
 //! Invariants
 //! - A handler runs only as long as its connection is open, its caller waits, and its deadline has not passed.
-//! - A client that sends requests faster than it reads the answers harms only itself. Each connection has its own
-//!   [`Budget`] of memory, for the requests that are being handled and the responses that are being written. A response
-//!   that does not fit waits, and meanwhile counts against a second budget of the same size, the backlog. If the
-//!   backlog is full too, the server replaces a large response by an error, although it has handled the request.
+//! - A client that sends requests faster than it reads the answers harms only itself (backpressure). Each connection
+//!   has its own [`Budget`] of memory, for the requests that are being handled and the responses that are being
+//!   written. A response that does not fit waits, and meanwhile counts against a second budget of the same size, the
+//!   backlog. If the backlog is full too, the server replaces a large response by an error, although it has handled the
+//!   request.
 //! - The same happens while all clients together have used up the server's [`ClientMemory`].
 
 use crate::api::{Call, PushSink, Request, Response};

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The apply thread does not wait for the disk, with one exception: if a memtable is full before the previous one is
-//! flushed, the batches stay in the queue, and openraft waits to submit more.
+//! flushed, the batches stay in the queue, and openraft waits to submit more. This backpressure bounds the memory.
 //!
 //! Invariants
 //! - Only one memtable is flushed at a time. The next memtable is frozen only after that flush is done.

@@ -159,9 +159,10 @@ impl<T> Config<T> {
     }
 
     /// Waits until the value has changed since the last call on this clone, or since the clone was made. Returns the
-    /// new value. Several changes may be reported as one. A stored value that is refused is not reported,
-    /// nor is a write of the bytes that are in use. Only the first call on a clone also reports
-    /// such a write through that clone.
+    /// new value. Several changes may be reported as one. A stored value that is refused is not reported.
+    ///
+    /// Writing the same bytes again is no change, so `changed` keeps waiting. There is one exception, so that `set`
+    /// followed by `changed` returns: a clone's first `changed` also reports that clone's own write.
     ///
     /// # Errors
     ///

@@ -1,10 +1,10 @@
 //! Types for operators and their tools. The command line is built on them.
 //!
 //! - [`Status`], from [`Client::status`](crate::Client::status), describes a member, with its
-//!   [`Alarm`]s. [`AnchorStatus`] and [`AutopilotStatus`] describe a group of replicas.
+//!   [`Alarm`]s. [`AnchorStatus`] and [`AutopilotStatus`] describe a group (cluster) of replicas.
 //! - [`Backup`] inspects and restores the files that [`Client::backup`](crate::Client::backup)
 //!   writes.
-//! - [`StoredGroup`] reads the anchor of a group, and replaces its data in a [`Takeover`].
+//! - [`StoredGroup`] reads the anchor (external store) of a group, and replaces its data in a [`Takeover`].
 
 #[cfg(all(feature = "node", unix))]
 pub use crate::node::Backup;

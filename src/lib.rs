@@ -1,4 +1,4 @@
-//! quorate is *etcd as a crate*. Your own processes form a Raft group, and share a typed, strongly
+//! quorate is *etcd as a crate*. Your own processes form a Raft group (cluster), and share a typed, strongly
 //! consistent key-value store with transactions, leases and watches. On top of it you get leader
 //! election, locks, service discovery and live settings. There is no server to run.
 //!
@@ -36,7 +36,7 @@
 //! the processes form their group:
 //!
 //! - On [machines with disks](_docs::machines), `QUORATE_FORM` lists three addresses.
-//! - In [disposable pods](_docs::pods), `QUORATE_ANCHOR` names the *anchor*, which keeps the data
+//! - In [disposable pods](_docs::pods), `QUORATE_ANCHOR` names the *anchor*, an external store that keeps the data
 //!   in PostgreSQL or Kubernetes. Add the crate `quorate-anchors`, and call
 //!   [`AppBuilder::anchors`] before `run`.
 //!

@@ -1,6 +1,7 @@
 //! The entrance for services: one call starts a process in its group (cluster), and ends it in order.
 //!
-//! This is a layer over replicas, nodes, clients and recipes. It has no protocol of its own.
+//! This is a layer over replicas (identical, disposable processes), nodes, clients and recipes. It has no protocol of
+//! its own.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -11,10 +11,10 @@
 //!                                       LMDB
 //! ```
 //!
-//! Each command that changes a key creates a revision. An empty group is at revision 1. The table `latest` contains the
-//! current state of each key. The table `ev` contains the history as changes, and each change also contains the key's
-//! previous state. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the position of the last
-//! change of each deleted key:
+//! Each command that changes a key creates a revision. An empty group (cluster) is at revision 1. The table `latest`
+//! contains the current state of each key. The table `ev` contains the history as changes, and each change also
+//! contains the key's previous state. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the
+//! position of the last change of each deleted key:
 //!
 //! ```text
 //! put a=1   revision 2    ev[2.0] = put a "1", replaces nothing   latest[a] = "1" {created 2, modified 2, version 1}

@@ -1,4 +1,4 @@
-//! Consensus: the group agrees on a log of commands, and each member applies it to its own copy of the state.
+//! Consensus: the group (cluster) agrees on a log of commands, and each member applies it to its own copy of the state.
 //!
 //! ```text
 //! proposal ─▶ openraft ─▶ log ⇄ replication ⇄ the other members

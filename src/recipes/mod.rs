@@ -22,7 +22,7 @@
 //!
 //! So every [`LockGuard`] and [`Leadership`] has a [`FencingToken`](crate::FencingToken), which is larger than that of
 //! every earlier holder. Send it to the resource, and let the resource refuse smaller tokens than it has seen. If the
-//! resource is this group, add the condition `held()` to the transaction.
+//! resource is this group (cluster), add the condition `held()` to the transaction.
 //!
 //! # Keys
 //!

@@ -317,8 +317,8 @@ upgrade_tests = OLD_MEMBER=$(CURDIR)/target/released/member-$1 \
 upgrade.rolling.build = tests/released/build $(RELEASED)
 upgrade.rolling.run = $(call upgrade_tests,$(RELEASED)) --skip refusal::
 
-# The newest release whose format level this version refuses: 0.1.3.
-TOO_OLD = 159d9de4
+# The newest release whose format level this version refuses: 0.1.5.
+TOO_OLD = ed280927
 upgrade.refusal.build = tests/released/build $(TOO_OLD)
 upgrade.refusal.run = $(call upgrade_tests,$(TOO_OLD)) refusal::
 

@@ -14,8 +14,9 @@
 //! The two sides of a connection exchange their supported levels in the preamble, the first message of the handshake. A
 //! member refuses the connection if the other side is a member that does not support the group's level.
 //!
-//! A connection has at least [`Level::SERVED_MIN`]. A state can have any level, because each log
+//! A connection has at least [`Level::CONNECTION_MIN`]. A state can have any level, because each log
 //! begins at level 1, and snapshots, backups and anchors keep the level at which they were written.
+//! The leader raises a state to [`Level::SERVED_MIN`] before the first write.
 //!
 //! | level | first version | adds to the log and the state |
 //! |---|---|---|
@@ -42,7 +43,12 @@ use std::fmt;
 pub(crate) struct Level(u16);
 
 impl Level {
-    /// The lowest level that this version accepts on a connection: that of 0.1.4 and 0.1.5.
+    /// The lowest level that this version accepts on a connection: that of 0.2.0. A connection has
+    /// the highest level that both sides support, so 0.2.0 connects even if its group is at level 5.
+    pub(crate) const CONNECTION_MIN: Self = Self(6);
+    /// The lowest level of a state that takes writes. The leader raises a lower state without
+    /// asking the members. This is below `CONNECTION_MIN` so that a member which holds level 5, or a
+    /// tool which edits an anchor of 0.1.5, leaves the data readable for that version.
     pub(crate) const SERVED_MIN: Self = Self(5);
     /// The newest level that this version supports.
     pub(crate) const NEWEST: Self = Self(6);
@@ -118,7 +124,7 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// All levels that this version accepts on a connection.
-    pub(crate) const ALL: Self = Self { lowest: Level::SERVED_MIN, highest: Level::NEWEST };
+    pub(crate) const ALL: Self = Self { lowest: Level::CONNECTION_MIN, highest: Level::NEWEST };
 
     /// Accepts `level` and no other level.
     pub(crate) const fn only(level: Level) -> Self {

@@ -21,6 +21,8 @@ use tokio::time::Instant;
 pub(crate) struct LevelOption {
     pub(crate) lowest: Level,
     pub(crate) highest: Level,
+    /// The level that another member has to support, even if the group's level is lower.
+    pub(crate) connection_min: Level,
     /// If true, this member *holds* the level: the leader must not raise it above `lowest` while
     /// this member is in the group.
     pub(crate) is_held: bool,
@@ -28,7 +30,12 @@ pub(crate) struct LevelOption {
 
 impl Default for LevelOption {
     fn default() -> Self {
-        Self { lowest: Level::SERVED_MIN, highest: Level::NEWEST, is_held: false }
+        Self {
+            lowest: Level::SERVED_MIN,
+            highest: Level::NEWEST,
+            connection_min: Level::CONNECTION_MIN,
+            is_held: false,
+        }
     }
 }
 
@@ -80,7 +87,7 @@ impl GroupLevel {
 
     /// The levels that this member accepts on a connection to another member.
     pub(crate) fn accepted(&self) -> Levels {
-        Levels { lowest: self.current().max(self.own.lowest), highest: self.own.highest }
+        Levels { lowest: self.current().max(self.own.connection_min), highest: self.own.highest }
     }
 
     /// The identity and the levels that this member sends in the handshake with another member.
@@ -113,11 +120,11 @@ impl GroupLevel {
             return None;
         }
         let members = self.members.lock().ignore_poison();
-        let Levels { lowest: current, highest } = self.accepted();
+        let current = self.current().max(self.own.lowest);
         let mut levels = others.map(|member| {
             members.get(&member).filter(|(_, at)| at.elapsed() < fresh).map(|(level, _)| *level)
         });
-        let common = levels.try_fold(highest, |common, level| Some(common.min(level?)))?;
+        let common = levels.try_fold(self.own.highest, |common, level| Some(common.min(level?)))?;
         (common > current).then_some(common)
     }
 }

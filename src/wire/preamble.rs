@@ -319,10 +319,10 @@ fn too_many_connections(address: &str, caller: Endpoint) -> Reason {
 /// The error for a handshake without a common format level. This side accepts the levels `own`, and the peer at
 /// `address` has named the level `other`.
 pub(super) fn no_common_level(address: &str, own: Levels, other: Level) -> Reason {
-    let detail = if other < Level::SERVED_MIN {
+    let detail = if other < Level::CONNECTION_MIN {
         format!(
             "{address} runs a version of quorate that is too old for this one (format level \
-             {other}): upgrade all processes to 0.1.5 first, or stop all of them before you start \
+             {other}): upgrade all processes to 0.2.0 first, or stop all of them before you start \
              this version"
         )
     } else if other < own.lowest {
@@ -452,9 +452,9 @@ mod tests {
     #[test]
     fn a_version_mismatch_error_says_which_side_needs_an_upgrade() {
         let text = |own, other| no_common_level("a:1", own, other).to_string();
-        let newer = Levels::only(Level::new(6));
-        assert!(text(newer, Level::new(5)).ends_with("start a newer version of quorate there"));
-        assert!(text(Levels::ALL, Level::new(4)).contains("upgrade all processes to 0.1.5 first"));
+        let newer = Levels::only(Level::new(7));
+        assert!(text(newer, Level::new(6)).ends_with("start a newer version of quorate there"));
+        assert!(text(Levels::ALL, Level::new(5)).contains("upgrade all processes to 0.2.0 first"));
         assert!(text(Levels::ALL, Level::new(99)).ends_with("start a newer version here"));
     }
 

@@ -1,7 +1,7 @@
 //! Tests of a group's format level: the number that says which formats of log entries, rows and messages it uses.
 
 use super::*;
-use crate::api::level::Level;
+use crate::api::level::{Level, Levels};
 use std::collections::BTreeMap;
 
 /// Enough time for the group to raise its format level, unless a member holds it.
@@ -16,6 +16,21 @@ async fn a_new_group_that_holds_its_level_has_the_lowest_served_one_before_its_f
     client.put("large", vec![0; crate::types::limits::VALUE_BYTES_MAX + 1]).await.unwrap();
     client.get("large").await.unwrap();
     assert_eq!(group.node(0).status().format_level, Level::SERVED_MIN.get());
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_of_a_group_at_level_5_accepts_version_0_2_0_and_refuses_0_1_5() {
+    let mut group = Group::start_with(1, |_, builder| builder.hold_format_level()).await;
+    group.node(0).client().put("k", "v").await.unwrap();
+    assert_eq!(group.node(0).status().format_level, 5);
+    let of_0_1_5 = Levels { lowest: Level::new(5), highest: Level::new(5) };
+    let of_0_2_0 = Levels { lowest: Level::new(5), highest: Level::new(6) };
+    let of_members = group.node(0).shared().level.accepted();
+    for accepted in [of_members, Levels::ALL] {
+        assert_eq!(accepted.common(of_0_1_5), None);
+        assert_eq!(accepted.common(of_0_2_0), Some(Level::new(6)));
+    }
     group.shutdown().await;
 }
 

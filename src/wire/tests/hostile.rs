@@ -177,11 +177,11 @@ async fn a_caller_without_a_common_format_level_is_refused_with_that_reason() {
     assert_eq!(answer.callee.levels, Levels::only(Level::NEWEST));
     assert_closed(&mut socket).await;
     let mut socket = kit.raw().await;
-    let old = Endpoint { levels: Levels { lowest: first, highest: Level::new(4) }, ..MEMBER };
+    let old = Endpoint { levels: Levels { lowest: first, highest: Level::new(5) }, ..MEMBER };
     socket.write_all(&Preamble::new(ConnectionKind::Rpc, old).encode()).await.unwrap();
     let answer = read_reply(&mut socket).await;
     assert_eq!(answer.status, PreambleStatus::NoCommonLevel);
-    assert_eq!(answer.callee.levels, Levels::only(Level::SERVED_MIN));
+    assert_eq!(answer.callee.levels, Levels::only(Level::CONNECTION_MIN));
     let mut socket = kit.raw().await;
     let wider = Preamble::new(ConnectionKind::Rpc, accepts(first));
     socket.write_all(&wider.encode()).await.unwrap();

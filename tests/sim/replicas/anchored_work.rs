@@ -6,7 +6,7 @@ use super::process::{Ack, HEARTBEAT, Process};
 use super::rollouts::{Ledger, Service};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
-use crate::group::OLDEST;
+use crate::group::{NEWEST, OLDEST};
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::future::OptionFuture;
@@ -77,10 +77,9 @@ impl AnchoredWork {
         if self.has_key && !self.is_old {
             autopilot = autopilot.anchor_key(SECRET);
         }
-        let mut builder = process.builder(folder).plaintext();
-        if self.is_old {
-            builder = builder.highest_format_level(OLDEST);
-        }
+        // The new replicas set their level too, or they would refuse the connections of the old ones.
+        let level = if self.is_old { OLDEST } else { NEWEST };
+        let mut builder = process.builder(folder).plaintext().highest_format_level(level);
         if self.holds_level {
             builder = builder.hold_format_level();
         }

@@ -115,7 +115,7 @@ fn check_new_among_old(group: &mut Group, new: Version, old: Version) {
 
 fn assert_names_the_ways(error: &str) {
     println!("the new version is refused: {error}");
-    assert!(error.contains("to 0.1.5 first, or stop all"), "{error}");
+    assert!(error.contains("to 0.2.0 first, or stop all"), "{error}");
 }
 
 /// Describes the data in the folder of a stopped member. The hash includes the format level.

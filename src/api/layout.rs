@@ -316,15 +316,7 @@ impl Request {
                 change: MembershipChange::read(input)?,
                 forwarded: bool::read(input)?,
             },
-            // A process of version 0.1.5 renews in this form if it wants its sessions to end with
-            // their connection. It accepts the plain answer, and its sessions keep their TTL.
-            13 => {
-                let leases = read_list(input, limits::BATCH_MAX)?;
-                let (_number, _term) = (u64::read(input)?, u64::read(input)?);
-                let connection = Option::<u64>::read(input)?;
-                Self::KeepAlive { leases, forwarded: connection.is_some() }
-            }
-            // The method 14 is retired.
+            // The methods 13 and 14 are retired.
             15 => Self::MoveLeader { to: NodeId::read(input)?, forwarded: bool::read(input)? },
             16 => Self::Events,
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
@@ -578,14 +570,10 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_renewal_that_asks_for_a_binding_to_its_connection_is_read_as_a_plain_one() {
+    fn the_retired_renewal_with_a_binding_to_its_connection_is_refused() {
         let number = u64::to_be_bytes;
-        let head = [&[0, 0, 0, 1][..], &number(9), &number(3), &number(2)].concat();
-        let connection = [&[1][..], &number(7)].concat();
-        for (tail, forwarded) in [(vec![0], false), (connection, true)] {
-            let read = Request::read_body(13, [&head[..], &tail].concat().into());
-            assert_eq!(read, Ok(Request::KeepAlive { leases: vec![LeaseId::from(9)], forwarded }));
-        }
+        let body = [&[0, 0, 0, 1][..], &number(9), &number(3), &number(2), &[0]].concat();
+        assert_eq!(Request::read_body(13, body.into()), Err(Malformed));
     }
 
     #[test]

@@ -120,11 +120,8 @@ fn request(input: &[u8]) {
     let Ok(request) = Request::read_body(method, Bytes::copy_from_slice(body)) else { return };
     let mut again = Vec::new();
     request.write_body(&mut again);
-    // This form of a renewal is only read, as a plain one.
-    if method != 13 {
-        assert_eq!(request.method(), method);
-        assert_eq!(again, body, "the encoded body differs: {request:?}");
-    }
+    assert_eq!(request.method(), method);
+    assert_eq!(again, body, "the encoded body differs: {request:?}");
     let _ = api::check(&request);
 }
 

@@ -218,29 +218,15 @@ impl Request {
         }
     }
 
-    /// How many bytes at the end of the body are the flags of proposals, or a replica's timeline.
-    /// A connection below [`Level::SAVED_WRITES`](super::level::Level::SAVED_WRITES) leaves them
-    /// out.
-    pub(crate) fn flag_bytes(&self) -> usize {
-        match self {
-            #[cfg(feature = "node")]
-            Self::Locate(locate) => locate.timeline_bytes(),
-            Self::Propose { proposals, .. }
-                if proposals.iter().any(|it| it.flags != WriteFlags::NONE) =>
-            {
-                proposals.len()
-            }
-            _ => 0,
-        }
-    }
-
     /// Encodes the request, without its method number.
     pub(crate) fn write_body(&self, out: &mut Vec<u8>) {
         match self {
             Self::Propose { proposals, forwarded } => {
                 proposals.write(out);
                 forwarded.write(out);
-                proposals[..self.flag_bytes()].iter().for_each(|it| it.flags.write(out));
+                if proposals.iter().any(|proposal| proposal.flags != WriteFlags::NONE) {
+                    proposals.iter().for_each(|proposal| proposal.flags.write(out));
+                }
             }
             Self::Query(query) => query.write(out),
             Self::Queries(queries) => queries.write(out),

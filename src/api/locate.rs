@@ -178,6 +178,7 @@ impl Locate {
     }
 
     /// A tool's request for the callee's timeline. It names no group, so the callee notes nothing.
+    /// It has the tool's `own` timeline, because 0.2.0 tells its timeline only to such a caller.
     pub(crate) fn of_timeline(own: StoreTimeline) -> Self {
         let timeline = Some(own);
         let anchor =
@@ -185,15 +186,6 @@ impl Locate {
         let details = ReplicaDetails { anchor, ..ReplicaDetails::default() };
         let replica = Some(ReplicaPresence { details, ..ReplicaPresence::default() });
         Self::of(Presence { replica, ..Presence::default() })
-    }
-
-    /// How many bytes at the end of the request a node below level 6 would refuse.
-    pub(super) fn timeline_bytes(&self) -> usize {
-        let Some(timeline) = self.caller.timeline() else { return 0 };
-        let faults = self.caller.faults();
-        let of_faults =
-            if faults == ReplicaFaults::default() { faults.to_bytes().len() } else { 0 };
-        of_faults + timeline.to_bytes().len()
     }
 
     /// Refuses texts that are too long, because the callee keeps them in memory.
@@ -235,15 +227,6 @@ impl Presence {
 
     fn timeline(&self) -> Option<StoreTimeline> {
         self.anchor()?.timeline
-    }
-
-    /// This presence in the answer to `caller`. A caller without a timeline may be below level 6.
-    pub(crate) fn shown_to(mut self, caller: &Self) -> Self {
-        let report = self.replica.as_mut().and_then(|replica| replica.details.anchor.as_mut());
-        if let (Some(report), None) = (report, caller.timeline()) {
-            report.timeline = None;
-        }
-        self
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -405,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn without_its_timeline_bytes_a_request_is_that_of_level_5() {
+    fn a_timeline_is_appended_to_a_request() {
         for lacks_disk in [false, true] {
             let [old, new] = [None, Some(StoreTimeline { system: 1, number: 2 })].map(|timeline| {
                 let nonces = vec![3];
@@ -418,9 +401,8 @@ mod tests {
                 Locate::of(Presence { replica, ..Default::default() })
             });
             let bytes = new.to_bytes();
-            assert_eq!(bytes[..bytes.len() - new.timeline_bytes()], old.to_bytes());
+            assert!(bytes.starts_with(&old.to_bytes()));
             assert_eq!(Locate::from_bytes(bytes).as_ref(), Ok(&new));
-            assert_eq!(new.caller.clone().shown_to(&old.caller), old.caller);
         }
     }
 

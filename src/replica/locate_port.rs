@@ -101,6 +101,6 @@ fn answer(roster: &Roster, is_member: bool, request: &Request) -> Result<Respons
         }
     }
     roster.compare_timelines(&locate.caller);
-    let callee = roster.presence().shown_to(&locate.caller);
+    let callee = roster.presence();
     Ok(Response::Located(Arc::new(Located { callee, ..Located::default() })))
 }

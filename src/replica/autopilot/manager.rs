@@ -196,7 +196,7 @@ pub(crate) fn answer_locate<'a>(
             roster.learn_protection(&locate.caller);
         }
         roster.compare_timelines(&locate.caller);
-        located.callee = replica_presence(context).shown_to(&locate.caller);
+        located.callee = replica_presence(context);
         let report = located.callee.replica.as_mut().and_then(|it| it.details.anchor.as_mut());
         if let Some((report, nonces)) = report.zip(nonces) {
             report.nonces = nonces;

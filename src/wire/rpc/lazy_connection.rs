@@ -22,7 +22,6 @@
 //! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
 use crate::api::auth::{AuthRequest, LoginRequest};
-use crate::api::level::Level;
 use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
@@ -83,8 +82,6 @@ pub(super) struct LazyConnection {
 #[derive(Clone)]
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
-    /// The level on which both sides have agreed.
-    pub(super) level: Level,
     received: ReceiveCounter,
     generation: u64,
     state: Arc<watch::Sender<State>>,
@@ -124,7 +121,7 @@ struct State {
 enum Phase {
     Idle,
     Connecting,
-    Up(Channel, ReceiveCounter, Level),
+    Up(Channel, ReceiveCounter),
     Down { error: Error, until: Instant },
 }
 
@@ -147,11 +144,10 @@ impl LazyConnection {
             let settled = state.wait_for(|state| !matches!(state.phase, Phase::Connecting)).await;
             let settled = settled.map_err(|_| Error::from(Reason::Closed))?;
             match &settled.phase {
-                Phase::Up(channel, received, level) => {
+                Phase::Up(channel, received) => {
                     return Ok(OpenChannel {
                         channel: channel.clone(),
                         received: received.clone(),
-                        level: *level,
                         generation: settled.generation,
                         state: Arc::clone(&self.state),
                     });
@@ -165,7 +161,7 @@ impl LazyConnection {
 
     /// [`OpenChannel::received`] of the open connection, if any.
     pub(super) fn received(&self) -> Option<u64> {
-        let Phase::Up(_, received, _) = &self.state.borrow().phase else { return None };
+        let Phase::Up(_, received) = &self.state.borrow().phase else { return None };
         Some(received.count())
     }
 
@@ -268,8 +264,8 @@ fn back_off(failures: u32) -> Duration {
 
 /// The task of one connection: connects, and then sends requests and receives answers until the connection ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt) {
-    let (connection, level) = match connect(&server).await {
-        Ok(opened) => opened,
+    let connection = match connect(&server).await {
+        Ok(connection) => connection,
         Err(error) => return attempt.failed(error),
     };
     let (goodbye, mut drained) = oneshot::channel();
@@ -294,7 +290,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt) {
             return attempt.failed(error);
         }
     }
-    attempt.set(Phase::Up(client, received, level));
+    attempt.set(Phase::Up(client, received));
     let mut goodbye = None;
     let ended = select_biased! {
         ended = dispatch.as_mut().fuse() => Some(ended),
@@ -348,7 +344,7 @@ fn send_login<'a>(
 }
 
 /// Connects to the server and makes the handshake.
-fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, Level), Error>> {
+fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<Connection<Socket>, Error>> {
     Box::pin(async move {
         let group = server.group.get().copied().unwrap_or(server.caller.group);
         let caller = Endpoint { group, ..server.caller };
@@ -358,6 +354,6 @@ fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, L
         }
         let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
         let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
-        Ok((Connection::new(socket, limits, timeouts), callee.levels.highest))
+        Ok(Connection::new(socket, limits, timeouts))
     })
 }

@@ -2,7 +2,6 @@
 
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::sharing::Sharing;
-use crate::api::level::Level;
 use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, LoginRefusal, Reason};
@@ -140,9 +139,6 @@ impl CallSender {
                     Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
                     Err(reason) => return Err(reason.into()),
                 };
-                if open.level < Level::SAVED_WRITES {
-                    payload.truncate(payload.len() - call.request.flag_bytes());
-                }
                 let method = call.request.method();
                 let left = deadline.saturating_duration_since(Instant::now());
                 put_timeout(&mut payload, left);

@@ -75,8 +75,8 @@ pub(super) struct BootstrapRequest {
 }
 
 impl BootstrapRequest {
-    /// From level 6 on, a first founder appends this byte while it intends to renumber a restored
-    /// state. A founder of 0.1.5 could not follow such a record, and finds the request malformed.
+    /// A first founder of 0.2.0 appends this byte if it is going to renumber a restored state. That
+    /// only makes founders of 0.1 refuse the request, so this version ignores the byte.
     const RENUMBERS: u8 = 6;
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -474,25 +474,13 @@ impl BootstrapState {
         })
     }
 
-    /// Whether this founder is going to create a record that renumbers the restored state.
-    fn intends_to_renumber(&self) -> bool {
-        self.founders.restored.is_some()
-            && self.founders.first_revision != FirstRevision::OfState
-            && self.founders.is_first()
-            && self.founding().is_none()
-    }
-
     async fn ask_all<'a>(
         &'a self,
         clients: &'a VecMap<String, RpcClient>,
     ) -> Vec<(&'a str, Result<BootstrapAnswer, Error>)> {
         let Founders { own, name, addresses, base, .. } = self.founders.clone();
         let ask = BootstrapRequest { own, name, addresses, base };
-        let mut question = codec::encode(&ask);
-        if self.intends_to_renumber() {
-            question.push(BootstrapRequest::RENUMBERS);
-        }
-        let question = Bytes::from(question);
+        let question = Bytes::from(codec::encode(&ask));
         let others = self.founders.others().filter_map(|address| clients.get_key_value(address));
         let (addresses, calls): (Vec<_>, Vec<_>) = others
             .map(|(address, client)| {
@@ -522,16 +510,6 @@ impl BootstrapState {
                         let detail = format!("{same} and {address} are one and the same node");
                         return Err(Reason::BadMembers { detail }.into());
                     }
-                }
-                Err(error)
-                    if matches!(error.reason(), Reason::Malformed { .. })
-                        && self.intends_to_renumber() =>
-                {
-                    let detail = format!(
-                        "{address} runs quorate 0.1, which cannot begin a restored group at the \
-                         clock: upgrade it, and start all founders again on their directories"
-                    );
-                    return Err(Reason::FoundersDiffer { detail }.into());
                 }
                 // Give up if another founder refuses the request. But keep asking if the cause is an untrusted
                 // certificate, because a trusted one may still be installed before the time limit.

@@ -83,7 +83,7 @@ fn founder_lists_that_spell_the_same_addresses_differently_count_as_equal() {
 }
 
 #[test]
-fn a_request_that_announces_a_renumbering_is_malformed_only_for_a_founder_of_0_1() {
+fn a_request_is_read_with_and_without_the_byte_that_0_2_0_appends() {
     let own = "a:1".to_owned();
     let base = Some(Base { revision: 7, hash: 6 });
     let ask = BootstrapRequest { addresses: vec![own.clone()], own, name: String::new(), base };
@@ -92,27 +92,4 @@ fn a_request_that_announces_a_renumbering_is_malformed_only_for_a_founder_of_0_1
     assert_eq!(BootstrapRequest::decode(&bytes).unwrap().base, base);
     bytes.push(BootstrapRequest::RENUMBERS);
     assert_eq!(BootstrapRequest::decode(&bytes).unwrap().base, base);
-    assert!(codec::decode::<BootstrapRequest>(&bytes).is_err());
-}
-
-#[tokio::test]
-async fn only_a_first_founder_that_renumbers_a_restored_state_refuses_a_founder_of_0_1() {
-    let (_logs, log) = crate::raft::log::tests::empty_log(16 << 20);
-    let records = Records::open(&log).await.unwrap();
-    let data = tempfile::tempdir().unwrap();
-    let base = Base { revision: 7, hash: 6 };
-    let restored = Arc::new(RestoredBase::read(data.path(), 64 << 20, base).unwrap());
-    let founder = |own, restored, first_revision| {
-        let founders = founders(&["a:1", "b:1"], own).on(Some(base), restored, first_revision);
-        BootstrapState::new(founders, records.clone())
-    };
-    assert!(!founder("a:1", None, FirstRevision::Clock).intends_to_renumber());
-    assert!(!founder("a:1", Some(restored.clone()), FirstRevision::OfState).intends_to_renumber());
-    assert!(!founder("b:1", Some(restored.clone()), FirstRevision::Clock).intends_to_renumber());
-
-    let first = founder("a:1", Some(restored), FirstRevision::Clock);
-    let malformed = Reason::Malformed { what: "founding message".to_owned() };
-    let error = first.consider(&log, &[("b:1", Err(malformed.into()))]).await.unwrap_err();
-    assert!(error.to_string().contains("b:1 runs quorate 0.1"), "{error}");
-    assert_eq!(first.founding(), None);
 }

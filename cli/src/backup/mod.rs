@@ -61,8 +61,6 @@ pub(crate) struct Restore {
     /// Switch authentication off in the new group, as after a lost root password; the same on all founders
     #[arg(long)]
     without_auth: bool,
-    #[command(flatten)]
-    _removed: RemovedBump,
 }
 
 #[derive(Debug, clap::Args)]
@@ -78,21 +76,6 @@ pub(crate) struct Recover {
     /// Keep the state in this file too, to restore it on the other founders
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
-    #[command(flatten)]
-    _removed: RemovedBump,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(about = None, long_about = None)]
-struct RemovedBump {
-    /// Only fails, with the next step
-    #[arg(id = "bump", long = "bump", hide = true, value_parser = refuse_bump)]
-    _bump: Option<u64>,
-}
-
-fn refuse_bump(_: &str) -> Result<u64, &'static str> {
-    Err("a restored group begins its revisions at the clock: remove --bump. For a file of \
-         `quorate-etcd copy`, repeat the copy with this version")
 }
 
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {

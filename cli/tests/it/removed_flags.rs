@@ -30,10 +30,3 @@ fn lock_and_elect_refuse_detect_exits_and_accept_its_opposite() {
         contend("--no-detect-exits").ok();
     }
 }
-
-#[test]
-fn restore_and_recover_refuse_a_bump() {
-    for command in ["restore file new --bump 7", "recover old --into new --bump 7"] {
-        run(&mut quorate(&Vec::from_iter(command.split(' ')))).exits(2, "remove --bump");
-    }
-}

@@ -224,7 +224,7 @@ impl<'a> Judging<'a> {
             };
             let client = self.client.with_reserve();
             let is_unchanged = Compare::mod_revision(self.key).equals(revision);
-            let undone = client.saving(client.txn().when(is_unchanged).then(write)).await?;
+            let undone = client.txn().when(is_unchanged).then(write).await?;
             Ok::<_, quorate::Error>(match undone.succeeded {
                 true => outcome,
                 false => "another write has replaced it meanwhile",

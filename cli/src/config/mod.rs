@@ -306,8 +306,7 @@ async fn save(
         None if flags.take_over => required_group(connection).await?,
         None => {
             let client = connection.connect().await?;
-            // A leader of 0.1.5 answers before it has saved.
-            return client.saving(write(client.with_reserve())).await;
+            return write(client.with_reserve()).await;
         }
     };
     until_interrupted(replace::change(&group, flags, may_create, connection, out, write)).await

@@ -122,7 +122,8 @@ impl AnchoredGateway<'_> {
                 }
                 _ => {}
             }
-            // A simulated leader of 0.1.5 waits only for changes of the policy.
+            // Only in the simulation: a leader of 0.1.5 keeps no quota, and waits only for changes
+            // of the policy. That makes data which exceeds the anchor, as stored data of 0.1.5 can.
             if self.context.level.highest() < Level::SAVED_WRITES {
                 let waits = matches!(command, Ok(Command::Policy(_)));
                 return Ok(SaveNeed { waits, ..SaveNeed::default() });

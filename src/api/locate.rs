@@ -167,7 +167,7 @@ pub(crate) struct ReplicaOptions {
     pub(crate) learners: u32,
     pub(crate) zone: String,
     pub(crate) leave_within: Duration,
-    /// Only a replica of version 0.1.5 sets this. It does not refound beside one that does not.
+    /// Always `None`. The field keeps its byte in the message, which 0.2.0 sends and expects.
     pub(crate) refound_after: Option<Duration>,
 }
 

@@ -9,8 +9,7 @@
 //! ```
 //!
 //! Each member has a second, *retired* range. Version 0.1.5 used it with the option `detect_exits`,
-//! and stored states can still have such leases. No process allocates from it: a leader of that
-//! version may end those leases on suspicion.
+//! and stored states can still have such leases. No process allocates from it.
 //!
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.

@@ -296,7 +296,7 @@ impl RoleGrants {
         sort_by(&mut keys, |(one, _), (other, _)| one.start.cmp(&other.start));
         let read = keys.iter().filter(|(_, access)| access.reads());
         let mut outside_log = Vec::from_iter(read.clone().map(|(range, _)| range.clone()));
-        // Members of 0.1.5 lack this right, and all members have to judge a write alike.
+        // 0.1.5 lacks this right, and a write in its log has to be judged again as it was then.
         if others.contains(&Permission::Monitor) {
             outside_log
                 .extend(["quorate/work-report/", "quorate/config-use/"].map(KeyRange::prefix));

@@ -148,8 +148,8 @@ pub enum Alarm {
     NotSaved,
     /// This member serves no client, because it requires authentication, which is off.
     AuthIsOff,
-    /// A member of version 0.1.5 has accepted a caller that this version
-    /// [refuses](crate::_docs::auth#strict-identities). That member's log has the cause.
+    /// An alarm that only a stored status of 0.1 can have: the member had accepted a caller that
+    /// this version [refuses](crate::_docs::auth#strict-identities).
     LooseIdentity,
     /// The data takes three quarters of what the anchor keeps. The Raft leader's log and
     /// [`AnchorStatus::usage`](super::AnchorStatus::usage) name the largest prefixes.

@@ -76,7 +76,6 @@ async fn a_group_that_began_at_revision_1_keeps_its_revisions_even_without_a_wri
     assert_eq!(put(&[solo(folder.path()).await.unwrap()]).await, 2);
 }
 
-/// A founder of 0.1.5 without the option behaves like one without the clock.
 #[tokio::test]
 async fn the_first_founder_decides_whether_a_group_begins_at_the_clock() {
     for (without_clock, is_at_clock) in [(&[0][..], false), (&[1, 2], true)] {

@@ -287,7 +287,7 @@ impl<T> Config<T> {
         self.local.has_written.store(true, Ordering::Relaxed);
         self.history.note_own_write(revision).await;
         self.history.copy_now().await;
-        // The history is written without waiting, and a leader of 0.1.5 waits for no write.
+        // The writes of the history do not wait for the anchor themselves.
         self.local.client.saved(revision).await?;
         Ok(revision)
     }

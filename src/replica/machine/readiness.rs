@@ -162,8 +162,8 @@ pub(crate) enum DataSize {
     TooLarge(AnchorUsage),
 }
 
-/// Version 0.1.5 acknowledges writes above the anchor's size, and saves none of them. This version
-/// could not save such a group either, so its rollout has to stop while the old replicas run.
+/// A group's data can exceed the anchor's size, for example if 0.1.5 has written it. The anchor then
+/// lacks that data, so a rollout has to stop while the old replicas still have it.
 pub(crate) fn of_size(status: Option<&AnchorStatus>) -> DataSize {
     let Some(status) = status else { return DataSize::NoObstacle };
     match &status.usage {

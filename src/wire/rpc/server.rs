@@ -42,8 +42,6 @@ use tokio::task::coop::has_budget_remaining;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
-/// The refusal of a request that cannot be decoded. Clients of version 0.1.5 look for these words.
-const UNKNOWN_REQUEST: &str = "request, or one of a newer version";
 /// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
 /// tokio takes the number of permits to acquire as a `u32`.
 const BUDGET_UNIT: usize = 1024;
@@ -224,7 +222,7 @@ impl ConnectionContext {
         let memory = self.budget.try_take(body.len()).ok_or(Reason::TooManyRequests)?;
         let shared = self.shared.take(body.len()).ok_or(Reason::TooManyRequests)?;
         let mut request = Request::read_body(method, body).map_err(|_| Reason::Malformed {
-            what: format!("{UNKNOWN_REQUEST}: method {method}"),
+            what: format!("request, or one of a newer version: method {method}"),
         })?;
         if let Request::Watch(watch) = &mut request {
             watch.pushes = Some(self.push_sink(id));

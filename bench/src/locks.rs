@@ -45,7 +45,7 @@ pub(crate) struct Options {
     run_ms: u64,
 }
 
-/// `puts --other` sends this to the replicas of 0.1.5 too, and reads their [`AppFigures`].
+/// `puts --other` sends this to the replicas of another build too, and reads their [`AppFigures`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct AppLoad {
     pub(crate) callers: i64,

@@ -5,6 +5,7 @@
 
 use super::Client;
 use super::runtime::ForkSafe;
+use super::sender::CallTarget;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::util::erased::{Tasks, spawn_blocking};
 use crate::util::poison::IgnorePoison;
@@ -206,7 +207,7 @@ impl Client {
             ErrorKind::Closed | ErrorKind::InvalidInput => true,
             ErrorKind::Compacted => false,
             _ if *error.reason() == Reason::GroupMismatch => true,
-            _ => !error.is_retryable() && !self.sender().is_remote(),
+            _ => !error.is_retryable() && self.sender().target() == CallTarget::Local,
         }
     }
 

@@ -15,8 +15,8 @@
 //! timeout, and then fails with an error that says how many log entries the learner still lacks.
 
 use super::Client;
-use super::answers::{is_transient, unexpected};
-use super::sender::request;
+use super::answers::unexpected;
+use super::sender::{request, resends_membership_change};
 use crate::api::{MembershipChange, Request, Response};
 use crate::error::{Reason, Result};
 use crate::types::{Member, NodeId, limits};
@@ -160,12 +160,10 @@ impl Client {
                 Ok(other) => return Err(unexpected(&other).unknown_outcome()),
                 Err(error) => error,
             };
-            // Resending the change is safe: the leader reports a finished change as a success, and waits for a change
-            // that is in progress.
             is_unknown |= error.may_have_applied();
             let pause = backoff.next();
-            let may_pass = self.sender().is_remote() && is_transient(&error);
-            if !may_pass || all.saturating_sub(began.elapsed()) <= pause {
+            let left = all.saturating_sub(began.elapsed());
+            if !resends_membership_change(self.sender().target(), &error, pause, left) {
                 return Err(self.sender().final_error(error, all).unknown_outcome_if(is_unknown));
             }
             self.sender().sleep(pause).await;

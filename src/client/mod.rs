@@ -107,7 +107,7 @@ use futures::{FutureExt, select_biased};
 use outage::Diagnosis;
 use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};
-use sender::{RequestSender, Service};
+use sender::{CallTarget, RequestSender, Service};
 use session::keep_alive::KeepAliveTask;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -200,7 +200,7 @@ impl fmt::Debug for Client {
 }
 
 fn remote_sender(service: Service, runtime: RuntimeHandle, timeout: Duration) -> RequestSender {
-    let writes = SharedWrites::batching(service.clone(), &runtime, true);
+    let writes = SharedWrites::batching(service.clone(), &runtime, CallTarget::Remote);
     RequestSender::new(service, runtime, timeout, writes).remote()
 }
 

@@ -5,6 +5,7 @@
 
 use super::Client;
 use super::runtime::RuntimeHandle;
+use super::sender::CallTarget;
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::wire::Service;
@@ -57,7 +58,10 @@ impl Relay {
         let sender = other.sender();
         runtime.set_group(group);
         runtime.metric_store().include(Some(sender.runtime().metric_store()));
-        let route = if sender.is_remote() { RelayRoute::Remote } else { RelayRoute::Member };
+        let route = match sender.target() {
+            CallTarget::Local => RelayRoute::Member,
+            CallTarget::Remote => RelayRoute::Remote,
+        };
         self.route.send_replace(route(sender.service()));
     }
 

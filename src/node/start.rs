@@ -8,7 +8,7 @@ use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
 use crate::client::SharedWrites;
 use crate::client::runtime::RuntimeHandle;
-use crate::client::sender::Service;
+use crate::client::sender::{CallTarget, Service};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
@@ -79,8 +79,11 @@ impl NodeOptions {
                         .metric_store()
                         .include(running.member.context.state.meters.store());
                     let batches = Gateway::for_batches(Arc::clone(&running.member.context));
-                    let writes =
-                        SharedWrites::batching(Service::new(batches), &client_runtime, false);
+                    let writes = SharedWrites::batching(
+                        Service::new(batches),
+                        &client_runtime,
+                        CallTarget::Local,
+                    );
                     let mut node = Node { running: Some(running), client_runtime, writes, runtime };
                     node.start_session_tasks();
                     Ok(Opened::Member(node))

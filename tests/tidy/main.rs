@@ -72,6 +72,10 @@ const DECIDES_FOR_REPLICA: &[&str] = &[
 ];
 const NOT_IN_MACHINE: &[&str] = &["async", "await", "wall_clock", "SystemTime", "tracing", "fs"];
 
+/// The file that decides on the retries of a client, and the names that it must not use besides [`NOT_IN_MACHINE`].
+const DECIDES_ON_RETRIES: &str = "src/client/sender/retry.rs";
+const NOT_IN_RETRIES: &[&str] = &["tokio", "Instant", "elapsed", "logging", "RequestSender"];
+
 /// openraft counts an entry as applied when it hands it over, and the apply thread may not have reached it. Reads that
 /// rely on these names could miss a write.
 const NOT_OPENRAFTS_WORD: &[&str] = &[
@@ -264,6 +268,21 @@ fn the_machine_of_a_replica_has_no_clock_and_its_driver_reads_it_in_one_place() 
     }
     faults.check();
     assert_eq!(reads.len(), 1, "the driver reads the clock only in `now`: {reads:?}");
+}
+
+#[test]
+fn the_decisions_on_retries_have_no_async_code_no_clock_and_no_logging() {
+    let mut faults = Faults::default();
+    let sources = sources();
+    let source = sources.iter().find(|source| source.path == DECIDES_ON_RETRIES);
+    for (line, code) in source.expect("the file exists").product() {
+        for word in NOT_IN_MACHINE.iter().chain(NOT_IN_RETRIES) {
+            if contains_word(code, word) {
+                faults.add(DECIDES_ON_RETRIES, line, format!("`{word}`: leave that to the sender"));
+            }
+        }
+    }
+    faults.check();
 }
 
 #[test]

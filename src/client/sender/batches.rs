@@ -3,14 +3,26 @@
 //! A batched write has no timer of its own. Its call ends at the earliest deadline of the batch, so no write waits
 //! beyond its deadline. If the call fails, each caller retries its write in calls of its own.
 
-use super::{RequestSender, time_left};
+use super::{PendingWrite, RequestSender, time_left};
 use crate::api::{Applied, EncodedProposal};
 use crate::client::answers::is_transient;
 use crate::error::Error;
-use crate::wire::{BatchOutcome, BatchSender};
+use crate::wire::{BatchOutcome, BatchSender, Batcher};
 use futures::future::BoxFuture;
 use std::ops::RangeInclusive;
 use tokio::time::Instant;
+
+impl RequestSender {
+    /// The batcher that may take `write`. `None` if the write must go alone.
+    pub(super) fn batcher_for(&self, write: &PendingWrite) -> Option<&Batcher<Self>> {
+        // One write can make its whole batch fail, and only a write with a request id is always safe to retry.
+        if write.id.is_none() || !write.proposal.is_small() {
+            return None;
+        }
+        let [saved, unsaved] = self.0.writes.batchers.as_ref()?;
+        Some(if self.0.flags.is_unsaved { unsaved } else { saved })
+    }
+}
 
 impl BatchSender for RequestSender {
     type Request = EncodedProposal;
@@ -48,7 +60,7 @@ mod tests {
     use super::*;
     use crate::api::{Call, Command};
     use crate::client::runtime::RuntimeHandle;
-    use crate::client::sender::{BATCH_TIME_MIN, Service, SharedWrites};
+    use crate::client::sender::{BATCH_TIME_MIN, CallTarget, Service, SharedWrites};
     use crate::error::Reason;
     use tokio::runtime::Handle;
 
@@ -64,8 +76,8 @@ mod tests {
                 assert_eq!(call.timeout, BATCH_TIME_MIN);
                 std::future::ready(Err(answer.clone()))
             }));
-            let writes =
-                SharedWrites::batching(service, &RuntimeHandle::new(Handle::current()), true);
+            let runtime = RuntimeHandle::new(Handle::current());
+            let writes = SharedWrites::batching(service, &runtime, CallTarget::Remote);
             let batcher = &writes.batchers.as_ref().unwrap()[0];
             let write = |part| {
                 batcher.submit(

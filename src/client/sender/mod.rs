@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Every request reaches the service through [`RequestSender::call`], which checks the request and enforces its
-//! deadline. Concurrent small writes share a call for their first attempt ([`batches`]).
+//! deadline. Concurrent small writes share a call for their first attempt ([`batches`]). After a failed attempt, [`retry`]
+//! decides what follows, and the loops here carry that out.
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
@@ -20,7 +21,7 @@
 //! - Retries are limited to a fraction of the requests, so that clients do not overload a group that is in trouble.
 //! - A client never reads an older state than it has seen: each serializable read carries the newest revision known to
 //!   the client.
-//! - A write is applied once, no matter how often it is sent ([`request_ids`](super::request_ids)).
+//! - A write is applied once, no matter how often it is sent. [`retry`] explains how.
 
 mod batches;
 mod builders;
@@ -28,17 +29,17 @@ mod first_group;
 mod local_states;
 mod queries;
 mod registration;
+mod retry;
 mod shared_leases;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
 pub(super) use local_states::{LocalStates, RequestRules};
+pub(crate) use retry::CallTarget;
+pub(super) use retry::{ATTEMPT_MIN, resends_membership_change};
 pub(super) use shared_leases::{FoundLease, SharedLeases};
 
-use super::answers::{
-    is_closed_without_cause, is_result_of_apply, is_transient, malformed, mark_lost_answer,
-    unexpected, with_total_wait,
-};
+use super::answers::{is_closed_without_cause, malformed, unexpected, with_total_wait};
 use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
 use super::recipe_keys::check_names;
@@ -48,12 +49,15 @@ use crate::api::auth::Caller;
 use crate::api::{
     self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response, WriteFlags,
 };
-use crate::error::{Error, ErrorKind, LoginRefusal, Reason, Result};
+use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
-use crate::util::backoff::{Backoff, jitter};
+use crate::util::backoff::Backoff;
 use crate::wire::{BatchLimits, Batcher};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, select_biased};
+use retry::{
+    FailedAttempt, FailedIn, WriteDecision, WriteRetry, attempt_timeout, resends_idempotent_write,
+};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,24 +71,14 @@ use tracing::{Instrument, Span};
 /// The timeout of a request if the application sets none.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// One attempt gets a third of the request's timeout, but not less than [`ATTEMPT_MIN`], so that time remains for a
-/// retry.
-const ATTEMPT_PART: u32 = 3;
-pub(super) const ATTEMPT_MIN: Duration = Duration::from_secs(2);
-/// A remote client does not retry if less than this time is left. The retry would time out, which would hide the cause
-/// of the earlier failure, and make the outcome of a write unknown.
-const ROUND_TRIP: Duration = Duration::from_millis(20);
-
 /// The retry budget allows one retry for every five requests of the last ten seconds, plus ten retries a second.
 const BUDGET_TIME: Duration = Duration::from_secs(10);
 const BUDGET_PER_SECOND: u32 = 10;
 const BUDGET_PART: f32 = 0.2;
-/// If the retry budget is used up, the client waits about this long before a retry.
-const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(1);
 
 /// A write is batched only if it has this much time left, because a batch times out at its earliest deadline.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(1);
-/// Two batches may be in flight at once, so that the leader's disk is not idle between one batch and the next.
+/// Two batches may be in flight at once, so that the Raft leader's disk is not idle between them.
 const BATCH_LIMITS: BatchLimits = BatchLimits {
     calls: 2,
     slow: Duration::from_millis(20),
@@ -108,9 +102,7 @@ struct SenderParts {
     /// The newest revision that this client has seen.
     revision_seen: Arc<AtomicU64>,
     writes: Arc<SharedWrites>,
-    /// Whether the service calls remote members. If so, a failed request is worth retrying, because the next attempt
-    /// may go to another member.
-    is_remote: bool,
+    target: CallTarget,
     namespace: Namespace,
     retry_budget: Arc<TpsBudget>,
     diagnosis: Option<Diagnosis>,
@@ -136,10 +128,10 @@ impl SharedWrites {
     pub(crate) fn batching(
         service: Service,
         runtime: &RuntimeHandle,
-        is_remote: bool,
+        target: CallTarget,
     ) -> Arc<Self> {
         let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
-        let sender = sender.with(|it| it.is_remote = is_remote);
+        let sender = sender.with(|parts| parts.target = target);
         let batcher = |sender| Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone());
         Arc::new(Self { batchers: Some([sender.clone(), sender].map(batcher)), ..Self::default() })
     }
@@ -161,6 +153,12 @@ struct PendingWrite {
     /// The whole timeout of the write. It ends at `deadline`.
     total: Duration,
     deadline: Instant,
+}
+
+impl PendingWrite {
+    fn time_left(&self) -> Duration {
+        time_left(self.deadline)
+    }
 }
 
 /// How fresh the answer of a read must be.
@@ -190,7 +188,7 @@ impl RequestSender {
             timeout: timeout.min(limits::CALL_TIMEOUT_MAX),
             revision_seen: Arc::default(),
             writes,
-            is_remote: false,
+            target: CallTarget::Local,
             namespace: Namespace::default(),
             retry_budget: Arc::new(retry_budget),
             diagnosis: None,
@@ -207,7 +205,7 @@ impl RequestSender {
 
     /// Marks the service as the stub of a remote member.
     pub(super) fn remote(self) -> Self {
-        self.with(|it| it.is_remote = true)
+        self.with(|parts| parts.target = CallTarget::Remote)
     }
 
     pub(super) fn writing_as(&self, caller: Caller) -> Self {
@@ -228,10 +226,8 @@ impl RequestSender {
         explained(with_total_wait(error, total), || self.0.diagnosis.as_ref()?())
     }
 
-    /// Whether the service is the stub of a remote member. If not, the sender does not retry reads, because a member in
-    /// this process retries them itself.
-    pub(crate) fn is_remote(&self) -> bool {
-        self.0.is_remote
+    pub(crate) fn target(&self) -> CallTarget {
+        self.0.target
     }
 
     /// Returns a sender that adds `prefix` to all keys.
@@ -381,139 +377,101 @@ impl RequestSender {
         write.proposal = write.proposal.with_origin(origin);
         write.proposal.caller = self.0.caller;
         write.proposal.flags = self.0.flags;
-        // One write can make its whole batch fail. So batch only writes with a request id, which are safe to retry.
-        let batchers = self.0.writes.batchers.as_ref();
-        let batcher = batchers.map(|both| &both[usize::from(self.0.flags.is_unsaved)]);
-        let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
-        let in_flight = batcher.map(Batcher::begin);
+        let Some(batcher) = self.batcher_for(&write) else {
+            return self.propose_alone(write, None).await;
+        };
+        // The write counts as in flight until it ends, even if it goes alone.
+        let (_in_flight, are_others_in_flight) = batcher.begin();
         let now = Instant::now();
-        let wait = write.deadline.saturating_duration_since(now).min(attempt_max(total));
-        let mut failed = None;
-        if let (Some(batcher), Some((_, true))) = (batcher, &in_flight)
-            && wait >= BATCH_TIME_MIN
-        {
-            let answer = batcher.submit(write.proposal.clone(), now + wait);
-            match answer.instrument(request_span("propose", wait, origin)).await {
-                Some(Ok(applied)) => {
-                    self.observe_revision(applied.revision());
-                    return Ok(applied);
-                }
-                Some(Err(error)) if is_result_of_apply(&error) => {
-                    return Err(mark_lost_answer(error));
-                }
-                Some(Err(error)) => failed = Some(error),
-                None if time_left(write.deadline).is_zero() => {
-                    let late = Reason::DeadlinePassed { waited: total };
-                    return Err(self.final_error(late.into(), total));
-                }
-                None => {}
-            }
+        let wait = attempt_timeout(total, write.deadline.saturating_duration_since(now));
+        if !are_others_in_flight || wait < BATCH_TIME_MIN {
+            return self.propose_alone(write, None).await;
         }
-        self.propose_alone(write, failed).await
+        let answer = batcher.submit(write.proposal.clone(), now + wait);
+        let batch_error = match answer.instrument(request_span("propose", wait, origin)).await {
+            Some(Ok(applied)) => {
+                self.observe_revision(applied.revision());
+                return Ok(applied);
+            }
+            Some(Err(error)) => Some(error),
+            None if write.time_left().is_zero() => {
+                let late = Reason::DeadlinePassed { waited: total };
+                return Err(self.final_error(late.into(), total));
+            }
+            // The write has had no effect, and no error of its own.
+            None => None,
+        };
+        self.propose_alone(write, batch_error).await
     }
 
-    /// Sends a write unbatched, and retries until it is answered. `failed` is the error of an earlier batched attempt.
+    /// Sends a write in calls of its own, until it is answered or [`WriteRetry`] gives up. `batch_error` is the error of
+    /// its first attempt, if that was in a batch.
     fn propose_alone(
         &self,
-        write: PendingWrite,
-        mut failed: Option<Error>,
+        mut write: PendingWrite,
+        batch_error: Option<Error>,
     ) -> BoxFuture<'_, Result<Applied>> {
         Box::pin(async move {
-            let PendingWrite { mut proposal, mut id, total, deadline } = write;
-            let mut backoff = Backoff::retry();
-            // Becomes true once a failed attempt may have been applied.
-            let mut is_unknown = false;
-            // Set once the leader has said that the write is applied, and not saved.
-            let mut not_saved = None;
+            let mut retry = WriteRetry::new(self.0.target, write.total);
+            if let Some(error) = batch_error {
+                self.prepare_retry(&mut write, &mut retry, error, FailedIn::Batch).await?;
+            }
             loop {
-                let origin = id.as_ref().map(|id| id.origin(is_unknown));
-                if origin != proposal.origin() {
-                    proposal = proposal.with_origin(origin);
+                let origin = write.id.as_ref().map(|id| id.origin(retry.may_have_applied()));
+                if origin != write.proposal.origin() {
+                    write.proposal = write.proposal.with_origin(origin);
                 }
-                // Without a request id the group cannot detect duplicates, so the client must not
-                // resend the write after a timeout. Such an attempt therefore gets all the
-                // remaining time.
-                // So does one that waits for a slow anchor: each attempt also waits for the writes
-                // since the previous one, so short attempts would never be enough.
-                let wait = match origin.is_none() || not_saved.is_some() {
-                    true => time_left(deadline),
-                    false => attempt_timeout(deadline, total),
+                let wait = retry.attempt_timeout(write.id.is_some(), write.time_left());
+                let answer = self.propose_one(write.proposal.clone(), wait).await;
+                let (error, failed_in) = match answer {
+                    Ok(Ok(applied)) => return Ok(applied),
+                    Ok(Err(error)) => (error, FailedIn::Outcome),
+                    Err(error) => (error, FailedIn::Call),
                 };
-                let (error, was_batched) = match failed.take() {
-                    Some(error) => (error, true),
-                    None => match self.propose_one(proposal.clone(), wait).await {
-                        Ok(Ok(applied)) => return Ok(applied),
-                        // The group stores this result under the request id, so a retry would get
-                        // the same error.
-                        Ok(Err(error)) if is_result_of_apply(&error) => {
-                            return Err(mark_lost_answer(error));
-                        }
-                        Ok(Err(error)) | Err(error) => (error, false),
-                    },
-                };
-                is_unknown |= error.may_have_applied();
-                if error.kind() == ErrorKind::NotSaved {
-                    not_saved = Some(error.clone());
-                }
-                // The error of a later attempt would hide that the write is in force.
-                let failure = |error: Error| {
-                    let error = not_saved.clone().filter(|_| error.is_retryable()).unwrap_or(error);
-                    Err(self.final_error(error, total).unknown_outcome_if(is_unknown))
-                };
-                if *error.reason() == Reason::AlreadyAnswered {
-                    // The group has refused this write, because a later request marked it as no
-                    // longer awaited. The client marks a write in that way only after the write's
-                    // deadline, so report a timeout.
-                    return failure(Error::new(Reason::DeadlinePassed { waited: total }));
-                }
-                if *error.reason() == Reason::ClientForgotten {
-                    // The group no longer knows the client id. Discard it and release the request
-                    // id, so that the next attempt registers the client again.
-                    id.take().iter().for_each(RequestId::forget_client);
-                    if is_unknown {
-                        return failure(error);
-                    }
-                }
-                // The login has ended while the write was on its way. The group keeps that answer
-                // under the request id, so the write needs a new id. The next attempt logs in
-                // again.
-                let logs_in = self.0.is_remote
-                    && !is_unknown
-                    && *error.reason() == LoginRefusal::Ended.into();
-                id.take_if(|_| logs_in);
-                // Writes that wait for the anchor's store must not use up the ids, or the budget
-                // for retries, that locks need.
-                let awaits_store = error.reason().is_of_anchor() && error.is_retryable();
-                id.take_if(|_| awaits_store && !is_unknown);
-                let may_be_sent_again = origin.is_some() || !is_unknown;
-                if !may_be_sent_again || !is_transient(&error) && !logs_in && !awaits_store {
-                    return failure(error);
-                }
-                // A member in this process rejects a batch at once if it has no leader, but lets a
-                // single write wait for a leader. So a write from a rejected batch is resent
-                // without a pause.
-                let is_returned = was_batched && !self.0.is_remote && !is_unknown && !awaits_store;
-                let pause = match is_returned || awaits_store {
-                    true => backoff.next(),
-                    false => self.retry_pause(&mut backoff, deadline),
-                };
-                if !self.has_time_after(pause, deadline) {
-                    return failure(error);
-                }
-                if !is_returned {
-                    self.sleep(pause).await;
-                }
-                if self.has_ended() {
-                    return failure(self.closed());
-                }
-                if time_left(deadline).is_zero() {
-                    return failure(error);
-                }
-                if origin.is_some() && id.is_none() {
-                    id = self.request_id(deadline, total).await?;
-                }
+                self.prepare_retry(&mut write, &mut retry, error, failed_in).await?;
             }
         })
+    }
+
+    /// Carries out what `retry` decides after a failed attempt. Returns when the write is ready for its next attempt,
+    /// or with the error for the caller.
+    async fn prepare_retry(
+        &self,
+        write: &mut PendingWrite,
+        retry: &mut WriteRetry,
+        error: Error,
+        failed_in: FailedIn,
+    ) -> Result<()> {
+        // Whatever becomes of this write, the next one must register the client again.
+        if *error.reason() == Reason::ClientForgotten
+            && let Some(id) = &write.id
+        {
+            id.forget_client();
+        }
+        let attempt = FailedAttempt { error, failed_in, has_id: write.id.is_some() };
+        let decision = retry.after(&attempt, write.time_left(), &*self.0.retry_budget);
+        let (pause, new_id) = match decision {
+            WriteDecision::Retry { pause, new_id } => (pause, new_id),
+            WriteDecision::Fail(error) => return Err(self.final_error(error, write.total)),
+        };
+        if new_id {
+            write.id = None;
+        }
+        // Even a timer of zero would wait for the runtime's next tick.
+        if !pause.is_zero() {
+            self.sleep(pause).await;
+        }
+        if self.has_ended() {
+            return Err(self.final_error(retry.give_up(&self.closed()), write.total));
+        }
+        // The application may have polled this future late. After the deadline, the group may have dropped the answer.
+        if write.time_left().is_zero() {
+            return Err(self.final_error(retry.give_up(&attempt.error), write.total));
+        }
+        if new_id {
+            write.id = self.request_id(write.deadline, write.total).await?;
+        }
+        Ok(())
     }
 
     /// Proposes a command that is harmless to apply more than once, and sends it again until it is answered. No attempt
@@ -534,16 +492,17 @@ impl RequestSender {
             let mut backoff = Backoff::retry();
             loop {
                 let sent = Instant::now();
-                let wait = attempt_timeout(deadline, total).min(longest);
+                let wait = attempt_timeout(total, time_left(deadline)).min(longest);
                 let answer = self.propose_one(proposal.clone(), wait).await;
                 let pause = backoff.next();
-                match answer.and_then(|outcome| outcome) {
-                    Err(error) if is_transient(&error) && self.has_time_after(pause, deadline) => {
-                        self.sleep(pause).await;
-                    }
-                    Err(error) => return Err(self.final_error(error, total)),
+                let error = match answer.flatten() {
                     Ok(applied) => return Ok((applied, sent)),
+                    Err(error) => error,
+                };
+                if !resends_idempotent_write(self.0.target, &error, pause, time_left(deadline)) {
+                    return Err(self.final_error(error, total));
                 }
+                self.sleep(pause).await;
             }
         })
     }
@@ -600,7 +559,7 @@ impl RequestSender {
         let answer = self.0.service.clone().oneshot(Call { request, timeout });
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
         let answer = self.0.runtime.poll_inside(async {
-            if self.0.is_remote {
+            if self.0.target == CallTarget::Remote {
                 // No timer is needed: the stub itself ends the call at the deadline. It also knows whether the request
                 // was sent, and so whether a write may have been applied.
                 return answer.await;
@@ -622,7 +581,9 @@ impl RequestSender {
             Some(Ok(response)) => return Ok(response),
             // For a remote client, `Closed` means that its own runtime has ended, and with it the connection. A remote
             // member that was shut down causes `Unreachable` instead.
-            Some(Err(error)) if self.0.is_remote && is_closed_without_cause(&error) => {
+            Some(Err(error))
+                if self.0.target == CallTarget::Remote && is_closed_without_cause(&error) =>
+            {
                 match error.may_have_applied() {
                     true => self.closed().unknown_outcome(),
                     false => self.closed(),
@@ -643,20 +604,6 @@ impl RequestSender {
     /// Records that this client has seen `revision`, so that later reads never return an older state.
     pub(crate) fn observe_revision(&self, revision: Revision) {
         self.0.revision_seen.fetch_max(revision.get(), Ordering::Relaxed);
-    }
-
-    /// Whether another attempt after `pause` could be answered before the deadline.
-    fn has_time_after(&self, pause: Duration, deadline: Instant) -> bool {
-        time_left(deadline) > pause + if self.0.is_remote { ROUND_TRIP } else { Duration::ZERO }
-    }
-
-    /// How long to wait before the next attempt. The wait is longer if the retry budget is used up.
-    fn retry_pause(&self, backoff: &mut Backoff, deadline: Instant) -> Duration {
-        let pause = backoff.next();
-        match self.0.retry_budget.withdraw() {
-            true => pause,
-            false => pause.max(jitter(OVER_BUDGET_PAUSE).min(time_left(deadline) / 2)),
-        }
     }
 
     /// Sleeps for `duration`, or until the client's runtime ends.
@@ -688,13 +635,4 @@ fn request_span(of: &str, timeout: Duration, write: Option<RequestOrigin>) -> Sp
 
 fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
-}
-
-/// The timeout of one attempt: a part of the request's `total` timeout, so that time remains for a retry.
-fn attempt_timeout(deadline: Instant, total: Duration) -> Duration {
-    time_left(deadline).min(attempt_max(total))
-}
-
-fn attempt_max(total: Duration) -> Duration {
-    ATTEMPT_MIN.max(total / ATTEMPT_PART)
 }

@@ -1,8 +1,9 @@
 //! Sends reads, and other requests that are safe to repeat.
 
-use super::{Freshness, RequestSender, attempt_timeout};
+use super::retry::{CallTarget, ReadDecision, after_remote_read, attempt_timeout};
+use super::{Freshness, RequestSender, time_left};
 use crate::api::{Query, Request, Response};
-use crate::client::answers::{is_transient, unexpected};
+use crate::client::answers::unexpected;
 use crate::client::runtime::yield_now;
 use crate::error::Result;
 use crate::fault::{Bug, bug};
@@ -39,7 +40,8 @@ impl RequestSender {
     ) -> Result<Response> {
         let total = self.timeout_or_default(timeout);
         let failure = |error| self.final_error(error, total);
-        if !self.0.is_remote {
+        // A member in this process retries reads itself.
+        if self.0.target == CallTarget::Local {
             return self.call(request, timeout).await.map_err(failure);
         }
         let mut deadline = Instant::now() + total;
@@ -48,20 +50,22 @@ impl RequestSender {
         // The attempts come before this wait, because a member answers some requests alone.
         let mut first_group = self.first_group(timeout);
         loop {
-            let attempt = attempt_timeout(deadline, total);
-            let error = match self.call(request.clone(), Some(attempt)).await {
-                Err(error) if is_transient(&error) => error,
-                Err(error) => return Err(failure(error)),
-                answered => return answered,
+            let wait = attempt_timeout(total, time_left(deadline));
+            let error = match self.call(request.clone(), Some(wait)).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            let pause = self.retry_pause(&mut backoff, deadline);
-            if !self.has_time_after(pause, deadline) {
-                let Some(first_group) = first_group.take() else { return Err(failure(error)) };
-                first_group.await?;
-                deadline = Instant::now() + total;
-                continue;
+            let left = time_left(deadline);
+            match after_remote_read(&error, &mut backoff, left, &*self.0.retry_budget) {
+                ReadDecision::Retry { pause } => self.sleep(pause).await,
+                ReadDecision::Fail => return Err(failure(error)),
+                ReadDecision::OutOfTime => {
+                    // The default timeout begins only when the process has its first group.
+                    let Some(first_group) = first_group.take() else { return Err(failure(error)) };
+                    first_group.await?;
+                    deadline = Instant::now() + total;
+                }
             }
-            self.sleep(pause).await;
         }
     }
 

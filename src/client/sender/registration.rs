@@ -1,6 +1,7 @@
 //! Gets the request id of a write. The first write also registers the client with its group.
 
-use super::{ATTEMPT_MIN, ATTEMPT_PART, RequestSender};
+use super::RequestSender;
+use super::retry::{ATTEMPT_MIN, ATTEMPT_PART};
 use crate::api::{Applied, Command};
 use crate::client::request_ids::RequestId;
 use crate::error::{Reason, Result};

@@ -47,7 +47,7 @@ pub(crate) enum FoundLease {
 impl SharedLease {
     fn fits(&self, time: Duration, now: Instant) -> bool {
         let left = self.ttl.saturating_sub(now.saturating_duration_since(self.asked));
-        // An old lease with a much longer `ttl` does not fit, because a new leader may give it all that time again.
+        // An old lease with a much longer `ttl` does not fit, because a new Raft leader may restart that time.
         (time..=time + time / 10).contains(&left) && self.ttl <= time + time / 4
     }
 

@@ -48,7 +48,7 @@ use crate::api::{
     WatchResponse,
 };
 use crate::client::answers::unexpected;
-use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
+use crate::client::sender::{CallTarget, RequestSender, TIMEOUT_DEFAULT};
 use crate::codec::layout::Layout;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
@@ -447,7 +447,7 @@ impl MultiplexerLoop {
                 if !is_empty && call.sent.elapsed() < self.answer_timeout() / 4 {
                     self.bytes_max = (self.bytes_max * 2).min(ANSWER_BYTES_MAX);
                 }
-                self.is_busy = self.sender.is_remote() && is_busy(&updates);
+                self.is_busy = self.sender.target() == CallTarget::Remote && is_busy(&updates);
                 self.apply_step(call, number, progress, updates);
                 self.answer_prompts(call.prompt);
                 // Pause after a waiting call that has returned no changes. Otherwise the task would spin if the member
@@ -475,7 +475,9 @@ impl MultiplexerLoop {
                     self.bytes_max = (self.bytes_max / 2).max(ANSWER_BYTES_MIN);
                 }
                 // A member forgets a stream with its connection, so do not ask for the next step.
-                if self.sender.is_remote() && *error.reason() == Reason::ConnectionLost {
+                if self.sender.target() == CallTarget::Remote
+                    && *error.reason() == Reason::ConnectionLost
+                {
                     self.restart_stream();
                 }
                 self.handle_lost_answer(call).inspect_err(|pause| {

@@ -4,7 +4,7 @@ use super::handle::App;
 use crate::client::Session;
 use crate::error::Result;
 use crate::recipes::work_reports::WorkKind;
-use crate::recipes::{Election, Leadership, may_pass};
+use crate::recipes::{Election, Leadership};
 use crate::util::backoff::Backoff;
 use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
@@ -85,7 +85,7 @@ impl App {
                     Ok(lead) if self.check_configs().await.is_ok() && lead.is_held() => {
                         return Ok(lead);
                     }
-                    Err(error) if !may_pass(&error) => return Err(error),
+                    Err(error) if !error.is_retryable_after_recovery() => return Err(error),
                     _ => {}
                 }
                 self.client().sleep(pauses.next()).await;

@@ -2,7 +2,7 @@
 
 use super::handle::{App, STOPPING};
 use super::participant::Participant;
-use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE, may_pass};
+use super::reports::{REFUSAL_PAUSE, ReportWarning, WRITES_AT_ONCE};
 use crate::client::Session;
 use crate::error::{ErrorKind, Result};
 use crate::recipes::config::{ConfigUse, defaults_prefix, reports_prefix};
@@ -142,10 +142,12 @@ impl App {
                     Ok(()) if report.is_none() => drop(stored.remove(&key)),
                     Ok(()) => drop(stored.insert(key, report)),
                     Err(error) => {
-                        let pause = if may_pass(&error) { pauses.next() } else { REFUSAL_PAUSE };
-                        if !may_pass(&error) {
+                        let pause = if error.is_lasting_refusal() {
                             warning.note(&error);
-                        }
+                            REFUSAL_PAUSE
+                        } else {
+                            pauses.next()
+                        };
                         let at = Instant::now() + pause;
                         retry_at = Some(retry_at.map_or(at, |earlier| at.min(earlier)));
                         stored.insert(key, None);
@@ -185,7 +187,7 @@ async fn write_default(
         None => client.delete(path).await.map(drop),
     };
     match written {
-        Err(error) if may_pass(&error) => return Err(error),
+        Err(error) if !error.is_lasting_refusal() => return Err(error),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             is_denied.store(true, Ordering::Relaxed);
         }

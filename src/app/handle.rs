@@ -11,9 +11,7 @@ use crate::error::{Error, Reason, Result};
 use crate::logging::{Awaited, LoggedCondition};
 use crate::recipes::config::{OpenConfigs, SavedKeysReader};
 use crate::recipes::work_reports::WorkKind;
-use crate::recipes::{
-    ConfigBuilder, LeaderView, Leadership, Shard, ShardOwners, may_pass, revoke_lost,
-};
+use crate::recipes::{ConfigBuilder, LeaderView, Leadership, Shard, ShardOwners, revoke_lost};
 use crate::types::{Health, Status};
 use crate::util::backoff::Backoff;
 use crate::util::poison::IgnorePoison;
@@ -260,7 +258,7 @@ impl App {
                         );
                         time_to_live = *floor;
                     }
-                    _ if !may_pass(&error) => return Err(error),
+                    _ if !error.is_retryable_after_recovery() => return Err(error),
                     _ => client.sleep(pauses.next()).await,
                 }
                 if waiting.holds().is_some() {

@@ -182,11 +182,11 @@ pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<An
         awaited.set("the member has lost its data, and is joining again".to_owned());
         // The other founders may lose their data too, and then wait for this one in `form`. So
         // return to `form` if the group has no leader, or cannot reach this node.
-        let may_pass = |reason: &Reason| {
+        let is_out_of_reach = |reason: &Reason| {
             matches!(reason, Reason::Unreachable { .. } | Reason::BadAddress { .. })
         };
         match options.builder()?.patience(JOIN_TIME.min(patience)).join(&options.form).await {
-            Err(error) if may_pass(error.reason()) && began.elapsed() < patience => {}
+            Err(error) if is_out_of_reach(error.reason()) && began.elapsed() < patience => {}
             joined => return joined.map(of_node),
         }
     }

@@ -52,14 +52,6 @@ impl ReportWarning {
     }
 }
 
-/// Whether the write of a report may succeed soon. A long pause after any other error, such as a
-/// full group, would let failing work look healthy.
-pub(super) fn may_pass(error: &Error) -> bool {
-    use ErrorKind::{Closed, InvalidInput, PermissionDenied, Unauthenticated};
-    error.is_retryable()
-        || !matches!(error.kind(), PermissionDenied | Unauthenticated | InvalidInput | Closed)
-}
-
 impl App {
     pub(super) fn keep_reports(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -166,7 +158,8 @@ impl App {
                 entry.retry_at = None;
                 match (written, wanted.get(&number)) {
                     (Ok(()), Some(report)) => entry.report = Some(report.clone()),
-                    (Err(error), _) if may_pass(&error) => {
+                    // A long pause after other errors, such as a full group, would let failing work look healthy.
+                    (Err(error), _) if !error.is_lasting_refusal() => {
                         entry.retry_at = Some(Instant::now() + pauses.next());
                     }
                     (Err(error), Some(_)) => {

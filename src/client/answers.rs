@@ -1,4 +1,4 @@
-//! Interprets the answers to requests: whether they fit the request, and what an error means for a retry.
+//! Interprets the answers to requests: whether they fit the request, and what an error says about a write.
 
 use crate::api::Response;
 use crate::error::{Error, ErrorKind, Reason, Result};
@@ -55,12 +55,6 @@ pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
         Reason::DeadlinePassed { .. } => error.for_reason(Reason::DeadlinePassed { waited }),
         _ => error,
     }
-}
-
-/// Whether the same request may succeed a moment later.
-pub(super) fn is_transient(error: &Error) -> bool {
-    error.is_retryable()
-        && !matches!(error.reason(), Reason::TooManyClients { .. } | Reason::NotSaved { .. })
 }
 
 /// A relay gives its `Closed` a source, by which `App::run` recognizes the stop of its service.

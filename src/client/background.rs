@@ -6,7 +6,7 @@
 use super::Client;
 use super::runtime::ForkSafe;
 use super::sender::CallTarget;
-use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::error::{Error, Result};
 use crate::util::erased::{Tasks, spawn_blocking};
 use crate::util::poison::IgnorePoison;
 use futures::FutureExt;
@@ -75,7 +75,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Closed`](Reason::Closed) if the client has [ended](Self::ended).
+    /// [`Closed`](crate::Reason::Closed) if the client has [ended](Self::ended).
     ///
     /// # Panics
     ///
@@ -193,7 +193,7 @@ impl Client {
     ///
     /// With a remote client, even most errors that are not [retryable](Error::is_retryable) can go away: a certificate
     /// may be renewed, or a failed member replaced. A member in this process does not recover from a failure.
-    /// [`Compacted`](ErrorKind::Compacted) is never final, because a new read uses a newer revision.
+    /// [`Compacted`](crate::ErrorKind::Compacted) is never final, because a new read uses a newer revision.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) {
@@ -203,11 +203,9 @@ impl Client {
     /// ```
     #[must_use]
     pub fn is_final(&self, error: &Error) -> bool {
-        match error.kind() {
-            ErrorKind::Closed | ErrorKind::InvalidInput => true,
-            ErrorKind::Compacted => false,
-            _ if *error.reason() == Reason::GroupMismatch => true,
-            _ => !error.is_retryable() && self.sender().target() == CallTarget::Local,
+        match self.sender().target() {
+            CallTarget::Local => !error.is_retryable_after_reread(),
+            CallTarget::Remote => error.is_final_on_every_member(),
         }
     }
 

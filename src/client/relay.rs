@@ -118,10 +118,10 @@ fn retryable(answer: Result<Response>) -> Result<Response> {
 
 pub(crate) fn retryable_if(
     answer: Result<Response>,
-    may_pass: fn(&Error) -> bool,
+    concerns_route: fn(&Error) -> bool,
 ) -> Result<Response> {
     let convert = |error: Error| {
-        if !may_pass(&error) {
+        if !concerns_route(&error) {
             return error;
         }
         let unreachable = Error::from(Reason::Unreachable { detail: error.reason().to_string() });

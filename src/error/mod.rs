@@ -8,6 +8,7 @@
 mod auth;
 mod fault;
 mod reason;
+mod retryable;
 mod text;
 mod work;
 mod work_error;
@@ -256,15 +257,6 @@ impl Error {
 
     pub(crate) fn is_removal(&self) -> bool {
         matches!(self.reason(), Reason::MemberRemoved { .. })
-    }
-
-    /// Whether the failure may be temporary, so that repeating the same call later may succeed.
-    ///
-    /// If the write [may have been applied](Self::may_have_applied), a second call could apply it twice.
-    #[must_use]
-    pub fn is_retryable(&self) -> bool {
-        matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded)
-            || matches!(self.0.reason, Reason::NotSaved { is_too_large: false, .. })
     }
 
     /// Whether the write may have been applied despite this error.

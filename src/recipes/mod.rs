@@ -67,7 +67,7 @@ pub use registry::Registration;
 pub use rw_lock::{ReadGuard, RwLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use shards::{Shard, ShardOwners, Shards};
-pub(crate) use support::lost_session::{may_pass, revoke_lost};
+pub(crate) use support::lost_session::revoke_lost;
 pub(crate) use support::process_name::process_name;
 pub use worker_id::WorkerId;
 

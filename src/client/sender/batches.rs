@@ -5,7 +5,6 @@
 
 use super::{PendingWrite, RequestSender, time_left};
 use crate::api::{Applied, EncodedProposal};
-use crate::client::answers::is_transient;
 use crate::error::Error;
 use crate::wire::{BatchOutcome, BatchSender, Batcher};
 use futures::future::BoxFuture;
@@ -41,7 +40,7 @@ impl BatchSender for RequestSender {
             let count = proposals.len();
             match self.propose_all(proposals, Some(time_left(*deadlines.start()))).await {
                 Ok(outcomes) => outcomes.into_iter().map(Some).collect(),
-                Err(error) if error.may_have_applied() || is_transient(&error) => {
+                Err(error) if error.may_have_applied() || error.is_retryable_soon() => {
                     vec![Some(Err(error)); count]
                 }
                 // One invalid write can fail the whole call. `None` tells each caller to resend its write unbatched.

@@ -33,7 +33,7 @@
 //! This file does no I/O and reads no clock, so tables can test it. The caller passes the time `left` until the
 //! deadline, and the retry budget. Only the jitter of a pause is random.
 
-use crate::client::answers::{is_result_of_apply, is_transient, mark_lost_answer};
+use crate::client::answers::{is_result_of_apply, mark_lost_answer};
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::util::backoff::{Backoff, jitter};
 use std::time::Duration;
@@ -162,7 +162,7 @@ impl WriteRetry {
         }
         let awaits_anchor = reason.is_of_anchor() && error.is_retryable();
         // The cause will outlast the call, as a wrong certificate or a failed disk does.
-        if !is_transient(error) && !is_id_spent && !awaits_anchor {
+        if !error.is_retryable_soon() && !is_id_spent && !awaits_anchor {
             return self.fail(error);
         }
         // A member in this process rejects a batch at once if it knows no Raft leader, but lets a single write wait for
@@ -218,7 +218,7 @@ pub(super) fn after_remote_read(
     left: Duration,
     budget: &dyn Budget,
 ) -> ReadDecision {
-    if !is_transient(error) {
+    if !error.is_retryable_soon() {
         return ReadDecision::Fail;
     }
     let pause = budgeted_pause(backoff, left, budget);
@@ -235,7 +235,7 @@ pub(super) fn resends_idempotent_write(
     pause: Duration,
     left: Duration,
 ) -> bool {
-    is_transient(error) && has_time_after(target, pause, left)
+    error.is_retryable_soon() && has_time_after(target, pause, left)
 }
 
 /// Whether a membership change is sent again after `pause`. That is safe even if it may have been applied: the Raft
@@ -246,7 +246,7 @@ pub(crate) fn resends_membership_change(
     pause: Duration,
     left: Duration,
 ) -> bool {
-    target == CallTarget::Remote && is_transient(error) && left > pause
+    target == CallTarget::Remote && error.is_retryable_soon() && left > pause
 }
 
 /// The timeout of one attempt: a part of the request's `total` timeout, so that time remains for a retry.

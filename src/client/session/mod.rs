@@ -458,7 +458,8 @@ impl Session {
             match self.client().session(self.ttl()).await {
                 Ok(successor) if self.add_successor(&successor) => return Ok(successor),
                 Ok(_) => break,
-                Err(error) if may_open_later(&error) => {
+                // Here `SessionLost` means that the answer to the grant came after the new session's deadline.
+                Err(error) if error.is_retryable_after_recovery() => {
                     self.client().warn("a lost session cannot be replaced yet", error);
                     self.client().sleep(backoff.next()).await;
                 }
@@ -531,12 +532,6 @@ impl Session {
     fn loss(&self) -> Error {
         self.inner.state.loss(self.client().sender())
     }
-}
-
-/// Whether another attempt to open a session can succeed after this error. That includes `SessionLost`, which here
-/// means that the answer to the grant arrived after the new session's deadline.
-fn may_open_later(error: &Error) -> bool {
-    error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
 }
 
 #[cfg(test)]

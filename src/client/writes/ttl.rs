@@ -1,7 +1,6 @@
 //! Puts with a time to live. Each attaches its key to a lease that it shares with similar puts, and that no client renews.
 
 use crate::client::Client;
-use crate::client::answers::is_transient;
 use crate::client::sender::FoundLease;
 use crate::error::{Error, MissingRight, Reason, Result};
 use crate::types::{LeaseId, OpKind, PutOp, TxnOp, limits};
@@ -134,7 +133,7 @@ fn find_lease(
                     has_set_floor = true;
                 }
                 // The grant had the timeout of another put. This put may have time left.
-                _ if !is_own && is_transient(&error) => {}
+                _ if !is_own && error.is_retryable_soon() => {}
                 _ => return Err(error),
             }
         }

@@ -305,7 +305,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
             }
         };
         match session.unless_lost(changed).await? {
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+            Err(error) if error.is_retryable_after_reread() => {
                 report_retry(client, &error);
                 session.unless_lost(client.sleep(Backoff::outage().next())).await
             }

@@ -16,7 +16,6 @@ use super::shard::{ClaimedShard, Shard};
 use crate::client::Session;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::recipes::support::lost_session::may_pass;
 use crate::recipes::support::range_copy::{by_key, is_stored, number_after};
 use crate::recipes::support::range_watch::RangeWatch;
 use crate::recipes::support::retry::{report_retry, until_answered};
@@ -121,7 +120,9 @@ impl<'a> ShardClaims<'a> {
                     Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
                         return Err(Reason::SessionLost.into());
                     }
-                    Err(error) if may_pass(&error) || error.may_have_applied() => {
+                    Err(error)
+                        if error.is_retryable_after_recovery() || error.may_have_applied() =>
+                    {
                         report_retry(self.session().client(), &error);
                         self.session().client().sleep(pauses.next()).await
                     }

@@ -18,7 +18,6 @@ use super::keys::{ProcessValue, ShardKeys};
 use super::plan::{ShardPlan, Weights};
 use crate::client::Codec;
 use crate::error::Result;
-use crate::recipes::support::lost_session::may_pass;
 use crate::recipes::support::range_copy::{RangeCopy, from_json};
 use crate::recipes::support::retry::report_retry;
 use crate::recipes::support::session_key::SessionKey;
@@ -114,7 +113,7 @@ impl<'a> Planner<'a> {
                     (self.due, pauses) =
                         ((!is_settled).then_some(self.unsettled.1), Backoff::outage())
                 }
-                Err(error) if may_pass(&error) => {
+                Err(error) if error.is_retryable_after_recovery() => {
                     report_retry(client, &error);
                     client.sleep(pauses.next()).await;
                 }

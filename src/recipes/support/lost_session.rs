@@ -79,7 +79,7 @@ impl Recovery {
                 let since = *self.denied_since.get_or_insert(now);
                 since - self.started > START_TIME && now - since < DENIAL_TIME
             }
-            _ => may_pass(&error),
+            _ => error.is_retryable_after_recovery(),
         };
         if !can_pass {
             return Err(error);
@@ -104,11 +104,6 @@ impl Recovery {
             }
         }
     }
-}
-
-/// Whether a later attempt can succeed. A full group gets space when keys are deleted or the history is compacted.
-pub(crate) fn may_pass(error: &Error) -> bool {
-    error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
 }
 
 /// Revokes the lease of a lost session, or a new session would wait for its keys until it expires.

@@ -222,7 +222,7 @@ impl RangeWatch {
 
     /// Waits before the next attempt, or returns `error` if it is permanent.
     async fn pause_after(&mut self, error: Error) -> Result<()> {
-        let is_refusal = !error.is_retryable() && error.kind() != ErrorKind::Compacted;
+        let is_refusal = !error.is_retryable_after_reread();
         if self.client.is_final(&error) || (self.has_caller && is_refusal) {
             return Err(error);
         }

@@ -21,8 +21,7 @@ pub(crate) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
     loop {
         // Each enclosing future would hold copies of an unboxed request, which overflows the stack of a debug build.
         match Box::pin(call()).await {
-            // A compaction can remove the revision of a read between two of its pages.
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+            Err(error) if error.is_retryable_after_reread() => {
                 report_retry(client, &error);
                 client.sleep(pauses.next()).await;
             }

@@ -16,11 +16,12 @@
 //! revision and with its own type. If the two differ, the watch begins afresh.
 
 use super::support::range_watch::{RangeUpdate, RangeWatch};
+use super::support::retry::{Repeats, repeat_while};
 use crate::client::runtime::yield_now;
 use crate::client::{Client, Map, MapEntry};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
-use crate::util::backoff::{Backoff, SeededRandom};
+use crate::util::backoff::SeededRandom;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -412,13 +413,8 @@ impl ExistingEntries {
 
 /// Waits through an outage, as the watch does.
 async fn group_of(client: &Client) -> Result<u128> {
-    let mut pauses = Backoff::outage();
-    loop {
-        match client.status().await {
-            Err(error) if error.is_retryable() => client.sleep(pauses.next()).await,
-            status => return Ok(status?.group),
-        }
-    }
+    let status = || client.status().into_future();
+    Ok(repeat_while(client, Repeats::Silent, Error::is_retryable, status).await?.group)
 }
 
 impl fmt::Display for MapCursor {

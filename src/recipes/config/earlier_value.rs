@@ -6,9 +6,9 @@
 use super::history::ValueHistory;
 use super::uses::ConfigUse;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::recipes::support::retry::{Repeats, repeat_while};
 use crate::types::Revision;
-use crate::util::backoff::Backoff;
 use std::time::Duration;
 
 /// A process without a report adds a good value to the history within two seconds. So the history
@@ -48,12 +48,5 @@ async fn answered<T: Default, F>(client: &Client, read: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<T>>,
 {
-    let mut pauses = Backoff::outage();
-    loop {
-        match Box::pin(read()).await {
-            Err(error) if error.is_retryable() => {}
-            answer => return answer.unwrap_or_default(),
-        }
-        client.sleep(pauses.next()).await;
-    }
+    repeat_while(client, Repeats::Silent, Error::is_retryable, read).await.unwrap_or_default()
 }

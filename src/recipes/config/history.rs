@@ -24,14 +24,13 @@
 use super::open_configs::SavedKeys;
 use super::seen_writes::SeenWrites;
 use crate::client::{Client, Codec};
-use crate::error::{ErrorKind, Reason, Result};
-use crate::recipes::support::retry::report_retry;
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::recipes::support::retry::{Repeats, repeat_while};
 use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
-use crate::util::backoff::{Backoff, random};
+use crate::util::backoff::random;
 use crate::util::poison::IgnorePoison;
 use crate::util::vec_map::VecMap;
 use bytes::Bytes;
-use futures::TryFutureExt;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -231,18 +230,13 @@ impl ValueHistory {
             if !has_anchor && !refuses_first {
                 self.client.sleep(delay(random() as u32)).await;
             }
-            let mut pauses = Backoff::outage();
-            let copied = loop {
-                let updated =
-                    self.delete_copies(deleted_at).and_then(|()| self.copy_missing(&values));
-                match updated.and_then(|()| self.record_seen(seen)).await {
-                    Err(error) if error.is_retryable() => {
-                        report_retry(&self.client, &error);
-                        self.client.sleep(pauses.next()).await;
-                    }
-                    copied => break copied,
-                }
+            let update = || async {
+                self.delete_copies(deleted_at).await?;
+                self.copy_missing(&values).await?;
+                self.record_seen(seen).await
             };
+            let copied =
+                repeat_while(&self.client, Repeats::Logged, Error::is_retryable, update).await;
             self.settle(&values);
             let Err(error) = copied else { continue };
             // A good value has no history entry, so the history has a gap.

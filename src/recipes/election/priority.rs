@@ -18,11 +18,10 @@
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
-use crate::recipes::support::retry::report_retry;
+use crate::recipes::support::retry::{Repeats, repeat_while};
 use crate::recipes::support::session_key::SessionKey;
 use crate::recipes::support::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
-use crate::util::backoff::Backoff;
 use crate::util::vec_map::VecMap;
 use bytes::Bytes;
 use futures::future::Either;
@@ -69,14 +68,12 @@ impl PriorityQueue {
 
     /// Completes when one rival has waited for `time`, counted from this call at the earliest.
     pub(super) async fn until_outranked_for(&self, client: &Client, time: Duration) {
-        let mut pauses = Backoff::outage();
-        while let Err(error) = self.watch_rivals(client, time).await {
-            if client.is_final(&error) || error.kind() == ErrorKind::PermissionDenied {
-                warn_unless_closed(&error);
-                return pending().await;
-            }
-            report_retry(client, &error);
-            client.sleep(pauses.next()).await;
+        let may_retry =
+            |error: &Error| !client.is_final(error) && error.kind() != ErrorKind::PermissionDenied;
+        let watch = || self.watch_rivals(client, time);
+        if let Err(error) = repeat_while(client, Repeats::Logged, may_retry, watch).await {
+            warn_unless_closed(&error);
+            pending().await
         }
     }
 

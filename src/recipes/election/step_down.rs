@@ -7,10 +7,10 @@
 use super::observer::Leader;
 use super::priority::PRIORITY_KIND;
 use crate::client::Client;
-use crate::error::{ErrorKind, Reason, Result};
+use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
+use crate::recipes::support::retry::{Repeats, repeat_while};
 use crate::types::{FencingToken, KeyRange, recipe_prefix};
-use crate::util::backoff::Backoff;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -68,12 +68,11 @@ pub(super) fn request_key(name: &str, token: FencingToken) -> String {
 /// Completes when the key of a request is written.
 pub(super) async fn until_asked(client: &Client, key: &str) {
     client.sleep(WATCH_AFTER).await;
-    let mut pauses = Backoff::outage();
-    while let Err(error) = Box::pin(until_written(client, key)).await {
-        if client.is_final(&error) || error.kind() == ErrorKind::PermissionDenied {
-            return pending().await;
-        }
-        client.sleep(pauses.next()).await;
+    let may_retry =
+        |error: &Error| !client.is_final(error) && error.kind() != ErrorKind::PermissionDenied;
+    let watch = || until_written(client, key);
+    if repeat_while(client, Repeats::Silent, may_retry, watch).await.is_err() {
+        return pending().await;
     }
     tracing::info!(key, "an operator has asked this leader to step down");
 }

@@ -20,10 +20,9 @@ use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::recipes::job::to_millis;
-use crate::recipes::support::retry::{report_retry, until_answered};
+use crate::recipes::support::retry::{Repeats, repeat_while, until_answered};
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, KeyValue, Op, Revision};
-use crate::util::backoff::Backoff;
 use crate::util::meters::{CounterMeter, Metric};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -148,20 +147,16 @@ impl StoredTask {
         writes.extend(claim.map(|claim| Op::delete(claim.key())));
         // A recovery that loses the write leaves the task where it was.
         let client = self.client().unsaved().without_reserve();
-        let mut backoff = Backoff::outage();
         // The worker lives, and the condition does not need its session. So the loss of the session
         // prevents no first attempt, and only ends the retries.
-        let outcome = loop {
+        let may_retry = |error: &Error| error.is_retryable() && self.session.is_alive();
+        let write = || {
             let txn = client.txn().when(place.is_unchanged());
-            let txn = writes.iter().fold(txn, |txn, write| txn.then(write.clone()));
-            match Box::pin(txn.into_future()).await {
-                Ok(outcome) => break outcome,
-                Err(error) if error.is_retryable() && self.session.is_alive() => {
-                    report_retry(&client, &error);
-                    client.sleep(backoff.next()).await;
-                }
-                Err(error) => return self.unless_overtaken(place, error).await.map(|()| false),
-            }
+            writes.iter().fold(txn, |txn, write| txn.then(write.clone())).into_future()
+        };
+        let outcome = match repeat_while(&client, Repeats::Logged, may_retry, write).await {
+            Ok(outcome) => outcome,
+            Err(error) => return self.unless_overtaken(place, error).await.map(|()| false),
         };
         if outcome.succeeded {
             *place = TaskPlace { key, revision: outcome.revision, version, ..*place };

@@ -1,4 +1,6 @@
-//! Repeats the calls that a recipe makes under a session.
+//! Repeats the calls of a recipe through an outage, which can last much longer than the timeout of one call.
+//!
+//! `error/retryable.rs` says which errors are worth another attempt.
 
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
@@ -13,20 +15,38 @@ pub(crate) async fn until_answered<T, F: Future<Output = Result<T>>>(
 }
 
 /// Like [`until_answered`], for work that belongs to no single session.
-pub(crate) async fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
+pub(crate) fn repeat_until_answered<T, F: Future<Output = Result<T>>>(
     client: &Client,
+    call: impl FnMut() -> F,
+) -> impl Future<Output = Result<T>> {
+    repeat_while(client, Repeats::Logged, Error::is_retryable_after_reread, call)
+}
+
+/// Whether [`repeat_while`] logs each error after which it tries again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Repeats {
+    Logged,
+    Silent,
+}
+
+/// Repeats `call`, with growing pauses, while it fails with an error that `may_retry` accepts.
+pub(crate) async fn repeat_while<T, F: Future<Output = Result<T>>>(
+    client: &Client,
+    repeats: Repeats,
+    may_retry: impl Fn(&Error) -> bool,
     mut call: impl FnMut() -> F,
 ) -> Result<T> {
     let mut pauses = Backoff::outage();
     loop {
         // Each enclosing future would hold copies of an unboxed request, which overflows the stack of a debug build.
-        match Box::pin(call()).await {
-            Err(error) if error.is_retryable_after_reread() => {
-                report_retry(client, &error);
-                client.sleep(pauses.next()).await;
-            }
+        let error = match Box::pin(call()).await {
+            Err(error) if may_retry(&error) => error,
             answer => return answer,
+        };
+        if repeats == Repeats::Logged {
+            report_retry(client, &error);
         }
+        client.sleep(pauses.next()).await;
     }
 }
 

@@ -6,6 +6,7 @@
 //!   writes.
 //! - [`StoredGroup`] reads the anchor (external store) of a group, and replaces its data in a [`Takeover`].
 
+pub use crate::client::operator::Admin;
 #[cfg(all(feature = "node", unix))]
 pub use crate::node::Backup;
 #[cfg(all(feature = "node", unix))]

@@ -234,7 +234,7 @@ impl Service<'_> {
             return Err("the voters are not three running replicas".into());
         }
         if client.status().await?.leader != Some(voters[0]) {
-            client.move_leader(voters[0]).await?;
+            client.admin().move_leader(voters[0]).await?;
         }
         client.put(CONFIG_KEY, round.to_string()).await?;
         Ok(())

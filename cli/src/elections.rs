@@ -28,7 +28,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     };
     let client = args.election.connect(connection).await?;
     let Some(leader) = client.election_leader(name).await? else { return Err(no_leader(name)) };
-    let old = match client.ask_to_step_down(name).await {
+    let old = match client.admin().ask_to_step_down(name).await {
         Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
             out.note(format!("{:?} has not resigned yet", leader.name));
             return Err(Failure::from(error)

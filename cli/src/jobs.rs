@@ -106,7 +106,7 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
     let mut table =
         Table::new(&["NAME", "SCHEDULE", "NEXT", "LAST", "OUTCOME", "PROCESS", "MISSED"]);
     let mut jobs = Vec::new();
-    for (name, job) in client.job_statuses().await? {
+    for (name, job) in client.admin().job_statuses().await? {
         let job = match job {
             Ok(job) => job,
             Err(error) => {

@@ -208,7 +208,7 @@ pub(crate) async fn move_leader(
 ) -> Result<(), Failure> {
     let (client, members) = connect(connection).await?;
     let id = resolve(&args.member, &members, |it| it.is_voter)?;
-    client.move_leader(id).await?;
+    client.admin().move_leader(id).await?;
     out.either(format!("member {id} leads"), &json!({ "leader": id }))
 }
 

@@ -33,5 +33,5 @@ impl Names {
 
 /// `None` if the group has no name, or the member does not tell it.
 pub(crate) async fn of_group(client: &Client) -> Option<String> {
-    client.group_name().await.ok().filter(|name| !name.is_empty())
+    client.admin().group_name().await.ok().filter(|name| !name.is_empty())
 }

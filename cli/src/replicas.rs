@@ -55,7 +55,7 @@ pub(crate) async fn refound(
     if has_lost_majority(&asked.status) {
         out.note(RISKS);
     }
-    asked.client.refound().await.map_err(|error| match error.reason() {
+    asked.client.admin().refound().await.map_err(|error| match error.reason() {
         quorate::Reason::BadMembers { .. } => Failure::from(error).with_exit(Exit::Refused),
         _ => error.into(),
     })?;
@@ -110,7 +110,7 @@ pub(crate) fn has_lost_majority(status: &Status) -> bool {
 
 /// `None` if the Raft leader is not a replica, or does not answer.
 pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
-    timeout(ANSWER_TIMEOUT, client.autopilot_status()).await.ok()?.ok()?
+    timeout(ANSWER_TIMEOUT, client.admin().autopilot_status()).await.ok()?.ok()?
 }
 
 pub(crate) async fn anchor(client: &Client) -> Option<quorate::admin::AnchorStatus> {

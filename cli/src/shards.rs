@@ -26,7 +26,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let client = args.selection.connect(connection).await?;
     let Some(name) = &args.selection.name else { return list(&client, out).await };
-    let status = client.shard_status(name).await?.ok_or_else(|| {
+    let status = client.admin().shard_status(name).await?.ok_or_else(|| {
         Failure::new(Exit::NotFound, format!("there are no shards with the name {name:?}"))
             .hint("`quorate shards` lists the names")
     })?;

@@ -278,7 +278,7 @@ impl App {
     ///   inside of supervised work, only this call fails, with
     ///   [`ValueRefused`](Reason::ValueRefused).
     ///   [`allow_fallback`](ConfigBuilder::allow_fallback) prevents both.
-    /// - [`Client::config_uses`] shows which value the process uses.
+    /// - [`Admin::config_uses`](crate::admin::Admin::config_uses) shows which value the process uses.
     pub fn config<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
     where
         T: Serialize + DeserializeOwned + Send + Sync + 'static,

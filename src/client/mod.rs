@@ -55,7 +55,7 @@ mod map;
 mod members;
 mod metric_text;
 mod namespace;
-mod operator;
+pub(crate) mod operator;
 pub(crate) mod outage;
 mod pages;
 mod reads;
@@ -145,15 +145,15 @@ use watch::handle::WatchMultiplexer;
 /// - **Connect, or derive a client:** [`connect`](Self::connect), [`builder`](Self::builder),
 ///   [`namespace`](Self::namespace).
 /// - **Configuration:** [`config`](Self::config), [`config_with`](Self::config_with),
-///   [`config_uses`](Self::config_uses).
+///   [`config_uses`](crate::admin::Admin::config_uses).
 /// - **Sessions, for locks and elections:** [`session`](Self::session),
 ///   [`force_out`](Self::force_out), [`clear_up`](Self::clear_up).
 /// - **Leaders and shards:** [`election_leader`](Self::election_leader),
-///   [`ask_to_step_down`](Self::ask_to_step_down),
-///   [`shard_owners`](Self::shard_owners), [`shard_status`](Self::shard_status).
+///   [`ask_to_step_down`](crate::admin::Admin::ask_to_step_down),
+///   [`shard_owners`](Self::shard_owners), [`shard_status`](crate::admin::Admin::shard_status).
 /// - **Jobs:** [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now),
 ///   [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job).
-/// - **Whether the work of an `App` runs:** [`work_reports`](Self::work_reports).
+/// - **Whether the work of an `App` runs:** [`work_reports`](crate::admin::Admin::work_reports).
 /// - **Other recipes:** [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue),
 ///   [`mirror`](Self::mirror), [`discover`](Self::discover),
 ///   [`discover_or_all`](Self::discover_or_all).
@@ -162,12 +162,12 @@ use watch::handle::WatchMultiplexer;
 ///   [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list).
 /// - **History:** [`versions`](Self::versions), [`compact`](Self::compact).
 /// - **Monitor the group:** [`status`](Self::status), [`anchor_status`](Self::anchor_status),
-///   [`autopilot_status`](Self::autopilot_status), [`recent_events`](Self::recent_events),
-///   [`group_name`](Self::group_name), and `metrics` with the feature of that name.
+///   [`autopilot_status`](crate::admin::Admin::autopilot_status), [`recent_events`](Self::recent_events),
+///   [`group_name`](crate::admin::Admin::group_name), and `metrics` with the feature of that name.
 /// - **Members:** [`members`](Self::members), [`promote_member`](Self::promote_member),
 ///   [`replace_member`](Self::replace_member), [`remove_member`](Self::remove_member),
-///   [`move_leader`](Self::move_leader).
-/// - **Backup and recovery:** [`backup`](Self::backup), [`refound`](Self::refound).
+///   [`move_leader`](crate::admin::Admin::move_leader).
+/// - **Backup and recovery:** [`backup`](Self::backup), [`refound`](crate::admin::Admin::refound).
 /// - **Users and roles:** [`auth`](Self::auth).
 /// - **Write your own recipe:** [`spawn`](Self::spawn), [`sleep`](Self::sleep),
 ///   [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_final`](Self::is_final),

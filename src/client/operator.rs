@@ -12,7 +12,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-impl Client {
+/// A handle for the requests that only operators and their tools need. Returned by [`Client::admin`].
+///
+/// It inspects the group and the recipes that run on it, transfers the Raft leadership, and recovers
+/// from a lost majority. It has the namespace, the timeout and the permissions of its client.
+/// [`Client` itself](Client#operating-the-group) changes the members and takes backups.
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// for report in client.admin().work_reports(None).await? {
+///     println!("{report:?}");
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Admin<'a> {
+    pub(crate) client: &'a Client,
+}
+
+impl<'a> Admin<'a> {
     /// Returns the name that the group's first members have set with `NodeBuilder::group_name`, or an empty string if
     /// they have set none. This works even if no majority of the members is available.
     ///
@@ -25,11 +43,11 @@ impl Client {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// let node = quorate::Node::builder(folder.path()).group_name("billing").solo().await?;
-    /// assert_eq!(node.client().group_name().await?, "billing");
+    /// assert_eq!(node.client().admin().group_name().await?, "billing");
     /// # Ok(()) }
     /// ```
-    pub async fn group_name(&self) -> Result<String> {
-        match self.sender().call_with_retry(Request::GroupName, None).await? {
+    pub async fn group_name(self) -> Result<String> {
+        match self.client.sender().call_with_retry(Request::GroupName, None).await? {
             Response::GroupName(name) => Ok(name),
             other => Err(unexpected(&other)),
         }
@@ -45,56 +63,21 @@ impl Client {
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// if let Some(status) = client.autopilot_status().await? {
+    /// if let Some(status) = client.admin().autopilot_status().await? {
     ///     println!("{}", status.summary);
     /// }
     /// # Ok(()) }
     /// ```
-    pub async fn autopilot_status(&self) -> Result<Option<AutopilotStatus>> {
-        match self.sender().call_with_retry(Request::Autopilot { forwarded: false }, None).await? {
+    pub async fn autopilot_status(self) -> Result<Option<AutopilotStatus>> {
+        match self
+            .client
+            .sender()
+            .call_with_retry(Request::Autopilot { forwarded: false }, None)
+            .await?
+        {
             Response::Autopilot(status) => Ok(status.map(Arc::unwrap_or_clone)),
             other => Err(unexpected(&other)),
         }
-    }
-
-    /// Tells a group of replicas that has lost its majority to begin again. Returns once the replica that receives the
-    /// request has accepted it. Within seconds, the replica with the newest log founds a new group with a new id.
-    ///
-    /// **The latest writes can be lost.** If the missing voters are only cut off, the old group runs beside the new
-    /// one. Remote clients, including this one, must connect again.
-    ///
-    /// # Errors
-    ///
-    /// [`Reason::BadMembers`] if the member that answers is not a replica, or does not report a lost majority.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the group may still be founded again.
-    ///
-    /// ```no_run
-    /// # async fn f() -> quorate::Result<()> {
-    /// quorate::Client::connect(["127.0.0.1:7401"]).await?.refound().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn refound(&self) -> Result<()> {
-        match self.sender().call_with_retry(Request::Refound, None).await? {
-            Response::Refound => Ok(()),
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    /// Lists the latest 256 events of the member that answers, the oldest first. This works without a quorum. A member
-    /// keeps its events in memory, so the list has no events from before its last start.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// if let Some(last) = client.recent_events().await?.pop() {
-    ///     println!("{:.0?} ago: {}", last.age, last.event);
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub fn recent_events(&self) -> RecentEvents<'_> {
-        RecentEvents { client: self, timeout: None }
     }
 
     /// Tells how old the revisions are, up to the latest one of the member that answers. The oldest
@@ -110,12 +93,12 @@ impl Client {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// let marks = node.client().revision_marks().await?;
+    /// let marks = node.client().admin().revision_marks().await?;
     /// assert_eq!(marks.last().map(|mark| mark.revision), Some(node.status().revision));
     /// # Ok(()) }
     /// ```
-    pub async fn revision_marks(&self) -> Result<Vec<RevisionMark>> {
-        match self.sender().call_with_retry(Request::RevisionMarks, None).await? {
+    pub async fn revision_marks(self) -> Result<Vec<RevisionMark>> {
+        match self.client.sender().call_with_retry(Request::RevisionMarks, None).await? {
             Response::RevisionMarks(marks) => Ok(marks),
             other => Err(unexpected(&other)),
         }
@@ -137,12 +120,60 @@ impl Client {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// node.client().move_leader(node.id()).await?;
+    /// node.client().admin().move_leader(node.id()).await?;
     /// assert_eq!(node.status().leader, Some(node.id()));
     /// # Ok(()) }
     /// ```
-    pub fn move_leader(&self, to: impl Into<NodeId>) -> MoveLeader<'_> {
-        MoveLeader { client: self, to: to.into(), timeout: None }
+    pub fn move_leader(self, to: impl Into<NodeId>) -> MoveLeader<'a> {
+        MoveLeader { client: self.client, to: to.into(), timeout: None }
+    }
+
+    /// Tells a group of replicas that has lost its majority to begin again. Returns once the replica that receives the
+    /// request has accepted it. Within seconds, the replica with the newest log founds a new group with a new id.
+    ///
+    /// **The latest writes can be lost.** If the missing voters are only cut off, the old group runs beside the new
+    /// one. Remote clients, including this one, must connect again.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadMembers`] if the member that answers is not a replica, or does not report a lost majority.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the group may still be founded again.
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// quorate::Client::connect(["127.0.0.1:7401"]).await?.admin().refound().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn refound(self) -> Result<()> {
+        match self.client.sender().call_with_retry(Request::Refound, None).await? {
+            Response::Refound => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+impl Client {
+    /// Returns the handle for the other requests of operators, such as a transfer of the Raft leadership.
+    #[must_use]
+    pub fn admin(&self) -> Admin<'_> {
+        Admin { client: self }
+    }
+
+    /// Lists the latest 256 events of the member that answers, the oldest first. This works without a quorum. A member
+    /// keeps its events in memory, so the list has no events from before its last start.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// if let Some(last) = client.recent_events().await?.pop() {
+    ///     println!("{:.0?} ago: {}", last.age, last.event);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn recent_events(&self) -> RecentEvents<'_> {
+        RecentEvents { client: self, timeout: None }
     }
 
     /// Writes a backup of the state of the member that answers: all keys, leases and history as of one revision,
@@ -234,11 +265,11 @@ impl RecentEvents<'_> {
     }
 }
 
-/// Makes a voter the leader. Returned by [`Client::move_leader`].
+/// Makes a voter the leader. Returned by [`Admin::move_leader`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, id: quorate::NodeId) -> quorate::Result<()> {
-/// client.move_leader(id).timeout(std::time::Duration::from_secs(3)).await?;
+/// client.admin().move_leader(id).timeout(std::time::Duration::from_secs(3)).await?;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]

@@ -6,7 +6,8 @@
 //!
 //! The keys are on the session of the process. `quorate work` and `quorate health` sum them up.
 
-use crate::client::{Client, Codec};
+use crate::client::Codec;
+use crate::client::operator::Admin;
 use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, LeaseId, limits, recipe_prefix, shown_name};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ const ERROR_CHARS_MAX: usize = 500;
 const KEY_END_BYTES_MAX: usize = 30;
 
 /// The state of one election, job or set of shards in one process. Returned by
-/// [`Client::work_reports`].
+/// [`Admin::work_reports`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WorkReport {
@@ -96,7 +97,7 @@ impl WorkKind {
     }
 }
 
-impl Client {
+impl Admin<'_> {
     /// Lists what the processes of an `App` report about the work with this name, or about all
     /// work. A report is up to a second late. A process is missing while it has no session, and if it
     /// may not write below `quorate/work-report/`.
@@ -108,9 +109,9 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn work_reports(&self, name: Option<&str>) -> Result<Vec<WorkReport>> {
+    pub async fn work_reports(self, name: Option<&str>) -> Result<Vec<WorkReport>> {
         let prefix = name.map_or("quorate/work-report/".to_owned(), work_reports_prefix);
-        let (entries, _) = self.range(KeyRange::prefix(prefix)).read_all().await?;
+        let (entries, _) = self.client.range(KeyRange::prefix(prefix)).read_all().await?;
         // A key without a lease comes from an import, so its process is gone.
         let of_sessions = entries.iter().filter(|entry| entry.lease.is_some());
         let report = |entry: &KeyValue| {

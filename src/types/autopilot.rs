@@ -4,11 +4,11 @@ use super::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// How a group of replicas manages itself, as its Raft leader sees it. Returned by
-/// [`Client::autopilot_status`](crate::Client::autopilot_status).
+/// [`Admin::autopilot_status`](crate::admin::Admin::autopilot_status).
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-/// if let Some(status) = client.autopilot_status().await? {
+/// if let Some(status) = client.admin().autopilot_status().await? {
 ///     println!("{} replicas are clients; {}", status.clients, status.summary);
 /// }
 /// # Ok(()) }

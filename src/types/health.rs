@@ -77,7 +77,7 @@ pub enum Problem {
         entries: u64,
     },
     /// For five seconds this replica has found no leader and no majority of the voters. The group stays stopped until
-    /// the voters are back, or until it is [founded again](crate::Client::refound).
+    /// the voters are back, or until it is [founded again](crate::admin::Admin::refound).
     MajorityLost {
         /// How many of the replicas that this one reaches have a copy of the group's data.
         copies: u32,

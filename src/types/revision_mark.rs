@@ -4,7 +4,7 @@ use super::Revision;
 use std::time::Duration;
 
 /// The age of the revisions after the previous mark, up to this one. Returned by
-/// [`Client::revision_marks`](crate::Client::revision_marks).
+/// [`Admin::revision_marks`](crate::admin::Admin::revision_marks).
 ///
 /// ```
 /// # fn f(marks: Vec<quorate::admin::RevisionMark>, entry: quorate::KeyValue) {

@@ -48,7 +48,7 @@ impl ProxiedGroup {
 async fn members_elect_a_leader_hand_over_and_add_a_node_over_slow_connections() {
     let group = ProxiedGroup::start(Line::SlowToOpen(OPENING)).await;
     let successor = &group.nodes[group.follower().await];
-    successor.client().move_leader(successor.id()).timeout(PATIENCE).await.unwrap();
+    successor.client().admin().move_leader(successor.id()).timeout(PATIENCE).await.unwrap();
 
     let address = addresses(1).remove(0);
     let proxy = Proxy::to(&address).await;

@@ -47,7 +47,7 @@ impl Proxied {
             node
         };
         let nodes = join_all((0..3).map(start)).await;
-        nodes[0].client().move_leader(nodes[0].id()).await.unwrap();
+        nodes[0].client().admin().move_leader(nodes[0].id()).await.unwrap();
         Self { nodes, proxies: proxies.into_iter().map(Some).collect(), _folder: folder }
     }
 

@@ -202,7 +202,7 @@ async fn without_an_anchor_such_a_write_is_kept_under_a_new_revision() {
     assert!(uncommitted.await.unwrap_err().may_have_applied());
     let lost = group.on((deposed + 1) % 3, async |it| it.put("limit", "3").await).await.unwrap();
     outlive(&group, &MemoryAnchor::default(), deposed).await;
-    group.on(deposed, async |it| it.refound().await).await.unwrap();
+    group.on(deposed, async |it| it.admin().refound().await).await.unwrap();
     group.run_for(SECOND * 15).await;
     let check = group.on(deposed, async |client| {
         assert_eq!(client.get("kept").await?.unwrap().mod_revision, kept);

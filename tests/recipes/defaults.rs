@@ -43,7 +43,7 @@ async fn a_release_uses_and_reports_its_own_default() {
     let group = start(1).await;
     let new = group.add_replica(release(50)).await.unwrap();
     group.run_for(SECOND * 2).await;
-    let read = async |client: Client| client.config_defaults("limit").await;
+    let read = async |client: Client| client.admin().config_defaults("limit").await;
     let mut defaults = group.on(new, read).await.unwrap();
     defaults.sort();
     assert_eq!(defaults, ["20", "50"]);

@@ -70,7 +70,7 @@ async fn a_wrong_value_of_a_tenant_fails_only_its_requests_and_is_reported_once(
     group.run_for(SECOND * 5).await;
     assert_ready(&group, &[0, 1]).await;
     assert_eq!(token(&group, 0).await, before);
-    let uses = group.on(0, async |client| client.config_uses("tenant/7/quota").await).await;
+    let uses = group.on(0, async |client| client.admin().config_uses("tenant/7/quota").await).await;
     let states = uses.unwrap().into_iter().map(|used| (used.refused.is_some(), used.is_blocked));
     assert_eq!(Vec::from_iter(states), [(true, false); 2]);
     assert_eq!(warnings("tenant/7/quota").len(), 2);
@@ -219,7 +219,7 @@ async fn a_process_that_derives_nothing_or_something_else_accepts_no_derived_val
     group.run_until(|| seen.lock().unwrap().len() == 1).await;
     put(&group, 0, "upstream", r#""10.0.0.2""#).await;
     group.run_for(SECOND).await;
-    group.on(0, async |client| client.ask_to_step_down("relay").await).await.unwrap();
+    group.on(0, async |client| client.admin().ask_to_step_down("relay").await).await.unwrap();
     group.run_for(SECOND * 8).await;
     assert_eq!(*seen.lock().unwrap(), [80, 80]);
     assert_ready(&group, &[0, 1, 2]).await;

@@ -136,7 +136,7 @@ async fn a_lease_of_60_s_expires_within_65_s_although_the_leader_is_moved_every_
     let group = start().await;
     let hand_over = async |group: &Group| {
         let next = (group.leader().await + 1) % 3;
-        let take_over = async |it: Client| it.move_leader(it.status().await?.id).await;
+        let take_over = async |it: Client| it.admin().move_leader(it.status().await?.id).await;
         group.on(next, take_over).await.unwrap();
     };
     assert_within(LeasedKey::new(&group).await.life_under(&group, hand_over).await, 60, 65);

@@ -46,7 +46,7 @@ async fn an_operators_call_at_a_deposed_leader_or_its_follower_is_checked_by_the
         let calls = async move {
             tokio::join!(
                 anonymous.remove_member(id).into_future(),
-                anonymous.move_leader(id).into_future()
+                anonymous.admin().move_leader(id).into_future()
             )
         };
         let mut task = None;

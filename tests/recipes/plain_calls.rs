@@ -102,7 +102,8 @@ async fn a_name_that_is_too_long_fails_only_its_work_and_the_error_counts_its_by
     group.run_for(SECOND * 40).await;
     assert!(app.leadership("acme").is_some() && !app.is_stopping());
     assert_eq!(warnings("has 336 bytes").len(), 3);
-    let reports = group.on(0, async |client| client.work_reports(None).await).await.unwrap();
+    let reports =
+        group.on(0, async |client| client.admin().work_reports(None).await).await.unwrap();
     assert_eq!(reports.iter().filter(|report| report.state == WorkState::Failing).count(), 3);
 }
 

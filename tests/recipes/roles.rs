@@ -64,8 +64,9 @@ async fn a_role_can_be_given_each_recipe_by_name_also_in_a_namespace() {
     };
     allow("monitor").await;
     group.on(0, async |it| it.auth().enable().await).await.unwrap();
-    let look =
-        async |it: Client| (it.shard_status("a").await.unwrap(), it.job_status("a").await.unwrap());
+    let look = async |it: Client| {
+        (it.admin().shard_status("a").await.unwrap(), it.job_status("a").await.unwrap())
+    };
     assert_eq!(group.on(1, look).await, (None, None));
 
     for allowed in USES {

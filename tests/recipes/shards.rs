@@ -162,8 +162,12 @@ async fn shards_follow_the_weights_and_any_client_finds_their_owners() {
     fleet.until(&[(1, 100), (2, 300)]).await;
     fleet.group.run_for(MOMENT).await;
 
-    let status =
-        fleet.group.on(0, async |it| it.shard_status("orders").await).await.unwrap().unwrap();
+    let status = fleet
+        .group
+        .on(0, async |it| it.admin().shard_status("orders").await)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((status.count, status.processes[1].weight, lookup.owner(400)), (400, 3, None));
     for key in (0..100).map(|it| format!("customer-{it}")) {
         let (process, shard) = fleet.owners.seen().working[&shard_of(&key, 400)].clone();
@@ -362,7 +366,9 @@ async fn the_shards_get_owners_again_after_an_operator_has_deleted_or_damaged_ke
             _ => {
                 client
                     .force_out(
-                        client.shard_status("orders").await?.unwrap().processes[0].lease.unwrap(),
+                        client.admin().shard_status("orders").await?.unwrap().processes[0]
+                            .lease
+                            .unwrap(),
                     )
                     .await
             }

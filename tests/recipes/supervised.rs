@@ -94,7 +94,8 @@ async fn a_leader_steps_down_on_request_and_its_process_keeps_its_locks() {
     let own = index_of(&old.name);
     let app = group.app(own).await;
     let lock = group.on(own, async |_| app.lock("customer").await).await.unwrap();
-    let ask = async |name| group.on(0, async |it| it.ask_to_step_down(name).await).await.unwrap();
+    let ask =
+        async |name| group.on(0, async |it| it.admin().ask_to_step_down(name).await).await.unwrap();
     assert_eq!([ask("relai").await, ask("relay").await], [None, Some(old.clone())]);
     let new = leader().await;
     group.run_for(20 * SECOND).await;

@@ -161,7 +161,7 @@ async fn a_release_with_only_its_default_is_not_ready_until_a_value_fits() {
     assert!(!shop.add(Release::Retyped, 20).await && !shop.has_worked(1));
     let text = shop.probe(1).await;
     assert!(text.contains("`timeout`") && text.contains("quorate config set settings"), "{text}");
-    let uses = shop.group.on(0, async |it| it.config_uses("settings").await).await.unwrap();
+    let uses = shop.group.on(0, async |it| it.admin().config_uses("settings").await).await.unwrap();
     assert!(uses[0].refused.is_none() && uses[1].is_blocked && uses[1].revision.get() == 0);
     assert_eq!(uses[1].refused.as_ref().unwrap().revision, uses[0].revision);
 
@@ -268,7 +268,7 @@ async fn reports_follow_the_session_and_a_refusal_is_reported_until_it_ends() {
     let app = group.app(0).await;
     let reports = async || {
         group.run_for(SECOND * 10).await;
-        group.on(0, async |it| it.config_uses("on").await).await.unwrap().len()
+        group.on(0, async |it| it.admin().config_uses("on").await).await.unwrap().len()
     };
     let open = group.on(0, async |client| {
         client.put("on", "off").await?;

@@ -27,7 +27,7 @@ async fn start(processes: usize, spawn: fn(&App)) -> Group {
 }
 
 async fn reports(group: &Group) -> Vec<WorkReport> {
-    group.on(0, async |client| client.work_reports(None).await).await.unwrap()
+    group.on(0, async |client| client.admin().work_reports(None).await).await.unwrap()
 }
 
 async fn count(group: &Group, state: WorkState) -> usize {
@@ -66,7 +66,8 @@ async fn sound_work_is_reported_once_and_ended_work_no_longer() {
         app.spawn_shards("orders", 6, (), async |(), _| pending::<io::Result<()>>().await);
     })
     .await;
-    let relay = group.on(0, async |client| client.work_reports(Some("relay")).await).await.unwrap();
+    let relay =
+        group.on(0, async |client| client.admin().work_reports(Some("relay")).await).await.unwrap();
     let leader = group.on(0, async |client| client.election_leader("relay").await).await;
     let running = Vec::from_iter(relay.iter().filter(|report| report.state == WorkState::Running));
     assert_eq!((relay.len(), running.len()), (3, 1));

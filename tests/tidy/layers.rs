@@ -104,7 +104,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "recipes",
         ],
     ),
-    ("admin", &["types", "node", "replica"]), // only exports
+    ("admin", &["types", "client", "node", "replica"]), // only exports
     ("auth", &["types", "error", "client", "node"]), // only exports
     (
         "testing",

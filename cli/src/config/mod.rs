@@ -383,7 +383,7 @@ async fn get_default(client: &Client, key: &str, out: Output) -> Result<(), Fail
 
 /// The different defaults that processes use. Empty if the user may not read them.
 pub(crate) async fn reported_defaults(client: &Client, key: &str) -> quorate::Result<Vec<String>> {
-    let mut defaults = match client.config_defaults(key).await {
+    let mut defaults = match client.admin().config_defaults(key).await {
         Err(error) if error.is_retryable() => return Err(error),
         read => read.unwrap_or_default(),
     };

@@ -33,7 +33,7 @@ pub(crate) struct KeyStatus {
 
 impl KeyStatus {
     pub(crate) async fn read(client: &Client, key: &str) -> quorate::Result<Self> {
-        let uses = client.config_uses(key).await?;
+        let uses = client.admin().config_uses(key).await?;
         let stored = client.range(KeyRange::key(key)).keys_only().await?.entries.pop();
         let members = MemberAddresses::read_for(client, uses.iter()).await?;
         Ok(Self::of(uses, stored.as_ref(), &members))

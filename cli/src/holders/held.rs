@@ -75,7 +75,7 @@ impl Search {
 impl Timeline {
     /// `member` is the status of the client's member. Without its marks, no time is known.
     pub(crate) async fn read(client: &Client, member: &Status, revision: Revision) -> Self {
-        let mut marks = client.revision_marks().await.unwrap_or_default();
+        let mut marks = client.admin().revision_marks().await.unwrap_or_default();
         let Some(end) = marks.iter().position(|mark| mark.revision >= revision) else {
             return Self::default();
         };

@@ -168,7 +168,8 @@ impl Monitor {
             // The name of a group never changes.
             let name = self.shown.group_name.clone();
             self.requests.spawn(async move {
-                let name = if name.is_some() { name } else { client.group_name().await.ok() };
+                let name =
+                    if name.is_some() { name } else { client.admin().group_name().await.ok() };
                 let has_auth = client.auth().status().await.ok().map(|auth| auth.is_enabled);
                 Answer::Group { name, has_auth }
             });

@@ -53,7 +53,9 @@ pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
     let (mut listed, mut cost) = (Vec::new(), 0);
     for name in names.by_ref().take(ROWS_MAX) {
         let row = match work {
-            Work::Shards => client.shard_status(&name).await.map(|it| it.as_ref().map(set_row)),
+            Work::Shards => {
+                client.admin().shard_status(&name).await.map(|it| it.as_ref().map(set_row))
+            }
             Work::Configs => config_row(client, &name).await,
         };
         let row = match row {

@@ -32,7 +32,8 @@ pub(crate) struct WorkFacts {
 
 impl WorkFacts {
     pub(crate) async fn read(client: &Client, name: Option<&str>) -> Result<Self> {
-        let (reports, jobs) = tokio::try_join!(client.work_reports(name), read_jobs(client, name))?;
+        let (reports, jobs) =
+            tokio::try_join!(client.admin().work_reports(name), read_jobs(client, name))?;
         let running = reports.iter().filter(|report| report.state == WorkState::Running);
         let of_runs = jobs.values().flatten().filter_map(|job| job.lease);
         let leases = running.filter_map(|report| report.lease).chain(of_runs).collect();
@@ -47,7 +48,7 @@ async fn read_jobs(
     name: Option<&str>,
 ) -> Result<BTreeMap<String, Result<JobStatus>>> {
     let read = match name {
-        None => client.job_statuses().await,
+        None => client.admin().job_statuses().await,
         Some(name) => match client.job_status(name).await.transpose() {
             Some(Err(error)) if !matches!(error.reason(), Reason::WrongType { .. }) => Err(error),
             job => Ok(Vec::from_iter(job.map(|job| (name.to_owned(), job)))),

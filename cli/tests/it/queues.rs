@@ -110,7 +110,7 @@ async fn a_hold_counts_from_the_release_of_the_predecessor_and_not_from_the_wait
     let group = Group::start(1);
     let client = group.client().await;
     // The request also makes the member note that it is ready.
-    client.revision_marks().await.unwrap();
+    client.admin().revision_marks().await.unwrap();
     let session = client.session(TTL).await.unwrap();
     let _stuck = session.election("stuck").campaign("one").await.unwrap();
     let first = session.lock("busy").await.unwrap();

@@ -126,6 +126,6 @@ pub(crate) async fn move_leader(
     if !status.voters.contains(&target) {
         return Err(etcd_error(Code::FailedPrecondition, "bad leader transferee"));
     }
-    connection.client.move_leader(request.target_id).await.map_err(to_status)?;
+    connection.client.admin().move_leader(request.target_id).await.map_err(to_status)?;
     Ok(MoveLeaderResponse { header: connection.present_header().await? })
 }

@@ -34,7 +34,7 @@ async fn direct_writes_follow_the_leader_and_none_fails_when_it_ends() {
     let client = Client::connect([&group.addresses[endpoint]]).await.unwrap();
     let mut puts = put_until_direct(&client, group.node(endpoint)).await;
 
-    client.move_leader(group.node(successor).id()).timeout(LONG).await.unwrap();
+    client.admin().move_leader(group.node(successor).id()).timeout(LONG).await.unwrap();
     let at_successor = || group.node(successor).shared().observation.vitals.requests();
     let (began, before) = (Instant::now(), at_successor());
     while at_successor() == before {

@@ -292,7 +292,7 @@ async fn outages(values: &Values, mut nodes: Vec<Node>, folder: &Path) {
 
     let (last, gone) = (nodes[1].id(), nodes[0].id());
     let before = ["leader_changes_total", "term"].map(|name| values.sum(last, name));
-    nodes[1].client().move_leader(last).timeout(LONG).await.unwrap();
+    nodes[1].client().admin().move_leader(last).timeout(LONG).await.unwrap();
     values.reaches(last, "leader_changes_total", before[0] + 1).await;
     values.reaches(last, "term", before[1] + 1).await;
 

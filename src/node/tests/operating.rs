@@ -53,7 +53,7 @@ async fn the_leadership_moves_on_request_without_a_failed_write_or_a_lost_sessio
             until("the other one follows", || other.status().leader == Some(old.id())).await;
             let mut events = events_of(other).await;
             let clients = [old.client(), other.client(), remote.clone()];
-            clients[round % 3].move_leader(new.id()).timeout(LONG).await.unwrap();
+            clients[round % 3].admin().move_leader(new.id()).timeout(LONG).await.unwrap();
             until("it leads", || new.status().role == Some(Role::Leader)).await;
             assert_eq!(loss_of(&mut events, old.id()).await, LeaderLoss::HandedOver);
         }
@@ -83,14 +83,14 @@ async fn the_leadership_does_not_move_to_a_learner_a_non_member_or_a_member_that
     learner.ready().await.unwrap();
     let status = learner.status();
     assert_eq!((status.role, status.voters.len(), status.quorum), (Some(Role::Learner), 3, 2));
-    let refused = client.move_leader(member).await.unwrap_err();
+    let refused = client.admin().move_leader(member).await.unwrap_err();
     assert!(refused.to_string().contains("choose a voter"), "{refused}");
-    let refused = client.move_leader(77).await.unwrap_err();
+    let refused = client.admin().move_leader(77).await.unwrap_err();
     assert_eq!(*refused.reason(), Reason::MemberNotFound { node: 77.into() });
 
     let down = group.node((leader + 1) % 3).id();
     group.stop((leader + 1) % 3).await;
-    let refused = client.move_leader(down).timeout(LONG).await.unwrap_err();
+    let refused = client.admin().move_leader(down).timeout(LONG).await.unwrap_err();
     assert!(refused.to_string().contains("does not answer the leader"), "{refused}");
     assert_eq!(group.node(leader).status().term, term, "no election was begun");
 

@@ -34,7 +34,7 @@ pub(super) async fn is_outdated(
     };
     for _ in 0..READS {
         client.sleep(READ_PAUSE).await;
-        if answered(client, || client.config_uses(key)).await.iter().any(has_later)
+        if answered(client, || client.admin().config_uses(key)).await.iter().any(has_later)
             || (!is_derived && answered(client, || history.has_copy_after(earlier)).await)
         {
             return true;

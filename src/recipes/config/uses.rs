@@ -7,13 +7,14 @@
 //!
 //! A default can be a secret, so it is not in the report, which the permission `monitor` can read.
 
-use crate::client::{Client, Codec};
+use crate::client::Codec;
+use crate::client::operator::Admin;
 use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, Revision, recipe_prefix};
 use crate::util::erased::sort_by;
 use serde::{Deserialize, Serialize};
 
-/// The value of a configuration that one process uses. Returned by [`Client::config_uses`].
+/// The value of a configuration that one process uses. Returned by [`Admin::config_uses`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -55,7 +56,7 @@ impl ConfigUse {
     }
 }
 
-impl Client {
+impl Admin<'_> {
     /// Lists the processes that have opened this key with `App::config`, in the order of their
     /// names. A process is missing while it has no session, and if it
     /// [may not write](crate::_docs::configuration#permissions) its report. After its start, a
@@ -68,9 +69,9 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn config_uses(&self, key: impl AsRef<str>) -> Result<Vec<ConfigUse>> {
+    pub async fn config_uses(self, key: impl AsRef<str>) -> Result<Vec<ConfigUse>> {
         let reports = KeyRange::prefix(reports_prefix(key.as_ref()));
-        let (entries, _) = self.range(reports).read_all().await?;
+        let (entries, _) = self.client.range(reports).read_all().await?;
         Ok(reports_in(&entries))
     }
 
@@ -85,9 +86,9 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn config_defaults(&self, key: impl AsRef<str>) -> Result<Vec<String>> {
+    pub async fn config_defaults(self, key: impl AsRef<str>) -> Result<Vec<String>> {
         let (entries, _) =
-            self.range(KeyRange::prefix(defaults_prefix(key.as_ref()))).read_all().await?;
+            self.client.range(KeyRange::prefix(defaults_prefix(key.as_ref()))).read_all().await?;
         let of_sessions = entries.into_iter().filter(|entry| entry.lease.is_some());
         Ok(of_sessions.filter_map(|entry| String::from_utf8(entry.value.into()).ok()).collect())
     }

@@ -262,7 +262,7 @@ impl Leadership {
     ///
     /// The leader is asked to stop when it is no longer [eligible](super::Election::eligible), when it
     /// [yields](super::Election::yield_after), and at the shutdown of [`run_as_leader_until`](super::Election::run_as_leader_until).
-    /// An [operator](crate::Client::ask_to_step_down) can ask too.
+    /// An [operator](crate::admin::Admin::ask_to_step_down) can ask too.
     /// The request is never taken back. The leadership lasts until the work returns, so no other candidate leads and
     /// [`held`](Self::held) is true. If the leadership is lost meanwhile, the work is still dropped at once.
     ///

@@ -7,6 +7,7 @@
 use super::observer::Leader;
 use super::priority::PRIORITY_KIND;
 use crate::client::Client;
+use crate::client::operator::Admin;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::recipes::support::retry::{Repeats, repeat_while};
@@ -20,7 +21,7 @@ const WATCH_AFTER: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const READ_EVERY: Duration = Duration::from_millis(100);
 
-impl Client {
+impl Admin<'_> {
     /// [Asks](super::Leadership::stop_requested) the leader of the election `name` to stop, and
     /// waits until it has resigned. Its session and its other locks go on. Returns that leader, or
     /// `None` if no candidate leads.
@@ -31,24 +32,25 @@ impl Client {
     /// # Errors
     ///
     /// The error of the group, or [`DeadlinePassed`](Reason::DeadlinePassed) after 30 s.
-    /// [`force_out`](Self::force_out) ends any leader.
+    /// [`force_out`](Client::force_out) ends any leader.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the leader may still step down.
-    pub async fn ask_to_step_down(&self, name: impl AsRef<str>) -> Result<Option<Leader>> {
+    pub async fn ask_to_step_down(self, name: impl AsRef<str>) -> Result<Option<Leader>> {
         let name = name.as_ref();
-        let Some(leader) = self.election_leader(name).await? else { return Ok(None) };
-        let session = self.session(WAIT_MAX).await?;
+        let Some(leader) = self.client.election_leader(name).await? else { return Ok(None) };
+        let session = self.client.session(WAIT_MAX).await?;
         let began = Instant::now();
-        self.for_sessions()
+        self.client
+            .for_sessions()
             .put(request_key(name, leader.token), "")
             .lease(session.lease_id())
             .await?;
         let mut has_resigned = false;
         while !has_resigned && began.elapsed() < WAIT_MAX {
-            self.sleep(READ_EVERY).await;
-            match self.election_leader(name).await {
+            self.client.sleep(READ_EVERY).await;
+            match self.client.election_leader(name).await {
                 Err(error) if error.is_retryable() => {}
                 read => has_resigned = read?.is_none_or(|it| it.token != leader.token),
             }

@@ -11,6 +11,7 @@
 use super::missed::StoredMisses;
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::Client;
+use crate::client::operator::Admin;
 use crate::error::Result;
 use crate::recipes::support::range_copy::{RangeCopy, from_json};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_of, recipe_prefix};
@@ -208,7 +209,9 @@ impl Client {
         let (entries, _) = self.range(keys.all.clone()).read_all().await?;
         keys.status_in(&entries)
     }
+}
 
+impl Admin<'_> {
     /// Reads all jobs at one revision, in the order of their keys. A job of which another program
     /// has overwritten a key has its error in place of its status.
     ///
@@ -219,12 +222,12 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn job_statuses(&self) -> Result<Vec<(String, Result<JobStatus>)>> {
+    pub async fn job_statuses(self) -> Result<Vec<(String, Result<JobStatus>)>> {
         const JOBS: &str = "quorate/job/";
         fn escaped_name(kv: &KeyValue) -> Option<&[u8]> {
             kv.key[JOBS.len()..].split(|byte| *byte == b'/').next()
         }
-        let (entries, _) = self.range(KeyRange::prefix(JOBS)).read_all().await?;
+        let (entries, _) = self.client.range(KeyRange::prefix(JOBS)).read_all().await?;
         let job = |entries: &[KeyValue]| {
             let (_, name) = recipe_of(&entries[0].key)?;
             let status = JobKeys::new(&name).status_in(entries).transpose()?;

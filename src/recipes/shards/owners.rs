@@ -2,6 +2,7 @@
 
 use super::keys::{COUNT, ProcessValue, ShardKeys, owner_prefix, shard_of};
 use crate::client::Client;
+use crate::client::operator::Admin;
 use crate::error::{Error, Result};
 use crate::recipes::mirror::Mirror;
 use crate::recipes::support::range_copy::{from_json, number_after};
@@ -24,7 +25,7 @@ enum OwnerValue {
     Name(String),
 }
 
-/// A set of shards at one revision. Returned by [`Client::shard_status`].
+/// A set of shards at one revision. Returned by [`Admin::shard_status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardStatus {
@@ -61,7 +62,9 @@ impl Client {
     pub async fn shard_owners(&self, name: impl AsRef<str>) -> Result<ShardOwners> {
         Ok(ShardOwners { mirror: self.mirror(ShardKeys::new(name.as_ref()).owners).await? })
     }
+}
 
+impl Admin<'_> {
     /// Reads the processes and owners of the shards with this name. Returns `None` if no process has ever used the name.
     ///
     /// # Errors
@@ -71,9 +74,9 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn shard_status(&self, name: impl AsRef<str>) -> Result<Option<ShardStatus>> {
+    pub async fn shard_status(self, name: impl AsRef<str>) -> Result<Option<ShardStatus>> {
         let keys = ShardKeys::new(name.as_ref());
-        let (entries, _) = self.range(KeyRange::prefix(&keys.all)).read_all().await?;
+        let (entries, _) = self.client.range(KeyRange::prefix(&keys.all)).read_all().await?;
         let (mut count, mut found) = (None, BTreeMap::<_, (u32, BTreeMap<_, _>)>::new());
         for kv in &entries {
             if kv.key == keys.count {

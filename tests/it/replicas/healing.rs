@@ -27,7 +27,7 @@ async fn a_remote_client_learns_of_a_refounding_although_an_endpoint_is_a_client
     let lost: Vec<_> =
         pods.drain(..2).map(|pod| (pod.address.clone(), service.kill(pod))).collect();
     until_majority_is_lost(&pods[0]).await;
-    pods[0].replica.client().refound().await.unwrap();
+    pods[0].replica.client().admin().refound().await.unwrap();
     let places = lost.into_iter().map(|(at, it)| service.place_in(it.join("new"), at));
     pods.extend(join_all(places.map(|place| service.run(place))).await);
     eventually("GroupMismatch", async || {
@@ -69,7 +69,7 @@ async fn a_member_of_a_lost_group_says_why_it_cannot_refound_and_then_joins_the_
     let silent = service.place().1;
     let late = service.run(service.place_in(folders.remove(2), free_address())).await;
     until_majority_is_lost(&late).await;
-    let refusal = late.replica.client().refound().await.unwrap_err();
+    let refusal = late.replica.client().admin().refound().await.unwrap_err();
     assert!(refusal.to_string().contains("another group of this name has a leader"), "{refusal}");
 
     let mut events = late.replica.events();
@@ -107,7 +107,7 @@ async fn a_refounding_from_one_of_two_voters_has_every_lock() {
     let lock = session.lock("job").await.unwrap();
     service.kill(lost);
     until_majority_is_lost(&left).await;
-    left.replica.client().refound().await.unwrap();
+    left.replica.client().admin().refound().await.unwrap();
     let new = start().await;
     assert!(new.replica.client().txn().when(lock.held()).await.unwrap().succeeded);
 }

@@ -129,7 +129,7 @@ async fn a_client_replica_takes_over_with_its_session_and_watch_when_all_members
     assert_eq!(last.replica.member_id(), None);
     assert!(last.replica.health().is_ready);
     let client = last.replica.client();
-    assert_eq!(client.autopilot_status().await.unwrap().unwrap().clients, 1);
+    assert_eq!(client.admin().autopilot_status().await.unwrap().unwrap().clients, 1);
     let session = client.session(Duration::from_secs(20)).await.unwrap();
     let (lock, mut watch) =
         (session.lock("job").await.unwrap(), client.watch("key/1").await.unwrap());
@@ -163,7 +163,7 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
     let client = pods[0].replica.client();
     let before = client.put("key/1", "").await.unwrap();
     assert_eq!(count(&client).await, 1);
-    assert!(client.refound().await.is_err(), "the group works");
+    assert!(client.admin().refound().await.is_err(), "the group works");
     let late = pods.split_off(1).into_iter().map(|pod| service.kill(pod)).last().unwrap();
     eventually("the health names the command", async || {
         let health = pods[0].replica.health();
@@ -171,7 +171,7 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
             && health.to_string().contains("quorate refound")
     })
     .await;
-    client.refound().await.unwrap();
+    client.admin().refound().await.unwrap();
     pods[0].replica.ready().await.unwrap();
     assert!(client.put("key/2", "").await.unwrap() > before);
 
@@ -191,7 +191,7 @@ async fn new_replicas_wait_beside_the_last_member_with_data_until_an_operator_re
     pods.extend(join_all((0..2).map(|_| service.open(service.place()))).await);
     until_majority_is_lost(&pods[0]).await;
     assert!(pods.iter().all(|pod| !pod.replica.health().is_ready));
-    pods[0].replica.client().refound().await.unwrap();
+    pods[0].replica.client().admin().refound().await.unwrap();
     try_join_all(pods.iter().map(|pod| pod.replica.ready())).await.unwrap();
     until_three_vote(&pods).await;
     assert_eq!(count(&pods[2].replica.client()).await, 1);
@@ -215,7 +215,7 @@ async fn a_leader_that_has_only_a_learner_left_reports_the_lost_majority_and_is_
         pod.replica.health().problems.iter().any(|it| matches!(it, Problem::MajorityLost { .. }))
     };
     eventually("both report the loss", async || left.iter().all(reports)).await;
-    left[0].replica.client().refound().await.unwrap();
+    left[0].replica.client().admin().refound().await.unwrap();
     try_join_all(left.iter().map(|pod| pod.replica.ready())).await.unwrap();
     assert_eq!(count(&left[1].replica.client()).await, 1);
 }

@@ -101,7 +101,7 @@ async fn member(name: &str, folder: &str, founders: &[&str]) -> Result<()> {
 }
 
 async fn lead_raft(client: Client, own: quorate::NodeId) -> Result<()> {
-    client.move_leader(own).await
+    client.admin().move_leader(own).await
 }
 
 /// Reports whether this member leads Raft, the term, the format level, and blocked tasks.

@@ -269,7 +269,7 @@ impl Fleet {
     pub fn refound(&self, host: HostId) {
         let pod = &self.pods[&host];
         if let Some((client, runtime)) = pod.with(Replica::client).zip(pod.host.runtime.as_ref()) {
-            runtime.spawn(async move { client.refound().await });
+            runtime.spawn(async move { client.admin().refound().await });
         }
     }
 

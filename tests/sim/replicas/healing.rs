@@ -37,7 +37,7 @@ impl Run {
             count = self.fleet.request(voter, |client| async move {
                 let members = client.members().await?;
                 let next = members.iter().find(|it| it.is_voter && !it.is_leader);
-                client.move_leader(next.expect("three replicas vote").id).await?;
+                client.admin().move_leader(next.expect("three replicas vote").id).await?;
                 Ok(members.len())
             });
         }

@@ -175,7 +175,7 @@ pub fn probe(mut worker: Worker, client: Client) {
 
 /// Asks once for another leader. Other faults can make that fail, so the result does not matter.
 pub fn move_leader(client: Client, successor: quorate::NodeId, timeout: Duration) {
-    tokio::spawn(async move { drop(client.move_leader(successor).timeout(timeout).await) });
+    tokio::spawn(async move { drop(client.admin().move_leader(successor).timeout(timeout).await) });
 }
 
 /// Runs a remote client, which uses one member after another.

@@ -92,7 +92,7 @@ async fn obey(node: &Node) {
                 let _ = node.client().compact(rest.parse::<u64>().unwrap().into()).await;
             }
             // A member can be killed during the hand-over, so the request may fail.
-            "lead" => drop(node.client().move_leader(node.id()).await),
+            "lead" => drop(node.client().admin().move_leader(node.id()).await),
             "limit" => limit_open_files(rest.parse().unwrap()),
             "take-descriptors" => {
                 limit_open_files(256);

@@ -153,7 +153,7 @@ impl Load<'_> {
             ["move-leader", address] => {
                 let members = self.client.members().await?;
                 let next = members.iter().find(|it| it.address == address).ok_or("no member")?;
-                self.client.move_leader(next.id).await?;
+                self.client.admin().move_leader(next.id).await?;
                 "done".to_owned()
             }
             ["set-limit", number] => {

@@ -36,7 +36,9 @@ pub async fn run_member(
             ["balanced"] => {
                 let mut balanced = 0;
                 for count in 1..=8usize {
-                    let Some(set) = client.shard_status(count.to_string()).await? else { continue };
+                    let Some(set) = client.admin().shard_status(count.to_string()).await? else {
+                        continue;
+                    };
                     let held = Vec::from_iter(set.processes.iter().map(|it| it.shards.len()));
                     let is_even =
                         held.iter().all(|it| (count / 3..=count.div_ceil(3)).contains(it));

@@ -134,27 +134,6 @@ impl AppBuilder {
     }
 }
 
-impl App {
-    /// [Stops](Self::stop) the work, ends the sessions, and hands the vote of a replica over.
-    /// Call it after the service has drained its requests. Each call has the same result.
-    ///
-    /// It waits for all work, so work calls `stop` instead. Drop a leadership of `campaign` first.
-    ///
-    /// # Errors
-    ///
-    /// As for [`run`](AppBuilder::run).
-    ///
-    /// # Cancel safety
-    ///
-    /// After the first poll, the shutdown goes on also if the future is dropped.
-    pub async fn shutdown(&self) -> Result<()> {
-        self.stop();
-        self.0.lifecycle.advance(Stage::Closing);
-        self.0.lifecycle.reached(Stage::Ended).await;
-        self.0.lifecycle.outcome()
-    }
-}
-
 fn overdue(app: &App) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         let limit = app.0.settings.stop_within();

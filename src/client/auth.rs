@@ -8,22 +8,6 @@ use crate::error::{Error, Reason, Result};
 use crate::types::{AccessRole, AuthStatus, Issuer, Permission, Policy, Secret, User};
 use std::sync::Arc;
 
-impl Client {
-    /// Returns the handle that manages the users and roles of the group. It ignores this client's namespace.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// for user in client.auth().policy().await?.users {
-    ///     println!("{}: {:?}", user.name, user.roles);
-    /// }
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn auth(&self) -> Auth {
-        Auth { client: self.clone() }
-    }
-}
-
 /// Reads and changes the [`Policy`] of a group. Returned by [`Client::auth`].
 ///
 /// A change is one log entry, and is in force for every write after it. While authentication is on, all methods need
@@ -49,7 +33,7 @@ impl Client {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Auth {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 impl Auth {

@@ -25,122 +25,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Client {
-    /// Lists the members with their roles, and how far each is behind the leader.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let members = client.members().await?;
-    /// assert_eq!(members[0].id, node.id());
-    /// assert!(members[0].is_voter && members[0].is_leader);
-    /// # Ok(()) }
-    /// ```
-    pub fn members(&self) -> MemberList<'_> {
-        MemberList { client: self, timeout: None }
-    }
-
-    /// Makes a learner a voter. Waits until the learner has caught up with the log, but not longer than the timeout.
-    ///
-    /// This increases the number of voters by one. A group with an even number of voters tolerates no more failures
-    /// than with one voter less. To substitute one voter for another, use [`replace_member`](Self::replace_member).
-    ///
-    /// # Errors
-    ///
-    /// - [`Reason::NotCaughtUp`] if the learner has not caught up before the timeout. Call again.
-    /// - [`Reason::MemberNotFound`] if there is no member with this id.
-    /// - [`Reason::QuorumAtRisk`] if the voters that answer would no longer be a majority.
-    /// - [`Reason::MembersAreChanging`] if another change is in progress. Call again.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client, node: quorate::Node) -> quorate::Result<()> {
-    /// // `node` has joined.
-    /// client.promote_member(node.id()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn promote_member(&self, id: impl Into<NodeId>) -> PromoteMember<'_> {
-        PromoteMember { client: self, id: id.into(), timeout: None }
-    }
-
-    /// Replaces a voter by a learner in one change, so that the number of voters never decreases. Waits until the
-    /// learner has caught up with the log, but not longer than the timeout.
-    ///
-    /// Use this if the data of a member is lost or damaged, or if its host is gone. Start a node with an empty data
-    /// folder, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can reuse
-    /// the old member's address if that member has stopped. The id of the old member is never used again. If the old
-    /// member still runs, it stops with [`Reason::MemberRemoved`].
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`promote_member`](Self::promote_member), and [`Reason::BadMembers`] if there is no learner, or if
-    /// there are several and [`with`](ReplaceMember::with) was not called.
-    ///
-    /// If the outcome is unknown, call again and name the learner through [`with`](ReplaceMember::with). That call
-    /// succeeds even if the change has already happened. Without `with`, it fails with [`Reason::MemberNotFound`] once
-    /// the old member is gone. [`members`](Self::members) then shows whether that member was replaced or only
-    /// [removed](Self::remove_member).
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// use quorate::Node;
-    /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
-    /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
-    /// #     let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
-    /// #     port.accept()?.0.local_addr()
-    /// # };
-    /// # let addresses = [free()?, free()?, free()?].map(|address| address.to_string());
-    /// # let member = |n: usize| {
-    /// #     let address = addresses[n].clone();
-    /// #     Node::builder(folder.path().join(n.to_string())).listen(address).form(addresses.clone())
-    /// # };
-    /// # let (first, second, third) = futures::future::try_join3(member(0), member(1), member(2)).await?;
-    /// # futures::future::try_join3(first.ready(), second.ready(), third.ready()).await?;
-    /// let client = first.client();
-    /// let lost = third.id();
-    /// third.shutdown().await?; // and its disk is lost
-    ///
-    /// let data = folder.path().join("a new disk");
-    /// let new = Node::builder(data).listen(&addresses[2]).join(&addresses[..2]).await?;
-    /// client.replace_member(lost).with(new.id()).await?;
-    ///
-    /// let voters: Vec<_> = client.members().await?.into_iter().filter(|it| it.is_voter).map(|it| it.id).collect();
-    /// assert!(voters.contains(&new.id()) && !voters.contains(&lost));
-    /// # Ok(()) }
-    /// ```
-    pub fn replace_member(&self, id: impl Into<NodeId>) -> ReplaceMember<'_> {
-        ReplaceMember { client: self, old: id.into(), new: None, timeout: None }
-    }
-
-    /// Removes a voter or learner from the group. Its id is never used again. If it still runs, it stops with
-    /// [`Reason::MemberRemoved`].
-    ///
-    /// # Errors
-    ///
-    /// - [`Reason::QuorumAtRisk`] if the voters that answer would no longer be a majority, or if no voter would remain.
-    ///   Replace members that are down instead of removing members that work.
-    /// - [`Reason::MemberNotFound`] if there has never been a member with this id.
-    /// - [`Reason::MembersAreChanging`] if another change is in progress. Call again.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// use quorate::Reason;
-    ///
-    /// let refused = client.remove_member(node.id()).await.unwrap_err();
-    /// assert!(matches!(refused.reason(), Reason::QuorumAtRisk { .. }), "it is the last");
-    /// # Ok(()) }
-    /// ```
-    pub fn remove_member(&self, id: impl Into<NodeId>) -> RemoveMember<'_> {
-        RemoveMember { client: self, id: id.into(), timeout: None }
-    }
-
     /// Sends a request to change the members. A remote client retries after transient errors, until the timeout. Each
     /// attempt gets all the time that is left, because the Raft leader may have to wait for a learner to catch up.
     async fn change_members(
@@ -183,8 +67,8 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct MemberList<'a> {
-    client: &'a Client,
-    timeout: Option<Duration>,
+    pub(crate) client: &'a Client,
+    pub(crate) timeout: Option<Duration>,
 }
 request!(MemberList -> Vec<Member>);
 
@@ -208,9 +92,9 @@ impl MemberList<'_> {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct PromoteMember<'a> {
-    client: &'a Client,
-    id: NodeId,
-    timeout: Option<Duration>,
+    pub(crate) client: &'a Client,
+    pub(crate) id: NodeId,
+    pub(crate) timeout: Option<Duration>,
 }
 request!(PromoteMember -> ());
 
@@ -230,9 +114,9 @@ impl PromoteMember<'_> {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct RemoveMember<'a> {
-    client: &'a Client,
-    id: NodeId,
-    timeout: Option<Duration>,
+    pub(crate) client: &'a Client,
+    pub(crate) id: NodeId,
+    pub(crate) timeout: Option<Duration>,
 }
 request!(RemoveMember -> ());
 
@@ -252,10 +136,10 @@ impl RemoveMember<'_> {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct ReplaceMember<'a> {
-    client: &'a Client,
-    old: NodeId,
-    new: Option<NodeId>,
-    timeout: Option<Duration>,
+    pub(crate) client: &'a Client,
+    pub(crate) old: NodeId,
+    pub(crate) new: Option<NodeId>,
+    pub(crate) timeout: Option<Duration>,
 }
 request!(ReplaceMember -> ());
 
@@ -281,7 +165,7 @@ impl ReplaceMember<'_> {
 
     /// Returns the id of the group's learner. Fails unless there is exactly one learner and `old` is a member.
     async fn only_learner(&self, timeout: Duration) -> Result<NodeId> {
-        let members = self.client.members().timeout(timeout).await?;
+        let members = MemberList { client: self.client, timeout: Some(timeout) }.await?;
         if members.iter().all(|member| member.id != self.old) {
             return Err(Reason::MemberNotFound { node: self.old }.into());
         }

@@ -53,7 +53,6 @@ mod lease;
 mod local_callers;
 mod map;
 mod members;
-mod metric_text;
 mod namespace;
 pub(crate) mod operator;
 pub(crate) mod outage;
@@ -102,8 +101,7 @@ pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 
-use crate::error::Result;
-use futures::{FutureExt, select_biased};
+use crate::util::meters::MetricStore;
 use outage::Diagnosis;
 use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};
@@ -251,85 +249,9 @@ impl Client {
         Self::of(sender, tasks)
     }
 
-    /// Returns a client that sees only the keys that begin with `prefix`, and sees them without the prefix.
-    ///
-    /// Reads, writes, watches, sessions and recipes of that client stay within the prefix. Locks and elections of the
-    /// same name in two namespaces are independent of each other. Leases, members and compaction belong to the whole
-    /// group. Namespaces can be nested. They share the background tasks of their client. A namespace separates the
-    /// parts of an application, and [permissions](crate::auth::Permission::within) keep a user inside it.
-    ///
-    /// - Revoking a lease deletes all its keys, also those outside of the namespace.
-    /// - The key that equals `prefix` appears as an empty key. It can be listed, but not read or written by name.
-    /// - A transaction condition such as [`LockGuard::held`](crate::recipes::LockGuard::held) names its key without the
-    ///   prefix. Use it only in the namespace that it comes from: elsewhere it would check a different key.
-    /// - The prefix counts towards the maximum length of a key.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let shop = client.namespace("shop/");
-    /// shop.put("cart/7", "two apples").await?;
-    ///
-    /// assert_eq!(shop.range(..).await?.entries[0].key, "cart/7");
-    /// assert_eq!(client.range(..).await?.entries[0].key, "shop/cart/7");
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
-        let sender = self.sender().within(prefix.as_ref());
-        Self::of(sender, Arc::clone(&self.shared.tasks))
-    }
-
     /// The whole prefix of this client's [namespace](Self::namespace). It is empty without one.
     pub(crate) fn namespace_prefix(&self) -> bytes::Bytes {
         self.sender().namespace().key(bytes::Bytes::new())
-    }
-
-    /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application
-    /// has dropped.
-    ///
-    /// Destructors hand their requests to a background task. Call this before [`std::process::exit`], which ends that
-    /// task at once. Without the call, other clients would have to wait for a dropped lock until its session expires. A
-    /// return from `main` needs no such call.
-    ///
-    /// # Errors
-    ///
-    /// - [`DeadlinePassed`](crate::Reason::DeadlinePassed) if it takes longer than the timeout of the client. Either
-    ///   the group is unavailable, or the application has cancelled a lock request. Such a request may still create the
-    ///   key of the lock, so the client looks for that key for a while. The work continues in the
-    ///   background.
-    /// - [`Closed`](crate::Reason::Closed) if the node was shut down or the runtime has ended.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let (client, other) = (node.client(), node.client());
-    /// let session = client.session(std::time::Duration::from_secs(10)).await?;
-    /// drop((session.lock("nightly").await?, session));
-    /// client.clear_up().await?;
-    ///
-    /// let session = other.session(std::time::Duration::from_secs(10)).await?;
-    /// assert!(session.try_lock("nightly").await?.is_some());
-    /// # Ok(()) }
-    /// ```
-    pub async fn clear_up(&self) -> Result<()> {
-        let (sender, waited) = (self.sender(), self.sender().timeout());
-        select_biased! {
-            () = sender.runtime().cleanups_done().fuse() => {}
-            () = sender.sleep(waited).fuse() => return Err(sender.late(waited)),
-        }
-        // Nothing is pending, but that need not mean success: if the node was shut down, the background task has
-        // discarded its revocations and deletions. So request the status, which fails with `Closed` in that case.
-        self.status().await.map(drop)
     }
 
     /// Returns a client whose requests wait for `first_group`, unless they have their own timeout.
@@ -349,6 +271,14 @@ impl Client {
 
     pub(crate) fn sender(&self) -> &RequestSender {
         &self.shared.sender
+    }
+
+    pub(crate) fn metric_store(&self) -> MetricStore {
+        // In a forked child, a thread of the parent may have held the lock of the store.
+        match self.is_forked() {
+            true => MetricStore::default(),
+            false => self.sender().runtime().metric_store().clone(),
+        }
     }
 
     fn multiplexer(&self) -> &Arc<WatchMultiplexer> {

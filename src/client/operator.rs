@@ -1,5 +1,5 @@
-//! Operator requests: read the group's name, list a member's events, transfer the leadership, take a backup, and
-//! inspect or refound a group of replicas.
+//! [`Admin`], with its requests about the group: read its name, transfer the Raft leadership, and inspect or refound a
+//! group of replicas. Each recipe adds its own requests to `Admin`. This file also downloads backups and recent events.
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -156,61 +156,11 @@ impl<'a> Admin<'a> {
 }
 
 impl Client {
-    /// Returns the handle for the other requests of operators, such as a transfer of the Raft leadership.
-    #[must_use]
-    pub fn admin(&self) -> Admin<'_> {
-        Admin { client: self }
-    }
-
-    /// Lists the latest 256 events of the member that answers, the oldest first. This works without a quorum. A member
-    /// keeps its events in memory, so the list has no events from before its last start.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// if let Some(last) = client.recent_events().await?.pop() {
-    ///     println!("{:.0?} ago: {}", last.age, last.event);
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub fn recent_events(&self) -> RecentEvents<'_> {
-        RecentEvents { client: self, timeout: None }
-    }
-
-    /// Writes a backup of the state of the member that answers: all keys, leases and history as of one revision,
-    /// regardless of this client's namespace. The backup is the same as that of `Node::backup`.
-    ///
-    /// This works without a quorum. Make a linearizable read first if the backup has to contain every write that was
-    /// acknowledged until now. The member pauses after each piece for half the time of its read,
-    /// and keeps to its option `snapshot_rate` if that is set. The writer is
-    /// flushed at the end, but not synced.
-    ///
-    /// # Errors
-    ///
-    /// - [`Reason::DiskFailed`] if `writer` fails. Its error is the source of the returned error.
-    /// - [`Reason::TooManyRequests`] if the member is already sending four backups.
-    /// - A retryable error if the connection breaks, or if `writer` takes more than 30 s for half a mebibyte.
-    ///
-    /// After an error, the written backup is incomplete and cannot be restored. Begin again with an empty writer.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future leaves an incomplete backup. The member frees the resources of the transfer after 30 s.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
-    /// # let (client, path) = (node.client(), folder.path().join("backup"));
-    /// client.put("greeting", "hello").await?;
-    ///
-    /// let mut file = tokio::fs::File::create(&path).await?;
-    /// let info = client.backup(&mut file).await?;
-    /// file.sync_all().await?;
-    /// assert_eq!(quorate::admin::Backup::inspect(&path).await?, info);
-    /// # Ok(()) }
-    /// ```
-    pub async fn backup(&self, mut writer: impl AsyncWrite + Unpin + Send) -> Result<BackupInfo> {
+    /// Carries out [`backup`](Self::backup).
+    pub(crate) async fn download_backup(
+        &self,
+        mut writer: impl AsyncWrite + Unpin + Send,
+    ) -> Result<BackupInfo> {
         let (transfer, mut offset) = (random(), 0);
         loop {
             let request = Request::Backup { transfer, offset };
@@ -251,8 +201,8 @@ fn not_written(error: std::io::Error) -> Error {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct RecentEvents<'a> {
-    client: &'a Client,
-    timeout: Option<Duration>,
+    pub(crate) client: &'a Client,
+    pub(crate) timeout: Option<Duration>,
 }
 request!(RecentEvents -> Vec<RecentEvent>);
 

@@ -88,22 +88,6 @@ impl Client {
             timeout: None,
         }
     }
-
-    /// Asks the member that this client uses for its status.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// let status = client.status().await?;
-    /// assert_eq!(status.leader, Some(status.id)); // a group of one leads itself
-    /// # Ok(()) }
-    /// ```
-    pub fn status(&self) -> StatusRead<'_> {
-        StatusRead { client: self, timeout: None }
-    }
 }
 
 /// Reads a key. Returned by [`Client::get`].
@@ -378,8 +362,8 @@ impl RangeRead<'_> {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct StatusRead<'a> {
-    client: &'a Client,
-    timeout: Option<Duration>,
+    pub(super) client: &'a Client,
+    pub(super) timeout: Option<Duration>,
 }
 request!(StatusRead -> Status);
 

@@ -1,14 +1,14 @@
-//! Connects a client to a remote group.
+//! Connects a client to a remote group, and derives clients for namespaces.
 //!
 //! The client asks all endpoints for their status at the same time, and retries until an endpoint answers. The first to
 //! answer is probably the nearest, so the client uses it until it fails or has too many clients
 //! ([`router`](super::router)).
 
-use super::Client;
 use super::answers::malformed;
 use super::router::{Connector, Endpoints, Lookup, Router, Routing, describe_failures};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
+use super::{Client, StatusRead};
 use crate::api::address;
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, ErrorKind, Reason, Result};
@@ -78,6 +78,54 @@ impl Client {
     /// ```
     pub fn builder() -> ClientBuilder {
         ClientBuilder::new()
+    }
+
+    /// Returns a client that sees only the keys that begin with `prefix`, and sees them without the prefix.
+    ///
+    /// Reads, writes, watches, sessions and recipes of that client stay within the prefix. Locks and elections of the
+    /// same name in two namespaces are independent of each other. Leases, members and compaction belong to the whole
+    /// group. Namespaces can be nested. They share the background tasks of their client. A namespace separates the
+    /// parts of an application, and [permissions](crate::auth::Permission::within) keep a user inside it.
+    ///
+    /// - Revoking a lease deletes all its keys, also those outside of the namespace.
+    /// - The key that equals `prefix` appears as an empty key. It can be listed, but not read or written by name.
+    /// - A transaction condition such as [`LockGuard::held`](crate::recipes::LockGuard::held) names its key without the
+    ///   prefix. Use it only in the namespace that it comes from: elsewhere it would check a different key.
+    /// - The prefix counts towards the maximum length of a key.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let shop = client.namespace("shop/");
+    /// shop.put("cart/7", "two apples").await?;
+    ///
+    /// assert_eq!(shop.range(..).await?.entries[0].key, "cart/7");
+    /// assert_eq!(client.range(..).await?.entries[0].key, "shop/cart/7");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
+        let sender = self.sender().within(prefix.as_ref());
+        Self::of(sender, Arc::clone(&self.shared.tasks))
+    }
+
+    /// Asks the member that this client uses for its status.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let status = client.status().await?;
+    /// assert_eq!(status.leader, Some(status.id)); // a group of one leads itself
+    /// # Ok(()) }
+    /// ```
+    pub fn status(&self) -> StatusRead<'_> {
+        StatusRead { client: self, timeout: None }
     }
 }
 

@@ -1,5 +1,5 @@
-//! What a client does about the anchor of a group: write without waiting for it, wait until it has
-//! a write, and read its status.
+//! What a client does about the anchor of a group: write without waiting for it, and wait until it
+//! has a write.
 
 use super::Client;
 use super::answers::unexpected;
@@ -196,20 +196,7 @@ impl Client {
         }
     }
 
-    /// The permit, the age of the backup and the latest loss. `None` without an anchor.
-    ///
-    /// # Errors
-    ///
-    /// If no leader answers, or the user lacks the permission to monitor.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped and called again.
-    pub async fn anchor_status(&self) -> Result<Option<AnchorStatus>> {
-        self.ask_anchor(None, None).await
-    }
-
-    async fn ask_anchor(
+    pub(crate) async fn ask_anchor(
         &self,
         save: Option<Revision>,
         timeout: Option<Duration>,

@@ -104,7 +104,7 @@ const MAY_NAME: &[(&str, &[&str])] = &[
             "recipes",
         ],
     ),
-    ("admin", &["types", "client", "node", "replica"]), // only exports
+    ("admin", &["types", "error", "client", "node", "replica"]),
     ("auth", &["types", "error", "client", "node"]), // only exports
     (
         "testing",

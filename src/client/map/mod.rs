@@ -117,66 +117,6 @@ impl Client {
     }
 }
 
-impl<T> Map<T> {
-    /// Sets how values are stored. All programs that use the prefix must set the same codec.
-    ///
-    /// ```
-    /// # fn f(client: &quorate::Client) {
-    /// let positions = client.map::<(f64, f64)>("positions/").codec(quorate::Codec::Bincode);
-    /// # let _ = positions; }
-    /// ```
-    #[must_use]
-    pub fn codec(self, codec: Codec) -> Self {
-        Self { codec, ..self }
-    }
-
-    /// Returns a map that gives each key which it creates or [puts](Self::put) a time to live, in
-    /// the same write. An edit keeps the expiry that its key has.
-    /// [`Put::ttl`](super::Put::ttl) has the guarantees and the errors.
-    ///
-    /// ```
-    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
-    /// let attempts = client.map::<u32>("logins/").ttl(std::time::Duration::from_secs(60));
-    /// let in_this_minute = attempts.update("ada", |count| Some(count.unwrap_or(0) + 1)).await?;
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn ttl(&self, time: impl Into<Option<Duration>>) -> Self {
-        Self { ttl: time.into(), ..self.clone() }
-    }
-
-    /// Lets an edit such as [`update`](Self::update) store the whole value, as [`put`](Self::put)
-    /// does. The expiry stays, and data that `T` does not know is lost. Use it for a migration that
-    /// removes a field.
-    #[must_use]
-    pub fn drop_unknown_fields(self) -> Self {
-        Self { keeps_unknown_fields: false, ..self }
-    }
-
-    /// The client, the prefix and the codec of the map.
-    pub(crate) fn parts(&self) -> (&Client, &[u8], Codec) {
-        (&self.client, &self.prefix, self.codec)
-    }
-
-    pub(super) fn default_ttl(&self) -> Option<Duration> {
-        self.ttl
-    }
-
-    pub(super) fn key(&self, key: &str) -> Vec<u8> {
-        [&self.prefix, key.as_bytes()].concat()
-    }
-
-    /// The key without the prefix. A key that is not UTF-8 is escaped, as in `\xff`. So it can get
-    /// the same name as a key with these four characters.
-    pub(crate) fn name_of(&self, key: &[u8]) -> String {
-        let rest = &key[self.prefix.len().min(key.len())..];
-        match str::from_utf8(rest) {
-            Ok(name) => name.to_owned(),
-            Err(_) => rest.escape_ascii().to_string(),
-        }
-    }
-}
-
 impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Reads the value of a key. Returns `None` if the key does not exist.
     ///
@@ -503,6 +443,73 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     pub async fn entries(&self) -> Result<Vec<(String, T)>> {
         let (entries, _) = self.client.range(KeyRange::prefix(&self.prefix)).read_all().await?;
         entries.iter().map(|kv| self.entry_of(kv).map(|entry| (entry.key, entry.value))).collect()
+    }
+}
+
+impl<T> Map<T> {
+    /// Reads entries in the order of their keys. [`MapRange`] has an example.
+    pub fn range(&self) -> MapRange<'_, T> {
+        MapRange::new(self)
+    }
+}
+
+impl<T> Map<T> {
+    /// Sets how values are stored. All programs that use the prefix must set the same codec.
+    ///
+    /// ```
+    /// # fn f(client: &quorate::Client) {
+    /// let positions = client.map::<(f64, f64)>("positions/").codec(quorate::Codec::Bincode);
+    /// # let _ = positions; }
+    /// ```
+    #[must_use]
+    pub fn codec(self, codec: Codec) -> Self {
+        Self { codec, ..self }
+    }
+
+    /// Returns a map that gives each key which it creates or [puts](Self::put) a time to live, in
+    /// the same write. An edit keeps the expiry that its key has.
+    /// [`Put::ttl`](super::Put::ttl) has the guarantees and the errors.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let attempts = client.map::<u32>("logins/").ttl(std::time::Duration::from_secs(60));
+    /// let in_this_minute = attempts.update("ada", |count| Some(count.unwrap_or(0) + 1)).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn ttl(&self, time: impl Into<Option<Duration>>) -> Self {
+        Self { ttl: time.into(), ..self.clone() }
+    }
+
+    /// Lets an edit such as [`update`](Self::update) store the whole value, as [`put`](Self::put)
+    /// does. The expiry stays, and data that `T` does not know is lost. Use it for a migration that
+    /// removes a field.
+    #[must_use]
+    pub fn drop_unknown_fields(self) -> Self {
+        Self { keeps_unknown_fields: false, ..self }
+    }
+
+    /// The client, the prefix and the codec of the map.
+    pub(crate) fn parts(&self) -> (&Client, &[u8], Codec) {
+        (&self.client, &self.prefix, self.codec)
+    }
+
+    pub(super) fn default_ttl(&self) -> Option<Duration> {
+        self.ttl
+    }
+
+    pub(super) fn key(&self, key: &str) -> Vec<u8> {
+        [&self.prefix, key.as_bytes()].concat()
+    }
+
+    /// The key without the prefix. A key that is not UTF-8 is escaped, as in `\xff`. So it can get
+    /// the same name as a key with these four characters.
+    pub(crate) fn name_of(&self, key: &[u8]) -> String {
+        let rest = &key[self.prefix.len().min(key.len())..];
+        match str::from_utf8(rest) {
+            Ok(name) => name.to_owned(),
+            Err(_) => rest.escape_ascii().to_string(),
+        }
     }
 }
 

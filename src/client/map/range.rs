@@ -60,11 +60,10 @@ pub struct MapPage<T> {
     pub revision: Revision,
 }
 
-impl<T> Map<T> {
-    /// Reads entries in the order of their keys. [`MapRange`] has an example.
-    pub fn range(&self) -> MapRange<'_, T> {
-        MapRange {
-            map: self,
+impl<'a, T> MapRange<'a, T> {
+    pub(super) fn new(map: &'a Map<T>) -> Self {
+        Self {
+            map,
             prefix: String::new(),
             start: None,
             is_descending: false,
@@ -73,9 +72,7 @@ impl<T> Map<T> {
             consistency: Consistency::default(),
         }
     }
-}
 
-impl<'a, T> MapRange<'a, T> {
     /// Begins with the entry that follows `key` in the direction of the read. The key need not
     /// exist. `None` begins with the first entry.
     pub fn after<'k>(mut self, key: impl Into<Option<&'k str>>) -> Self {

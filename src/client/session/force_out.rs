@@ -33,43 +33,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 impl Client {
-    /// Ends the session with this lease, and waits until its holder has stopped. Only then do other clients get its
-    /// locks and leaderships. By contrast, [`lease_revoke`](Self::lease_revoke) frees them before the holder notices.
-    ///
-    /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is
-    /// paused, is cut off or keeps a guard, this takes the time to live of its session. The holder
-    /// may open a new session and queue up again, as
-    /// [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
-    ///
-    /// Only two kinds of keys stay until the holder has stopped: those of recipes, and those whose last segment is the
-    /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. The same goes for a
-    /// lock taken during the last round trip before the revocation: its holder stops within half a second.
-    ///
-    /// # Errors
-    ///
-    /// [`LeaseNotFound`](Reason::LeaseNotFound) if the lease does not exist; the error of the group if it does not answer
-    /// in time.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped or fails, the locks may still be released, at most 10 s after the time to live.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
-    /// # let client = node.client();
-    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
-    /// let lease = session.lease_id();
-    /// let lock = session.lock("nightly").await?;
-    /// let holder = async move { lock.run(std::future::pending::<()>()).await };
-    ///
-    /// let (stopped, forced) = tokio::join!(holder, client.force_out(lease));
-    /// assert!(stopped.is_err() && forced.is_ok());
-    /// # Ok(()) }
-    /// ```
-    pub async fn force_out(&self, lease: LeaseId) -> Result<()> {
+    /// Carries out [`force_out`](Self::force_out).
+    pub(super) async fn revoke_and_wait(&self, lease: LeaseId) -> Result<()> {
         // The session may have locks in any namespace.
         self.sender().await_first_group(None).await?;
         let client = self.root().for_sessions();

@@ -40,6 +40,7 @@ use crate::types::LeaseId;
 use crate::util::backoff::Backoff;
 use crate::util::poison::IgnorePoison;
 use futures::future::{join, join_all};
+use futures::{FutureExt, select_biased};
 use state::{SessionState, unless_lost};
 use std::fmt;
 use std::future::Future;
@@ -206,6 +207,90 @@ impl Client {
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
         self.keep_alive().keep(state, sent)?;
         if session.is_alive() { Ok(session) } else { Err(session.loss()) }
+    }
+
+    /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application
+    /// has dropped.
+    ///
+    /// Destructors hand their requests to a background task. Call this before [`std::process::exit`], which ends that
+    /// task at once. Without the call, other clients would have to wait for a dropped lock until its session expires. A
+    /// return from `main` needs no such call.
+    ///
+    /// # Errors
+    ///
+    /// - [`DeadlinePassed`](crate::Reason::DeadlinePassed) if it takes longer than the timeout of the client. Either
+    ///   the group is unavailable, or the application has cancelled a lock request. Such a request may still create the
+    ///   key of the lock, so the client looks for that key for a while. The work continues in the
+    ///   background.
+    /// - [`Closed`](crate::Reason::Closed) if the node was shut down or the runtime has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let (client, other) = (node.client(), node.client());
+    /// let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// drop((session.lock("nightly").await?, session));
+    /// client.clear_up().await?;
+    ///
+    /// let session = other.session(std::time::Duration::from_secs(10)).await?;
+    /// assert!(session.try_lock("nightly").await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    pub async fn clear_up(&self) -> Result<()> {
+        let (sender, waited) = (self.sender(), self.sender().timeout());
+        select_biased! {
+            () = sender.runtime().cleanups_done().fuse() => {}
+            () = sender.sleep(waited).fuse() => return Err(sender.late(waited)),
+        }
+        // Nothing is pending, but that need not mean success: if the node was shut down, the background task has
+        // discarded its revocations and deletions. So request the status, which fails with `Closed` in that case.
+        self.status().await.map(drop)
+    }
+
+    /// Ends the session with this lease, and waits until its holder has stopped. Only then do other clients get its
+    /// locks and leaderships. By contrast, [`lease_revoke`](Self::lease_revoke) frees them before the holder notices.
+    ///
+    /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is
+    /// paused, is cut off or keeps a guard, this takes the time to live of its session. The holder
+    /// may open a new session and queue up again, as
+    /// [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
+    ///
+    /// Only two kinds of keys stay until the holder has stopped: those of recipes, and those whose last segment is the
+    /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. The same goes for a
+    /// lock taken during the last round trip before the revocation: its holder stops within half a second.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseNotFound`](Reason::LeaseNotFound) if the lease does not exist; the error of the group if it does not answer
+    /// in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped or fails, the locks may still be released, at most 10 s after the time to live.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// let lease = session.lease_id();
+    /// let lock = session.lock("nightly").await?;
+    /// let holder = async move { lock.run(std::future::pending::<()>()).await };
+    ///
+    /// let (stopped, forced) = tokio::join!(holder, client.force_out(lease));
+    /// assert!(stopped.is_err() && forced.is_ok());
+    /// # Ok(()) }
+    /// ```
+    pub async fn force_out(&self, lease: LeaseId) -> Result<()> {
+        self.revoke_and_wait(lease).await
     }
 
     /// Grants the lease of a new session. Also returns when the successful attempt was sent.

@@ -1,11 +1,27 @@
-//! Lets an operator run a job now, suspend it and resume it. `state.rs` lists the keys.
+//! Lets an operator read the status of a job, run it now, suspend it and resume it. `state.rs` lists the keys.
 
-use super::state::JobKeys;
+use super::state::{JobKeys, JobStatus};
 use crate::client::Client;
 use crate::error::Result;
 use crate::types::{Compare, Op};
 
 impl Client {
+    /// Reads the schedule and the last runs of the [job](crate::recipes::job) with this name. Returns `None` if no process
+    /// has ever used the name.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group, or [`WrongType`](crate::Reason::WrongType) if another program has overwritten a key.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
+        let keys = JobKeys::new(name.as_ref());
+        let (entries, _) = self.range(keys.all.clone()).read_all().await?;
+        keys.status_in(&entries)
+    }
+
     /// Asks for one run of the [job](crate::recipes::job) beside its schedule, also while it is
     /// suspended. Returns `false` if no process has ever used the name.
     ///

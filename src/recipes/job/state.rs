@@ -10,7 +10,6 @@
 
 use super::missed::StoredMisses;
 use super::schedule::{ScheduleText, from_millis};
-use crate::client::Client;
 use crate::client::operator::Admin;
 use crate::error::Result;
 use crate::recipes::support::range_copy::{RangeCopy, from_json};
@@ -55,7 +54,7 @@ pub(super) struct StoredRun {
     pub(super) missed: Option<StoredMisses>,
 }
 
-/// A job at one revision. Returned by [`Client::job_status`].
+/// A job at one revision. Returned by [`Client::job_status`](crate::Client::job_status).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
@@ -64,15 +63,15 @@ pub struct JobStatus {
     /// The first slot after the last one that has started. It is in the past if slots were missed since. `None` for a cron
     /// expression if this program lacks the feature `cron`.
     pub next: Option<SystemTime>,
-    /// The lease of the session that runs the job now, for [`Client::force_out`].
+    /// The lease of the session that runs the job now, for [`Client::force_out`](crate::Client::force_out).
     pub lease: Option<LeaseId>,
     /// The last 20 runs, the newest first.
     pub runs: Vec<RunRecord>,
     /// The slots between those runs that have not run, the newest first.
     pub missed: Vec<MissedSlots>,
-    /// Whether the job is [suspended](Client::suspend_job).
+    /// Whether the job is [suspended](crate::Client::suspend_job).
     pub is_suspended: bool,
-    /// Whether a [requested run](Client::run_job_now) has yet to start.
+    /// Whether a [requested run](crate::Client::run_job_now) has yet to start.
     pub is_requested: bool,
 }
 
@@ -193,24 +192,6 @@ fn missed_slots(records: &[&KeyValue]) -> Result<Vec<MissedSlots>> {
     Ok(all.into_iter().map(public).collect())
 }
 
-impl Client {
-    /// Reads the schedule and the last runs of the [job](crate::recipes::job) with this name. Returns `None` if no process
-    /// has ever used the name.
-    ///
-    /// # Errors
-    ///
-    /// The error of the group, or [`WrongType`](crate::Reason::WrongType) if another program has overwritten a key.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future changes nothing.
-    pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
-        let keys = JobKeys::new(name.as_ref());
-        let (entries, _) = self.range(keys.all.clone()).read_all().await?;
-        keys.status_in(&entries)
-    }
-}
-
 impl Admin<'_> {
     /// Reads all jobs at one revision, in the order of their keys. A job of which another program
     /// has overwritten a key has its error in place of its status.
@@ -239,7 +220,7 @@ impl Admin<'_> {
 }
 
 impl JobKeys {
-    fn status_in(&self, entries: &[KeyValue]) -> Result<Option<JobStatus>> {
+    pub(super) fn status_in(&self, entries: &[KeyValue]) -> Result<Option<JobStatus>> {
         let is_suspended = entries.iter().any(|kv| kv.key == self.suspended);
         let Some(state) = entries.iter().find(|kv| kv.key == self.state) else { return Ok(None) };
         let JobState { schedule, done_ms } = from_json(state)?;

@@ -6,6 +6,8 @@
 //!   writes.
 //! - [`StoredGroup`] reads the anchor (external store) of a group, and replaces its data in a [`Takeover`].
 
+mod client_methods;
+
 pub use crate::client::operator::Admin;
 #[cfg(all(feature = "node", unix))]
 pub use crate::node::Backup;

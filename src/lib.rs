@@ -98,7 +98,6 @@ compile_error!(
 #[cfg(doc)]
 #[path = "manual.rs"]
 pub mod _docs;
-pub mod admin;
 #[cfg(all(feature = "node", unix))]
 pub mod anchor;
 mod api;
@@ -149,6 +148,9 @@ pub mod testing;
 mod types;
 mod util;
 mod wire;
+
+// It comes last, so that the page of `Client` ends with the methods for operators.
+pub mod admin;
 
 #[cfg(any(unix, not(feature = "node")))]
 pub use app::{App, AppBuilder, GroupEvents, Owner, WithLock};

@@ -10,6 +10,9 @@ use crate::error::Result;
 use crate::types::{AnchorStatus, BackupInfo, NodeId};
 use tokio::io::AsyncWrite;
 
+/// # Operating the group
+///
+/// [`Admin`] has the less common requests of operators.
 impl Client {
     /// Returns the handle for the other requests of operators, such as a transfer of the Raft leadership.
     #[must_use]

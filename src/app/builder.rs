@@ -33,6 +33,10 @@ pub(super) enum AppStart {
     TestReplica(BoxFuture<'static, Result<crate::replica::Replica>>),
 }
 
+/// # Starting
+///
+/// Each function returns an [`AppBuilder`], whose [`run`](AppBuilder::run) or
+/// [`start`](AppBuilder::start) starts the service.
 impl App {
     /// Reads from the `QUORATE_` variables whether this process runs alone, as a replica, as a
     /// fixed member or as a remote client. [Options](crate::_docs::options) lists them.

@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::timeout;
 
+/// # Leading without supervision
 impl App {
     /// Waits until this process leads the election `name`, also through an outage of the group.
     /// The caller runs the work, which therefore need not be `Send` or `Clone`.

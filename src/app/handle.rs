@@ -47,6 +47,23 @@ pub(super) const STOPPING: &str = "the process is stopping";
 /// }).await
 /// # }
 /// ```
+///
+/// # Methods by task
+///
+/// | task | methods |
+/// |---|---|
+/// | start the service | [`from_env`](Self::from_env), [`from_vars`](Self::from_vars), [`from_options`](Self::from_options), [`from_client`](Self::from_client) |
+/// | read and write shared data | [`client`](Self::client), [`config`](Self::config) |
+/// | use other recipes | [`session`](Self::session) |
+/// | stop the service | [`stop`](Self::stop), [`stopping`](Self::stopping), [`is_stopping`](Self::is_stopping), [`shutdown`](Self::shutdown) |
+/// | answer probes | [`liveness`](Self::liveness), [`readiness`](Self::readiness), [`ready`](Self::ready) |
+/// | monitor this process | [`health`](Self::health), [`status`](Self::status), [`events`](Self::events), [`address`](Self::address) |
+/// | run work in one process at a time | [`spawn_leader`](Self::spawn_leader), [`campaign`](Self::campaign) |
+/// | spread work over the processes | [`spawn_shards`](Self::spawn_shards) |
+/// | run work on a schedule | [`spawn_job`](Self::spawn_job), [`spawn_job_with`](Self::spawn_job_with) |
+/// | end spawned work | [`end_work`](Self::end_work) |
+/// | take a lock | [`with_lock`](Self::with_lock), [`lock`](Self::lock), [`try_lock`](Self::try_lock) |
+/// | find where work runs | [`leadership`](Self::leadership), [`shard`](Self::shard), [`find_leader`](Self::find_leader), [`find_shard`](Self::find_shard) |
 #[derive(Clone)]
 pub struct App(pub(super) Arc<AppState>);
 
@@ -132,6 +149,7 @@ impl fmt::Display for ServiceStops {
 
 impl std::error::Error for ServiceStops {}
 
+/// # Data, sessions and configuration
 impl App {
     pub(super) fn new(
         settings: AppSettings,
@@ -287,7 +305,10 @@ impl App {
         let stopped = self.stopping().map(|()| stop_error());
         builder.of_service(Arc::clone(&self.0.configs)).unless(stopped.boxed())
     }
+}
 
+/// # Stopping
+impl App {
     /// Asks the service to stop in order. Does not wait. After [`start`](super::AppBuilder::start)
     /// this ends only the work, and locks go on until [`shutdown`](Self::shutdown). A replica
     /// gives up its vote as soon as other replicas can take it.
@@ -327,7 +348,10 @@ impl App {
         self.0.lifecycle.reached(Stage::Ended).await;
         self.0.lifecycle.outcome()
     }
+}
 
+/// # Probes and status
+impl App {
     /// Waits until the group serves this process. The call has no time limit.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ pub struct WithLock<F, E> {
     _error: PhantomData<fn() -> E>,
 }
 
+/// # Locks
 impl App {
     /// Waits for the lock with this name, runs `work`, and releases the lock. The work gets the
     /// guard, for its [token](LockGuard::token), and may fail with [any error](crate::Work).

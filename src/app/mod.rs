@@ -26,25 +26,28 @@
 //! | [`watchdog`] | notices tasks of the application that are frozen |
 
 mod attempts;
-mod builder;
-mod campaign;
 mod configs;
-mod handle;
 mod lifecycle;
-mod locks;
 #[cfg(feature = "node")]
 mod member;
 mod own_thread;
-mod owners;
 mod participant;
 mod reports;
 mod run;
 mod signals;
 mod stop;
 mod watchdog;
-mod work;
 mod work_list;
 mod work_states;
+
+// The page of `App` lists its methods in the order of these modules. rustfmt sorts only within a group of lines.
+mod builder;
+mod handle;
+mod work;
+
+mod campaign;
+mod locks;
+mod owners;
 
 pub use crate::client::group_events::GroupEvents;
 pub use builder::AppBuilder;

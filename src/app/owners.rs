@@ -23,6 +23,7 @@ pub enum Owner<T> {
     At(String),
 }
 
+/// # Finding where work runs
 impl App {
     /// The leadership of [`spawn_leader`](Self::spawn_leader) or [`campaign`](Self::campaign), if
     /// this process has it and is not handing it over. Never waits.

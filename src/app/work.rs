@@ -69,6 +69,9 @@ impl Supervised {
     }
 }
 
+/// # Supervised work
+///
+/// The `App` runs the work whenever it is this process's turn, and logs its failures.
 impl App {
     /// Campaigns in the election `name`, and calls `work` with a clone of `state` whenever this
     /// process leads. The work should run until it is [asked to stop](Leadership::stop_requested).

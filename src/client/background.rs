@@ -28,6 +28,10 @@ pub struct Task {
     _owner: ForkSafe<Tasks>,
 }
 
+/// # Support for your own recipes
+///
+/// Only code that [implements a recipe](crate::_docs::recipes#write-your-own-recipe) needs most of
+/// these methods.
 impl Client {
     /// Logs a warning, unless this client or its node has logged `message` in the last minute.
     /// A recipe that retries without end calls this after each failure. Another thread writes the

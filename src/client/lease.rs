@@ -15,6 +15,10 @@ use std::time::Duration;
 /// How many ids of its own choice a grant tries, if other leases have them.
 const IDS_TRIED: usize = 8;
 
+/// # Leases
+///
+/// A lease expires unless the caller renews it. A [session](Self::session) does that in the
+/// background.
 impl Client {
     /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
     ///

@@ -41,7 +41,6 @@
 
 pub(crate) mod answers;
 pub(crate) mod auth;
-mod background;
 mod commit;
 #[cfg(test)]
 #[path = "../tooling/fake_group/mod.rs"]
@@ -49,30 +48,37 @@ pub(crate) mod fake;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub(crate) mod group_events;
-mod lease;
 mod local_callers;
-mod map;
 mod members;
 mod namespace;
 pub(crate) mod operator;
 pub(crate) mod outage;
 mod pages;
-mod reads;
 mod recipe_keys;
 pub(crate) mod relay;
-mod remote;
 mod request_ids;
 mod router;
 pub(crate) mod runtime;
-mod saving;
 pub(crate) mod sender;
-mod session;
-mod transact;
 mod value;
-mod versions;
 mod warnings;
-mod watch;
+
+// The page of `Client` lists its methods in the order of these modules. rustfmt sorts only within a group of lines.
+mod reads;
 mod writes;
+
+mod map;
+mod transact;
+mod versions;
+mod watch;
+
+mod lease;
+mod session;
+
+mod remote;
+mod saving;
+
+mod background;
 
 pub use background::Task;
 pub use commit::Commit;
@@ -112,11 +118,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use watch::handle::WatchMultiplexer;
 
-/// A handle to a group. It is cheap to clone.
+/// A client of the key-value store of a *group*, which is quorate's word for a Raft cluster. It is
+/// cheap to clone.
 ///
-/// A service gets its client from `App::client`. `Node::client` returns a client that calls its
-/// node directly, without a socket. [`Client::connect`] connects to a group from any other process.
-/// All behave the same.
+/// A service gets its client from [`App::client`](crate::App::client). `Node::client` returns one
+/// that calls its node directly, without a socket, and [`Client::connect`] returns one for a group
+/// that runs in other processes. All three behave the same.
 ///
 /// ```
 /// # #[tokio::main]
@@ -132,44 +139,26 @@ use watch::handle::WatchMultiplexer;
 ///
 /// # Methods by task
 ///
-/// - **Most services need:** [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete),
-///   [`range`](Self::range), [`watch`](Self::watch), [`map`](Self::map),
-///   [`transact`](Self::transact).
-/// - **Write under a condition:** [`put_if_absent`](Self::put_if_absent),
-///   [`update_if`](Self::update_if), [`delete_if`](Self::delete_if), [`txn`](Self::txn).
-/// - **Write without waiting for an anchor, and wait later:** [`unsaved`](Self::unsaved),
-///   [`saved`](Self::saved), [`saving`](Self::saving). Write to a full anchor:
-///   [`with_reserve`](Self::with_reserve).
-/// - **Connect, or derive a client:** [`connect`](Self::connect), [`builder`](Self::builder),
-///   [`namespace`](Self::namespace).
-/// - **Configuration:** [`config`](Self::config), [`config_with`](Self::config_with),
-///   [`config_uses`](crate::admin::Admin::config_uses).
-/// - **Sessions, for locks and elections:** [`session`](Self::session),
-///   [`force_out`](Self::force_out), [`clear_up`](Self::clear_up).
-/// - **Leaders and shards:** [`election_leader`](Self::election_leader),
-///   [`ask_to_step_down`](crate::admin::Admin::ask_to_step_down),
-///   [`shard_owners`](Self::shard_owners), [`shard_status`](crate::admin::Admin::shard_status).
-/// - **Jobs:** [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now),
-///   [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job).
-/// - **Whether the work of an `App` runs:** [`work_reports`](crate::admin::Admin::work_reports).
-/// - **Other recipes:** [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue),
-///   [`mirror`](Self::mirror), [`discover`](Self::discover),
-///   [`discover_or_all`](Self::discover_or_all).
-/// - **Leases without a session:** [`lease_grant`](Self::lease_grant),
-///   [`lease_keep_alive`](Self::lease_keep_alive), [`lease_revoke`](Self::lease_revoke),
-///   [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list).
-/// - **History:** [`versions`](Self::versions), [`compact`](Self::compact).
-/// - **Monitor the group:** [`status`](Self::status), [`anchor_status`](Self::anchor_status),
-///   [`autopilot_status`](crate::admin::Admin::autopilot_status), [`recent_events`](Self::recent_events),
-///   [`group_name`](crate::admin::Admin::group_name), and `metrics` with the feature of that name.
-/// - **Members:** [`members`](Self::members), [`promote_member`](Self::promote_member),
-///   [`replace_member`](Self::replace_member), [`remove_member`](Self::remove_member),
-///   [`move_leader`](crate::admin::Admin::move_leader).
-/// - **Backup and recovery:** [`backup`](Self::backup), [`refound`](crate::admin::Admin::refound).
-/// - **Users and roles:** [`auth`](Self::auth).
-/// - **Write your own recipe:** [`spawn`](Self::spawn), [`sleep`](Self::sleep),
-///   [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_final`](Self::is_final),
-///   [`is_forked`](Self::is_forked), [`has_stale_watches`](Self::has_stale_watches).
+/// Most services need only the first five rows.
+///
+/// | task | methods |
+/// |---|---|
+/// | read keys | [`get`](Self::get), [`range`](Self::range) |
+/// | write keys | [`put`](Self::put), [`delete`](Self::delete), [`put_if_absent`](Self::put_if_absent), [`update_if`](Self::update_if), [`delete_if`](Self::delete_if), [`txn`](Self::txn) |
+/// | store typed values | [`map`](Self::map) |
+/// | read and write several keys atomically | [`transact`](Self::transact) |
+/// | follow changes | [`watch`](Self::watch) |
+/// | read or drop history | [`versions`](Self::versions), [`compact`](Self::compact) |
+/// | let keys expire | [`lease_grant`](Self::lease_grant), [`lease_keep_alive`](Self::lease_keep_alive), [`lease_revoke`](Self::lease_revoke), [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list) |
+/// | hold locks, stand in elections | [`session`](Self::session), [`clear_up`](Self::clear_up), [`force_out`](Self::force_out) |
+/// | connect, or use a key prefix | [`connect`](Self::connect), [`builder`](Self::builder), [`namespace`](Self::namespace), [`status`](Self::status) |
+/// | control saves to an anchor | [`unsaved`](Self::unsaved), [`saved`](Self::saved), [`saving`](Self::saving), [`with_reserve`](Self::with_reserve) |
+/// | write your own recipe | [`spawn`](Self::spawn), [`sleep`](Self::sleep), [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_forked`](Self::is_forked), [`is_final`](Self::is_final), [`has_stale_watches`](Self::has_stale_watches) |
+/// | share settings, cache keys | [`config`](Self::config), [`config_with`](Self::config_with), [`mirror`](Self::mirror) |
+/// | count, and queue tasks | [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue) |
+/// | find other processes | [`discover`](Self::discover), [`discover_or_all`](Self::discover_or_all), [`election_leader`](Self::election_leader), [`shard_owners`](Self::shard_owners) |
+/// | control scheduled jobs | [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now), [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job) |
+/// | operate the group | [`admin`](Self::admin), [`auth`](Self::auth), [`members`](Self::members), [`promote_member`](Self::promote_member), [`replace_member`](Self::replace_member), [`remove_member`](Self::remove_member), [`backup`](Self::backup), [`anchor_status`](Self::anchor_status), [`recent_events`](Self::recent_events), [`metrics`](#method.metrics) |
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ForkSafe<Shared>>,

@@ -30,6 +30,7 @@ pub struct Admin<'a> {
     pub(crate) client: &'a Client,
 }
 
+/// # The group
 impl<'a> Admin<'a> {
     /// Returns the name that the group's first members have set with `NodeBuilder::group_name`, or an empty string if
     /// they have set none. This works even if no majority of the members is available.

@@ -38,6 +38,7 @@ macro_rules! read {
     };
 }
 
+/// # Reading keys
 impl Client {
     /// Reads a key.
     ///

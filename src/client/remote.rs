@@ -25,6 +25,7 @@ use sync_wrapper::SyncFuture;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+/// # Connections and namespaces
 impl Client {
     /// Connects to a remote group.
     ///

@@ -19,6 +19,10 @@ use tokio::time::Instant;
 /// With less time than this, another request for a save would end before the store could answer.
 const ATTEMPT_MIN: Duration = Duration::from_millis(300);
 
+/// # Durability with an anchor
+///
+/// An [anchor](crate::_docs::anchor) is an external store in which the group saves its data. By
+/// default a write returns only once it is saved there.
 impl Client {
     /// Returns a client whose writes are answered before the [anchor](crate::_docs::anchor) has
     /// them. They are as fast as in a group without one, and go on while its store is away.

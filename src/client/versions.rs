@@ -27,6 +27,7 @@ use tokio::time::Instant;
 /// The longest walk. Each version takes a round trip, so a replay is faster for more.
 const WALK_MAX: u32 = 100;
 
+/// # The history of a key
 impl Client {
     /// Tells what a key was before, and when it changed: lists its puts and deletions, the newest first.
     ///

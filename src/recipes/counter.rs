@@ -47,6 +47,7 @@ struct Addition {
     written: Revision,
 }
 
+/// # Recipe: counters
 impl Client {
     /// The [counter](crate::recipes::counter) with this name.
     #[must_use]

@@ -40,6 +40,7 @@ pub struct Ids {
     reserved: Arc<Mutex<Range<i64>>>,
 }
 
+/// # Recipe: unique ids
 impl Client {
     /// A source of [unique ids](crate::recipes::ids). Make it once in a process: its clones share the reserved ids. The
     /// name is that of the [permission](crate::auth::Permission::ids).

@@ -153,6 +153,7 @@ struct ExistingEntries {
     has_begun: bool,
 }
 
+/// # Watches
 impl<T> Map<T> {
     /// Yields the existing entries, and then each change, with decoded values and with keys
     /// without the prefix. [`MapWatch`] has an example.

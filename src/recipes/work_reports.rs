@@ -97,6 +97,7 @@ impl WorkKind {
     }
 }
 
+/// # Supervised work
 impl Admin<'_> {
     /// Lists what the processes of an `App` report about the work with this name, or about all
     /// work. A report is up to a second late. A process is missing while it has no session, and if it

@@ -55,6 +55,20 @@ use tokio::time::Instant;
 /// assert!(flags.delete("dark-mode").await?);
 /// # Ok(()) }
 /// ```
+///
+/// # Methods by task
+///
+/// | task | methods |
+/// |---|---|
+/// | read | [`get`](Self::get), [`entry`](Self::entry), [`entries`](Self::entries), [`range`](Self::range) |
+/// | write or delete | [`put`](Self::put), [`delete`](Self::delete) |
+/// | read, change and write atomically | [`update`](Self::update), [`try_update`](Self::try_update) |
+/// | write under a condition | [`put_if_absent`](Self::put_if_absent), [`update_if`](Self::update_if), [`delete_if`](Self::delete_if) |
+/// | let entries expire | [`put_with_ttl`](Self::put_with_ttl), [`put_leased`](Self::put_leased), [`set_ttl`](Self::set_ttl), [`time_to_live`](Self::time_to_live) |
+/// | set options | [`codec`](Self::codec), [`ttl`](Self::ttl), [`drop_unknown_fields`](Self::drop_unknown_fields) |
+/// | take part in a transaction | [`get_in`](Self::get_in), [`entries_in`](Self::entries_in), [`put_in`](Self::put_in), [`set_ttl_in`](Self::set_ttl_in), [`delete_in`](Self::delete_in) |
+/// | follow changes | [`watch`](Self::watch) |
+/// | cache all entries in memory | [`mirror`](Self::mirror), [`mirror_with`](Self::mirror_with) |
 pub struct Map<T> {
     client: Client,
     prefix: Bytes,
@@ -90,6 +104,7 @@ impl<T> fmt::Debug for Map<T> {
     }
 }
 
+/// # Typed maps
 impl Client {
     /// Returns a typed map of the keys that begin with `prefix`. Its values have the type `T`.
     ///
@@ -117,6 +132,7 @@ impl Client {
     }
 }
 
+/// # Reading and writing entries
 impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// Reads the value of a key. Returns `None` if the key does not exist.
     ///
@@ -446,6 +462,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     }
 }
 
+/// # Pages and ranges
 impl<T> Map<T> {
     /// Reads entries in the order of their keys. [`MapRange`] has an example.
     pub fn range(&self) -> MapRange<'_, T> {
@@ -453,6 +470,7 @@ impl<T> Map<T> {
     }
 }
 
+/// # Options
 impl<T> Map<T> {
     /// Sets how values are stored. All programs that use the prefix must set the same codec.
     ///

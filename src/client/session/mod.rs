@@ -154,6 +154,9 @@ impl fmt::Debug for Session {
     }
 }
 
+/// # Sessions
+///
+/// Locks, elections and the other recipes that need a lease are methods of [`Session`].
 impl Client {
     /// Opens a session whose lease has the time to live `ttl`. If this process is killed, paused or cut off, the group
     /// deletes the keys of the session after that time. If `main` returns, the keys are deleted at once.

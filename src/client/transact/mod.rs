@@ -44,6 +44,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use write_set::{Expiry, WriteSet};
 
+/// # Optimistic transactions
 impl Client {
     /// Reads keys, decides, and writes, as if no other client ran at the same time. Use it if a write depends on several
     /// keys or on a whole range. Returns the result of the closure, and

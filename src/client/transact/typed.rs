@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::time::Duration;
 
+/// # Transactions and expiry
 impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Like [`get`](Self::get), as part of a [transaction](crate::Client::transact).
     ///

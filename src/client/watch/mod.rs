@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+/// # Watches
 impl Client {
     /// Watches a key or a range of keys, from now on or from any revision that is still in the history.
     ///

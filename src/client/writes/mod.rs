@@ -20,6 +20,7 @@ use futures::FutureExt;
 use std::time::Duration;
 use ttl::put_for;
 
+/// # Writing keys
 impl Client {
     /// Writes a key, and returns the revision of the write.
     ///

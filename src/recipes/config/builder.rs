@@ -19,6 +19,7 @@ const KEPT_BY_DEFAULT: usize = 20;
 /// Each reader lists the keys of the history after each change, so the history has to be short.
 const KEPT_MAX: usize = 100;
 
+/// # Recipe: configuration
 impl Client {
     /// Opens the shared value under `key`. While the key does not exist, the value is `default`.
     /// That is not stored, so a later release of your program can have another one.

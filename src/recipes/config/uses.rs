@@ -56,6 +56,7 @@ impl ConfigUse {
     }
 }
 
+/// # Configurations
 impl Admin<'_> {
     /// Lists the processes that have opened this key with `App::config`, in the order of their
     /// names. A process is missing while it has no session, and if it

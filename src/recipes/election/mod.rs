@@ -113,6 +113,7 @@ impl Session {
     }
 }
 
+/// # Recipe: leader election
 impl Client {
     /// Reads the leader of the election `name`, like [`Election::leader`], without a session.
     ///

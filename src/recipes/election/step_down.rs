@@ -21,6 +21,7 @@ const WATCH_AFTER: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const READ_EVERY: Duration = Duration::from_millis(100);
 
+/// # Elections
 impl Admin<'_> {
     /// [Asks](super::Leadership::stop_requested) the leader of the election `name` to stop, and
     /// waits until it has resigned. Its session and its other locks go on. Returns that leader, or

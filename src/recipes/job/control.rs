@@ -5,6 +5,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::types::{Compare, Op};
 
+/// # Recipe: scheduled jobs
 impl Client {
     /// Reads the schedule and the last runs of the [job](crate::recipes::job) with this name. Returns `None` if no process
     /// has ever used the name.

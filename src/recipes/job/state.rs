@@ -192,6 +192,7 @@ fn missed_slots(records: &[&KeyValue]) -> Result<Vec<MissedSlots>> {
     Ok(all.into_iter().map(public).collect())
 }
 
+/// # Jobs
 impl Admin<'_> {
     /// Reads all jobs at one revision, in the order of their keys. A job of which another program
     /// has overwritten a key has its error in place of its status.

@@ -114,6 +114,7 @@ impl<T> fmt::Debug for Mirror<T> {
     }
 }
 
+/// # Recipe: mirrors
 impl Client {
     /// Keeps a local copy of all keys that begin with `prefix`, whose values are a `T` in JSON. For another
     /// [codec](crate::Codec) use [`Map::mirror`].
@@ -136,6 +137,7 @@ impl Client {
     }
 }
 
+/// # Mirrors
 impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// Keeps a local copy of all keys of the map.
     ///

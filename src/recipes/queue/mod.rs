@@ -118,6 +118,7 @@ pub struct QueueTask<T> {
     value: T,
 }
 
+/// # Recipe: work queues
 impl Client {
     /// The [work queue](crate::recipes::queue) with this name. Its tasks are stored as JSON.
     #[must_use]

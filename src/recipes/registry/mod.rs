@@ -385,6 +385,7 @@ fn has_written(outcome: &TxnOutcome) -> bool {
     outcome.succeeded || matches!(&outcome.results[..], [OpResult::Txn(nested)] if nested.succeeded)
 }
 
+/// # Recipe: service discovery
 impl Client {
     /// Lists the instances of a service, and keeps the list current. The [`Mirror`] maps the [id](Registration::id) of
     /// each instance to its description. An instance with a [health signal](Session::register_with_health) is listed

@@ -49,6 +49,7 @@ pub struct ShardProcess {
     pub shards: BTreeMap<u32, FencingToken>,
 }
 
+/// # Recipe: shards
 impl Client {
     /// Keeps a local copy of the owners of the [shards](crate::recipes::shards) with this name. They need not exist yet.
     ///
@@ -64,6 +65,7 @@ impl Client {
     }
 }
 
+/// # Shards
 impl Admin<'_> {
     /// Reads the processes and owners of the shards with this name. Returns `None` if no process has ever used the name.
     ///

@@ -1,4 +1,4 @@
-//! Users, roles and permissions: a group (cluster) serves each client only within the rights of its user.
+//! Authentication and role-based access control: a group serves each client only within the rights of its user.
 //!
 //! [`Client::auth`](crate::Client::auth) manages the [`Policy`]. A remote client is known by its certificate, or logs
 //! in with [`Credentials`]. The client in a member's own process may do everything. The manual has

@@ -1,6 +1,7 @@
-//! quorate is *etcd as a crate*. Your own processes form a Raft group (cluster), and share a typed, strongly
-//! consistent key-value store with transactions, leases and watches. On top of it you get leader
-//! election, locks, service discovery and live settings. There is no server to run.
+//! quorate is *etcd as a crate*. Your own processes form a Raft cluster, called a *group*, and
+//! share a typed, strongly consistent key-value store with transactions, leases and watches. On top
+//! of it you get leader election, locks, service discovery and live settings. There is no server to
+//! run.
 //!
 //! Begin with [`App`], which runs a service in its group:
 //!
@@ -36,12 +37,12 @@
 //! the processes form their group:
 //!
 //! - On [machines with disks](_docs::machines), `QUORATE_FORM` lists three addresses.
-//! - In [disposable pods](_docs::pods), `QUORATE_ANCHOR` names the *anchor*, an external store that keeps the data
-//!   in PostgreSQL or Kubernetes. Add the crate `quorate-anchors`, and call
-//!   [`AppBuilder::anchors`] before `run`.
+//! - In [disposable pods](_docs::pods), `QUORATE_ANCHOR` names the *anchor*, an external store in
+//!   PostgreSQL or Kubernetes that keeps the data when all pods are lost. Add the crate
+//!   `quorate-anchors`, and call [`AppBuilder::anchors`] before `run`.
 //!
-//! Both need the feature `tls`, and [a secret](_docs::tls) in `QUORATE_SECRET`. It encrypts the
-//! traffic, and shuts other processes out.
+//! Both need the feature `tls`, and [a secret](_docs::tls) in `QUORATE_SECRET`. The secret encrypts
+//! the traffic, and shuts other processes out.
 //!
 //! With `QUORATE_ENDPOINTS` the program is a *remote client* of a group that runs elsewhere. That
 //! also works with `default-features = false`, and so on Windows.
@@ -60,8 +61,8 @@
 //!
 //! # What `App` is built on
 //!
-//! - [`Replica`] is one of the identical processes of a service. The replicas run a group by
-//!   themselves, with the options in [`Autopilot`].
+//! - [`Replica`] is one of the identical processes of a service. The replicas form a group and
+//!   manage its members by themselves, with the options in [`Autopilot`].
 //! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or
 //!   with [`NodeOptions`] loaded from a file or the environment.
 //! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
@@ -71,7 +72,8 @@
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
 //! - [`auth`] has users, roles and permissions.
 //! - [`Health`] and [`GroupEvent`] show the condition of a member and its group.
-//! - [`admin`] has statuses and alarms, restores backups, and reads and replaces an anchor's data.
+//! - [`admin`] has the requests of operators, statuses and alarms. It also restores backups, and
+//!   reads and replaces an anchor's data.
 //!
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
 //!

@@ -1,4 +1,5 @@
-//! Keeps the [anchor](quorate::anchor) of a group in Kubernetes or in PostgreSQL.
+//! Adapters that keep the [anchor](quorate::anchor) of a quorate group in Kubernetes or in
+//! PostgreSQL.
 //!
 //! | feature | address |
 //! |---|---|
@@ -28,7 +29,7 @@ use quorate::anchor::Anchor;
 use std::io;
 use std::sync::Arc;
 
-/// Makes the anchor at `address` for the group `group_name`. Does not contact the store.
+/// Opens the anchor at `address` for the group `group_name`. Does not contact the store.
 ///
 /// # Errors
 ///
@@ -37,9 +38,9 @@ pub fn open(address: &str, group_name: &str) -> io::Result<Arc<dyn Anchor>> {
     open_with(address, group_name, false)
 }
 
-/// Like [`open`], for an operator's tool. In a pod, a `KUBECONFIG` that names a file wins over the
-/// service account, as for `kubectl`. A replica ignores that variable, which may be meant for the
-/// service's own work in another cluster.
+/// Opens an anchor like [`open`], but for an operator's tool. In a pod, a `KUBECONFIG` that names a
+/// file wins over the service account, as for `kubectl`. A replica ignores that variable, which may
+/// be meant for the service's own work in another cluster.
 ///
 /// # Errors
 ///

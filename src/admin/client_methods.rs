@@ -188,7 +188,9 @@ impl Client {
         self.download_backup(writer).await
     }
 
-    /// The permit, the age of the backup and the latest loss. `None` without an anchor.
+    /// Reads the status of the group's anchor: its permit (the group's lease on the anchor), the
+    /// age of the saved state, and the latest lost writes. Returns `None` if the group has no
+    /// anchor.
     ///
     /// # Errors
     ///
@@ -215,8 +217,8 @@ impl Client {
         RecentEvents { client: self, timeout: None }
     }
 
-    /// The [metrics](crate::_docs::metrics) in Prometheus' text format. They are those of the
-    /// recipes, and of the member if this client belongs to an `App`, a replica or a node.
+    /// Returns the [metrics](crate::_docs::metrics) in Prometheus' text format. They are those of
+    /// the recipes, and of the member if this client belongs to an `App`, a replica or a node.
     ///
     /// The call needs no recorder, and sends no request. Append the text to your own `/metrics`.
     #[cfg(feature = "metrics")]

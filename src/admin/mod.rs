@@ -1,5 +1,7 @@
-//! Types for operators and their tools. The command line is built on them.
+//! Administration of a group, for operators and their tools. The command line is built on it.
 //!
+//! - [`Admin`], from [`Client::admin`](crate::Client::admin), inspects the group and its recipes,
+//!   and transfers the Raft leadership.
 //! - [`Status`], from [`Client::status`](crate::Client::status), describes a member, with its
 //!   [`Alarm`]s. [`AnchorStatus`] and [`AutopilotStatus`] describe a group (cluster) of replicas.
 //! - [`Backup`] inspects and restores the files that [`Client::backup`](crate::Client::backup)

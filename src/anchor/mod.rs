@@ -1,4 +1,5 @@
-//! An *anchor* lets a service recover without an operator, even when all its replicas are lost.
+//! The interface to an *anchor*: an external store with which a service recovers without an
+//! operator, even when all its replicas are lost.
 //!
 //! The *replicas* are the identical processes of the service, usually pods, and they form one
 //! *group* (a Raft cluster). Raft stops for good when a majority of its voters is gone. The

@@ -6,14 +6,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::{fmt, io};
 
-/// The result of a call of an [`Anchor`].
+/// The boxed future that the methods of an [`Anchor`] return.
 pub type AnchorFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// Makes an anchor from an address and the name of a group, without contacting the store.
+/// The type of a function that opens an anchor from its address and the name of a group, without
+/// contacting the store.
 /// `quorate_anchors::open` is such a function.
 pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 
-/// A store with an atomic compare-and-swap. Test an implementation with `quorate_anchors::check`.
+/// An adapter for an external store with an atomic compare-and-swap, in which a group keeps its
+/// anchor. Test an implementation with `quorate_anchors::check`.
 ///
 /// The futures run on a tokio runtime of the replica, and must not block.
 ///
@@ -44,14 +46,15 @@ pub trait Anchor: Send + Sync + 'static {
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome>;
 
-    /// The version that [`read`](Self::read) would return. The Raft leader asks for the version of
-    /// the saved state at least three times in a permit, to notice if the store has lost it. By
-    /// default this reads the whole object.
+    /// Reads only the version of an object, as [`read`](Self::read) would return it. The Raft
+    /// leader asks for that of the saved state at least three times in a permit, to notice if the
+    /// store has lost it. By default this reads the whole object.
     fn read_version(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<String>> {
         Box::pin(async move { Ok(self.read(slot).await?.map(|object| object.version)) })
     }
 
-    /// How much data the store keeps. The saved state can have up to 4 KiB more.
+    /// The largest amount of data that the store can keep, in bytes. The saved state can have up
+    /// to 4 KiB more.
     fn backup_bytes_max(&self) -> usize {
         crate::types::limits::ANCHOR_BYTES_MAX
     }
@@ -112,10 +115,10 @@ pub trait Anchor: Send + Sync + 'static {
         None
     }
 
-    /// The library calls this before its first write, if it has a key for the anchor. A saved state
-    /// or a change in a new anchor then begins with one of
-    /// [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. If the adapter makes the store
-    /// refuse all other bytes, it need not hide these objects from the readers of the store.
+    /// Tells the adapter that the anchor is encrypted. The library calls this before its first
+    /// write, if it has a key for the anchor. A saved state or a change in a new anchor then begins
+    /// with one of [`SEALED_PREFIXES`](super::SEALED_PREFIXES), or is empty. If the adapter makes
+    /// the store refuse all other bytes, it need not hide these objects from the store's readers.
     fn expect_sealed(&self) {}
 
     /// Tells an operator where an object is, such as "the Lease billing-anchor".
@@ -124,7 +127,7 @@ pub trait Anchor: Send + Sync + 'static {
     }
 }
 
-/// The two objects of an anchor.
+/// The name of one of an anchor's two objects: the record or the saved state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnchorSlot {
     /// A short JSON text, which the Raft leader writes at least six times in a permit.
@@ -134,7 +137,7 @@ pub enum AnchorSlot {
     Backup,
 }
 
-/// What [`Anchor::read`] has found.
+/// An object of an anchor with its version, as [`Anchor::read`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredObject {
     /// The bytes of the latest swap.
@@ -143,7 +146,7 @@ pub struct StoredObject {
     pub version: String,
 }
 
-/// The result of [`Anchor::swap`].
+/// The result of a compare-and-swap by [`Anchor::swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SwapOutcome {
     /// The object is written. The value is the version that this very write has made, if the store

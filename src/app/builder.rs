@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The options of an [`App`]. Made by [`App::from_env`].
+/// A builder that sets the options of an [`App`], and starts it. Made by [`App::from_env`].
 #[must_use = "the service starts only with `run` or `start`"]
 pub struct AppBuilder {
     pub(super) start: AppStart,
@@ -38,9 +38,10 @@ pub(super) enum AppStart {
 /// Each function returns an [`AppBuilder`], whose [`run`](AppBuilder::run) or
 /// [`start`](AppBuilder::start) starts the service.
 impl App {
-    /// Reads from the `QUORATE_` variables whether this process runs alone, as a replica, as a
-    /// fixed member or as a remote client. [Options](crate::_docs::options) lists them.
-    /// `service` is the default for the name of a group of replicas, and for the data folder.
+    /// Returns a builder for a service that is configured by the [`QUORATE_`
+    /// variables](crate::_docs::options). They say whether this process runs alone, as a replica,
+    /// as a fixed member or as a remote client. `service` is the default name of the data
+    /// directory, and of a group of replicas.
     ///
     /// # Errors
     ///
@@ -51,7 +52,8 @@ impl App {
         Self::from_vars(service, std::env::vars_os())
     }
 
-    /// Like [`from_env`](Self::from_env), with these variables in place of the environment.
+    /// Returns a builder like [`from_env`](Self::from_env), from these variables in place of the
+    /// environment.
     ///
     /// # Errors
     ///
@@ -66,8 +68,8 @@ impl App {
         AppBuilder::of_options(service, options, &variables)
     }
 
-    /// Like [`from_env`](Self::from_env), with options from the service's own settings. It reads
-    /// no variable, and fills in the same defaults.
+    /// Returns a builder like [`from_env`](Self::from_env), with options from the service's own
+    /// settings. It reads no variable, and fills in the same defaults.
     ///
     /// ```
     /// # fn f(anchor: impl quorate::anchor::Anchor, secret: &str) -> quorate::Result<()> {
@@ -85,7 +87,8 @@ impl App {
         AppBuilder::of_options(service, options, &[])
     }
 
-    /// A service that is a remote client of a group that runs elsewhere. It reads no variable.
+    /// Returns a builder for a service that is a remote client of a group that runs elsewhere. It
+    /// reads no variable.
     pub fn from_client(client: ClientBuilder) -> AppBuilder {
         AppBuilder::new(AppStart::Mode(StartMode::Remote(Box::new(client))))
     }
@@ -150,7 +153,8 @@ impl AppBuilder {
         self
     }
 
-    /// Lets `QUORATE_ANCHOR` name an [anchor](crate::_docs::anchor). Pass `quorate_anchors::open`.
+    /// Sets the function that opens the [anchor](crate::_docs::anchor) which `QUORATE_ANCHOR`
+    /// names. Pass `quorate_anchors::open`.
     #[cfg(feature = "node")]
     pub fn anchors(mut self, open: crate::anchor::OpenAnchor) -> Self {
         self.options = self.options.anchors(open);
@@ -163,25 +167,27 @@ impl AppBuilder {
         self
     }
 
-    /// How long the application and its work may go on after the request to stop. They are then
-    /// dropped. By default a run of a job and [work under a lock](App::with_lock) get 15 s, and all
-    /// else gets 5 s. The same limit applies to the work of a shard that moves.
+    /// Sets the grace period for which the application and its work may go on after the request to
+    /// stop. They are then dropped. By default a run of a job and [work under a
+    /// lock](App::with_lock) get 15 s, and all else gets 5 s. The same limit applies to the work of
+    /// a shard that moves.
     /// `QUORATE_STOP_WITHIN` overrides it.
     pub fn stop_within(mut self, time: Duration) -> Self {
         self.settings.stop_within = Some(time);
         self
     }
 
-    /// The address at which other processes reach the application, such as that of its HTTP
+    /// Sets the address at which other processes reach the application, such as that of its HTTP
     /// server. They get it as [`Owner::At`](super::Owner::At), so it has to differ between
-    /// processes. The default is only a name: `member-<id>` for a fixed member or a process that
-    /// is alone, and otherwise `<host>:<process id>`.
+    /// processes. The default is only a name: `member-<id>` for a fixed member or a process that is
+    /// alone, and otherwise `<host>:<process id>`.
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.settings.address = address.into().into();
         self
     }
 
-    /// The time after which the locks and the work of a killed process pass on. The default is 5 s.
+    /// Sets the time to live of this process's session: if the process is killed, others get its
+    /// locks and its work after that time. The default is 5 s.
     /// A time below five heartbeats of the group is raised to that.
     /// `QUORATE_TIME_TO_LIVE` overrides it.
     pub fn time_to_live(mut self, time: Duration) -> Self {

@@ -34,7 +34,8 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 const LAST_SESSION_TIME: Duration = Duration::from_secs(3);
 pub(super) const STOPPING: &str = "the process is stopping";
 
-/// A service that runs in a group. Clone it into tasks and handlers.
+/// A handle to a running service: its client, locks, supervised work, probes and graceful shutdown.
+/// Clone it into tasks and handlers.
 /// [The tutorial](crate::_docs::tutorial) introduces it.
 ///
 /// ```no_run
@@ -190,20 +191,21 @@ impl App {
         app
     }
 
-    /// The client for reads, writes and watches. Its requests wait for the group until their
-    /// timeout, which is ten seconds by default.
+    /// Returns the client for reads, writes and watches. Its requests wait for the group until
+    /// their timeout, which is ten seconds by default.
     ///
-    /// Until a group has [served](Self::ready) this process for the first time, a request without
-    /// a timeout of its own waits like a lock. If the service stops first, the request fails with
-    /// [`Closed`](Reason::Closed).
+    /// During the start, until the process is [ready](Self::ready) for the first time, a request
+    /// waits without a time limit unless you give it a timeout of its own. If the service stops
+    /// first, the request fails with [`Closed`](Reason::Closed).
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.0.client
     }
 
-    /// Returns a session that is alive: the shared one, or a new one if that is lost. Call this
-    /// for each use of a recipe, and do not keep the session. Waits for the group without a limit.
-    /// Closing the session would end the locks and the work of all other tasks too.
+    /// Returns the session that all tasks of this process share, and first opens a new one if it is
+    /// lost. That waits for the group without a time limit. Call this for each use of a recipe,
+    /// because a session that you keep may be lost meanwhile. Do not close the session: that would
+    /// end the locks and the work of all other tasks too.
     ///
     /// # Errors
     ///
@@ -286,15 +288,16 @@ impl App {
         })
     }
 
-    /// Opens a configuration, as [`Client::config_with`] with
+    /// Opens a shared configuration: a value that every process reads locally, and that any process
+    /// can change. This is [`Client::config_with`] with
     /// [`open_in_outage`](ConfigBuilder::open_in_outage). If the service stops first, opening fails
     /// with [`Closed`](Reason::Closed).
     ///
-    /// - Without a group, it opens from the anchor's saved state. Work waits for the group's value.
-    /// - The process may refuse the stored value, and find no earlier one that is still valid.
-    ///   During its start, it then does no work and does not become ready. After its start, and
-    ///   inside of supervised work, only this call fails, with
-    ///   [`ValueRefused`](Reason::ValueRefused).
+    /// - While no group runs, the configuration opens from the state that is saved in the anchor.
+    ///   Supervised work still waits until the group has confirmed the value.
+    /// - If the stored value is invalid and there is no last known good value, a process that is
+    ///   still starting does no work and does not become ready. After the start, and inside of
+    ///   supervised work, only this call fails, with [`ValueRefused`](Reason::ValueRefused).
     ///   [`allow_fallback`](ConfigBuilder::allow_fallback) prevents both.
     /// - [`Admin::config_uses`](crate::admin::Admin::config_uses) shows which value the process uses.
     pub fn config<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
@@ -309,9 +312,10 @@ impl App {
 
 /// # Stopping
 impl App {
-    /// Asks the service to stop in order. Does not wait. After [`start`](super::AppBuilder::start)
-    /// this ends only the work, and locks go on until [`shutdown`](Self::shutdown). A replica
-    /// gives up its vote as soon as other replicas can take it.
+    /// Begins a graceful stop of the service, and returns at once. In a service that was started
+    /// with [`start`](super::AppBuilder::start), this ends only the supervised work, and locks stay
+    /// usable until [`shutdown`](Self::shutdown). A replica gives up its vote as soon as other
+    /// replicas can take it.
     pub fn stop(&self) {
         if self.0.lifecycle.advance(Stage::Stopping) {
             tracing::info!("stopping");
@@ -330,10 +334,12 @@ impl App {
         self.0.lifecycle.has_reached(Stage::Stopping)
     }
 
-    /// [Stops](Self::stop) the work, ends the sessions, and hands the vote of a replica over.
-    /// Call it after the service has drained its requests. Each call has the same result.
+    /// Shuts the service down: [stops](Self::stop) the work, ends the sessions, and hands the vote
+    /// of a replica over. Call it after the service has drained its requests. Repeated calls return
+    /// the same result.
     ///
-    /// It waits for all work, so work calls `stop` instead. Drop a leadership of `campaign` first.
+    /// The call waits for all supervised work, so such work has to call `stop` instead, or it would
+    /// wait for itself. If you have a leadership from [`campaign`](Self::campaign), drop it first.
     ///
     /// # Errors
     ///
@@ -368,14 +374,14 @@ impl App {
         Ok(())
     }
 
-    /// The answer for a liveness probe. Never waits.
+    /// Answers a liveness probe: `Ok` unless the process should be restarted. Never waits.
     ///
     /// # Errors
     ///
     /// The reason why the process should be restarted: its member has failed, an error has stopped
-    /// a service of `start`, or the application is *frozen*.
-    /// That means that the closure of `run`, or supervised work, has not been able to
-    /// run for the [time to live](super::AppBuilder::time_to_live). An outage is no such reason.
+    /// a service that was started with `start`, or the application is *frozen*. It is frozen if the
+    /// closure of `run`, or supervised work, has not been able to run for the [time to
+    /// live](super::AppBuilder::time_to_live). An outage of the group does not fail the probe.
     pub fn liveness(&self) -> Result<()> {
         let failed = self.health().filter(|health| !health.is_alive);
         let failure = failed.map(|health| health.to_string());
@@ -383,7 +389,8 @@ impl App {
         answer(failure.or_else(|| self.0.watchdog.frozen()))
     }
 
-    /// The answer for a readiness probe. Never waits.
+    /// Answers a readiness probe: `Ok` unless a rolling update has to wait for this process. Never
+    /// waits.
     ///
     /// # Errors
     ///
@@ -418,8 +425,9 @@ impl App {
         events.unwrap_or_else(|_| GroupEvents::empty())
     }
 
-    /// The [address](super::AppBuilder::address) under which this process holds locks and work.
-    /// Its default is empty while a fixed member or a remote client starts.
+    /// The [address](super::AppBuilder::address) that other processes see as the owner of this
+    /// process's locks and work. If none was set, it is empty while a fixed member or a remote
+    /// client is still starting.
     #[must_use]
     pub fn address(&self) -> &str {
         self.0.settings.address.get().map_or("", String::as_str)

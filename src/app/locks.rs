@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tracing::instrument::WithSubscriber;
 use tracing::{Instrument, Span};
 
-/// Work that runs under a lock when this is awaited. Made by [`App::with_lock`].
+/// A future that runs work under a distributed lock. Made by [`App::with_lock`].
 #[must_use = "the work does not run until this is awaited"]
 pub struct WithLock<F, E> {
     app: App,
@@ -70,8 +70,9 @@ impl App {
     /// # Cancel safety
     ///
     /// Dropping the future during the wait withdraws from the queue. Work that has begun runs in a
-    /// task of its own, and goes on, as when the client of a handler hangs up. But inside the work of an election's
-    /// leader, a shard, a job or another `with_lock`, it is a part of that work, and is dropped with it.
+    /// task of its own, and goes on, so that a client that hangs up on a request handler does not
+    /// interrupt it. The exception is a call from the work of an election's leader, a shard, a job
+    /// or another `with_lock`: the inner work is then dropped with the outer work.
     pub fn with_lock<T, F, E>(
         &self,
         name: impl AsRef<str>,
@@ -98,7 +99,8 @@ impl App {
 
     /// Waits for the lock with this name without a time limit, also through an outage of the group.
     /// Code that has the guard is not interrupted when the lock is lost, unless it is inside
-    /// [`LockGuard::run`]. [`with_lock`](Self::with_lock) takes care of both.
+    /// [`LockGuard::run`]. [`with_lock`](Self::with_lock) both limits the wait and interrupts the
+    /// work.
     ///
     /// # Errors
     ///

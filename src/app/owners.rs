@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 /// How long a handler waits for a hand-over, beyond the time to live.
 const FIND_TIME: Duration = Duration::from_secs(5);
 
-/// Where the work of a leader or of a shard runs. Returned by [`App::find_leader`] and
-/// [`App::find_shard`].
+/// The process in which the work of an election's leader or of a shard runs: this one, or another.
+/// Returned by [`App::find_leader`] and [`App::find_shard`].
 #[derive(Debug)]
 pub enum Owner<T> {
     /// In this process. Holds the [`Leadership`] or the [`Shard`], with its fencing token.
@@ -25,8 +25,9 @@ pub enum Owner<T> {
 
 /// # Finding where work runs
 impl App {
-    /// The leadership of [`spawn_leader`](Self::spawn_leader) or [`campaign`](Self::campaign), if
-    /// this process has it and is not handing it over. Never waits.
+    /// Returns this process's leadership of an election that it has entered with
+    /// [`spawn_leader`](Self::spawn_leader) or [`campaign`](Self::campaign), or `None` if it does
+    /// not lead or is handing over. Never waits.
     #[must_use]
     pub fn leadership(&self, election: &str) -> Option<Arc<Leadership>> {
         let known = self.0.elections.lock().ignore_poison().get(election).cloned()?;
@@ -34,8 +35,8 @@ impl App {
         own.filter(|lead| !lead.is_stop_requested())
     }
 
-    /// The shard of `key` in a set of [`spawn_shards`](Self::spawn_shards), if this process has it
-    /// and is not handing it over. Never waits.
+    /// Returns the shard that `key` belongs to in a set of [`spawn_shards`](Self::spawn_shards), or
+    /// `None` if this process does not own that shard or is handing it over. Never waits.
     #[must_use]
     pub fn shard(&self, set: &str, key: impl AsRef<[u8]>) -> Option<Arc<Shard>> {
         let known = self.0.shards.lock().ignore_poison().get(set).cloned()?;
@@ -43,7 +44,7 @@ impl App {
         own.filter(|shard| !shard.is_stop_requested())
     }
 
-    /// Where the leader of this election is. Waits while the leadership is handed over.
+    /// Finds the process that leads the election `name`. Waits while the leadership is handed over.
     ///
     /// The first call for a name opens a watch, which stays. Later ones answer from memory.
     ///
@@ -66,7 +67,8 @@ impl App {
         self.in_time(election, search).await
     }
 
-    /// Like [`find_leader`](Self::find_leader), for the shard of `key` in the set with this name.
+    /// Finds the process that owns the shard of `key` in the set `name`, as
+    /// [`find_leader`](Self::find_leader) finds an election's leader.
     ///
     /// # Errors
     ///

@@ -111,9 +111,9 @@ impl App {
     /// [asked to stop](Shard::stop_requested).
     ///
     /// If the work for one shard fails or panics, it starts again with a new token, after the pause
-    /// of [`spawn_leader`](Self::spawn_leader). The other shards go on. After a minute of
-    /// failures, another process gets the shard. If most shards of this process are failing, all
-    /// go to the other processes for such a pause.
+    /// of [`spawn_leader`](Self::spawn_leader). The other shards go on. After a minute of failures,
+    /// another process gets the shard. If most shards of this process are failing, it gives all its
+    /// shards to the other processes for the length of that pause.
     pub fn spawn_shards<S, F, E>(
         &self,
         name: impl Into<String>,
@@ -128,11 +128,12 @@ impl App {
         self.supervise(name.into(), Supervised::Shards { count, work: boxed_work(state, work) });
     }
 
-    /// Calls `work` for each slot of the [job](crate::recipes::job), in one of the processes.
+    /// Runs `work` on a schedule, once for the whole service: one of the processes calls it for
+    /// each scheduled time (*slot*) of the [job](crate::recipes::job).
     ///
     /// A run that fails or panics is logged and recorded with its causes. Its slot is not repeated.
-    /// This process then starts a second late, so that another one gets the next slot. At a stop,
-    /// a run that has begun [gets 15 s](super::AppBuilder::stop_within).
+    /// This process then tries for the next slot one second late, so that another process gets it.
+    /// At a stop, a run that has begun [gets 15 s](super::AppBuilder::stop_within).
     pub fn spawn_job<S, F, E>(
         &self,
         name: impl Into<String>,
@@ -147,9 +148,9 @@ impl App {
         self.spawn_job_with(name, schedule, |job| job, state, work);
     }
 
-    /// Like [`spawn_job`](Self::spawn_job), with the options of a [`Job`]. Here
-    /// [`retry_interrupted`](Job::retry_interrupted) also repeats a run that returns an error after
-    /// it was [asked to stop](JobRun::stop_requested).
+    /// Runs a scheduled job like [`spawn_job`](Self::spawn_job), with the options of a [`Job`].
+    /// Here [`retry_interrupted`](Job::retry_interrupted) also repeats a run that returns an error
+    /// after it was [asked to stop](JobRun::stop_requested).
     ///
     /// ```
     /// # use quorate::recipes::{JobRun, Schedule};
@@ -177,7 +178,8 @@ impl App {
 
     /// Ends the spawned leader, shards or job with this name **in this process**. The work is asked
     /// to stop, and is dropped after [`stop_within`](super::AppBuilder::stop_within). The call
-    /// waits for that, unless the work itself makes it. Returns `false` if no work has the name.
+    /// waits for that, unless the caller is that work itself. Returns `false` if no work has the
+    /// name.
     ///
     /// It also frees the metrics and watches of the name, including those of a finished `campaign`.
     ///

@@ -8,7 +8,8 @@ use crate::error::{Error, Reason, Result};
 use crate::types::{AccessRole, AuthStatus, Issuer, Permission, Policy, Secret, User};
 use std::sync::Arc;
 
-/// Reads and changes the [`Policy`] of a group. Returned by [`Client::auth`].
+/// A handle that reads and changes the users, roles and token issuers of a group, which make up its
+/// [`Policy`]. Returned by [`Client::auth`].
 ///
 /// A change is one log entry, and is in force for every write after it. While authentication is on, all methods need
 /// the role `root`, unless they say otherwise. While it is off, every client may call them.

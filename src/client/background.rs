@@ -14,7 +14,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-/// Owns a task of [`Client::spawn`], and aborts the task when it is dropped. In a forked child, dropping it does nothing.
+/// A handle to a background task of [`Client::spawn`], which aborts the task when it is dropped. In a forked child,
+/// dropping it does nothing.
 ///
 /// ```
 /// # fn f(client: quorate::Client) {
@@ -163,8 +164,9 @@ impl Client {
         crate::util::world::system_time()
     }
 
-    /// Returns the error that all requests get once the client's node was shut down, its runtime has ended, or this
-    /// process is a [forked child](Self::is_forked). Returns `None` until then, even while the group is unavailable.
+    /// Returns the error with which all requests fail if this client has ended for good: its node was shut down, its
+    /// runtime has ended, or this process is a [forked child](Self::is_forked). Returns `None` until then, even while
+    /// the group is unavailable.
     ///
     /// ```
     /// # fn f(client: quorate::Client) {

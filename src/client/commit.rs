@@ -7,8 +7,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The future of [`Client::transact`](crate::Client::transact), [`Map::update`](crate::Map::update)
-/// and similar calls. `E` is the error type of the application's closure, as in [`Work`].
+/// The future of an optimistic transaction, such as [`Client::transact`](crate::Client::transact)
+/// or [`Map::update`](crate::Map::update). `E` is the error type of the application's closure, as
+/// in [`Work`].
 #[must_use = "nothing is written until this is awaited"]
 pub struct Commit<F, E = !>(Work<F, E>);
 

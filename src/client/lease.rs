@@ -22,9 +22,9 @@ const IDS_TRIED: usize = 8;
 impl Client {
     /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
     ///
-    /// The lease never expires early. A new Raft leader starts the time of a lease below 30 s again. It continues that
-    /// of a longer lease. For a single key,
-    /// [`Put::ttl`](super::Put::ttl) needs no grant.
+    /// The lease never expires early. After a change of the Raft leader, the countdown of a lease shorter than 30 s
+    /// starts again, and that of a longer lease continues. For a single key, [`Put::ttl`](super::Put::ttl) needs no
+    /// grant.
     ///
     /// ```
     /// # #[tokio::main]
@@ -138,7 +138,7 @@ impl Client {
     }
 }
 
-/// Grants a lease. Returned by [`Client::lease_grant`].
+/// A request that grants a lease. Returned by [`Client::lease_grant`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -161,7 +161,7 @@ pub struct LeaseGrant<'a> {
 }
 request!(LeaseGrant -> LeaseGranted);
 
-/// A lease that was granted.
+/// The id and the time to live of a lease that was granted.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -212,7 +212,7 @@ impl LeaseGrant<'_> {
     }
 }
 
-/// Renews a lease. Returned by [`Client::lease_keep_alive`].
+/// A request that renews a lease. Returned by [`Client::lease_keep_alive`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, lease: quorate::LeaseId) -> quorate::Result<()> {
@@ -238,7 +238,7 @@ impl LeaseKeepAlive<'_> {
     }
 }
 
-/// Ends a lease. Returned by [`Client::lease_revoke`].
+/// A request that revokes a lease. Returned by [`Client::lease_revoke`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, lease: quorate::LeaseId) -> quorate::Result<()> {
@@ -263,7 +263,8 @@ impl LeaseRevoke<'_> {
     }
 }
 
-/// Reads the state of a lease. Returned by [`Client::lease_time_to_live`].
+/// A request that reads the remaining time and the keys of a lease. Returned by
+/// [`Client::lease_time_to_live`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, lease: quorate::LeaseId) -> quorate::Result<()> {
@@ -302,7 +303,7 @@ impl LeaseTimeToLive<'_> {
     }
 }
 
-/// Lists all leases. Returned by [`Client::lease_list`].
+/// A request that lists all leases. Returned by [`Client::lease_list`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {

@@ -55,7 +55,7 @@ impl Client {
     }
 }
 
-/// Lists the members. Returned by [`Client::members`].
+/// A request that lists the members of the group. Returned by [`Client::members`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -82,7 +82,7 @@ impl MemberList<'_> {
     }
 }
 
-/// Makes a learner a voter. Returned by [`Client::promote_member`].
+/// A request that promotes a learner to a voter. Returned by [`Client::promote_member`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, id: quorate::NodeId) -> quorate::Result<()> {
@@ -104,7 +104,7 @@ impl PromoteMember<'_> {
     }
 }
 
-/// Removes a member. Returned by [`Client::remove_member`].
+/// A request that removes a member from the group. Returned by [`Client::remove_member`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, id: quorate::NodeId) -> quorate::Result<()> {
@@ -126,7 +126,7 @@ impl RemoveMember<'_> {
     }
 }
 
-/// Replaces a member. Returned by [`Client::replace_member`].
+/// A request that replaces a voter by a learner. Returned by [`Client::replace_member`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, old: quorate::NodeId, new: quorate::NodeId) -> quorate::Result<()> {

@@ -54,8 +54,9 @@ impl<'a> Admin<'a> {
         }
     }
 
-    /// Returns the leader's view of a group that changes its members by itself: how many voters it wants, and what it is
-    /// waiting for. Returns `None` unless the Raft leader was started with `NodeBuilder::autopilot`.
+    /// Returns the status of the autopilot, with which the Raft leader of a group of replicas adds and removes members:
+    /// how many voters it wants, and what it is waiting for. Returns `None` unless the leader was started with
+    /// `NodeBuilder::autopilot`.
     ///
     /// # Errors
     ///
@@ -81,9 +82,9 @@ impl<'a> Admin<'a> {
         }
     }
 
-    /// Tells how old the revisions are, up to the latest one of the member that answers. The oldest
-    /// mark comes first. This works without a quorum. A member keeps its marks in memory, so the
-    /// first one covers all revisions from before its start.
+    /// Lists marks that tell how old the revisions are, up to the latest revision of the member
+    /// that answers. The oldest mark comes first. This works without a quorum. A member keeps its
+    /// marks in memory, so the first one covers all revisions from before its start.
     ///
     /// # Errors
     ///
@@ -105,8 +106,8 @@ impl<'a> Admin<'a> {
         }
     }
 
-    /// Makes a voter the leader of the Raft group, and waits until it leads. Writes wait for the few milliseconds of
-    /// the election. Sessions, locks and watches are not interrupted.
+    /// Transfers the Raft leadership to a voter, and waits until that voter leads. Writes wait for the few milliseconds
+    /// of the election. Sessions, locks and watches are not interrupted.
     ///
     /// # Errors
     ///
@@ -129,8 +130,9 @@ impl<'a> Admin<'a> {
         MoveLeader { client: self.client, to: to.into(), timeout: None }
     }
 
-    /// Tells a group of replicas that has lost its majority to begin again. Returns once the replica that receives the
-    /// request has accepted it. Within seconds, the replica with the newest log founds a new group with a new id.
+    /// Recovers a group of replicas that has lost its majority, by founding a new group from the data of the survivors.
+    /// Returns once the replica that receives the request has accepted it. Within seconds, the replica with the newest
+    /// log founds a new group with a new id.
     ///
     /// **The latest writes can be lost.** If the missing voters are only cut off, the old group runs beside the new
     /// one. Remote clients, including this one, must connect again.
@@ -192,7 +194,7 @@ fn not_written(error: std::io::Error) -> Error {
         .because(error)
 }
 
-/// Lists the latest events of a member. Returned by [`Client::recent_events`].
+/// A request that lists the latest events of a member. Returned by [`Client::recent_events`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -216,7 +218,7 @@ impl RecentEvents<'_> {
     }
 }
 
-/// Makes a voter the leader. Returned by [`Admin::move_leader`].
+/// A request that transfers the Raft leadership to a voter. Returned by [`Admin::move_leader`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client, id: quorate::NodeId) -> quorate::Result<()> {

@@ -91,7 +91,7 @@ impl Client {
     }
 }
 
-/// Reads a key. Returned by [`Client::get`].
+/// A request that reads a key. Returned by [`Client::get`].
 ///
 /// Returns `None` if the key does not exist.
 ///
@@ -144,7 +144,7 @@ impl Get<'_> {
     }
 }
 
-/// Reads a range of keys. Returned by [`Client::range`].
+/// A request that reads a range of keys. Returned by [`Client::range`].
 ///
 /// Returns a [`Page`] with all entries, or with as many as the [limit](Self::limit) allows. Its
 /// field [`more`](Page::more) tells whether the limit has left any out.
@@ -348,7 +348,7 @@ impl RangeRead<'_> {
     }
 }
 
-/// Asks a member for its status. Returned by [`Client::status`].
+/// A request that reads the status of a member. Returned by [`Client::status`].
 ///
 /// ```
 /// # #[tokio::main]

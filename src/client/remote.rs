@@ -130,7 +130,8 @@ impl Client {
     }
 }
 
-/// Options of a connection to a remote group. Returned by [`Client::builder`].
+/// A builder that sets the options of a connection to a remote group, and connects. Returned by
+/// [`Client::builder`].
 ///
 /// ```no_run
 /// # use quorate::Client;

@@ -24,12 +24,13 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(300);
 /// An [anchor](crate::_docs::anchor) is an external store in which the group saves its data. By
 /// default a write returns only once it is saved there.
 impl Client {
-    /// Returns a client whose writes are answered before the [anchor](crate::_docs::anchor) has
-    /// them. They are as fast as in a group without one, and go on while its store is away.
+    /// Returns a client whose writes do not wait until the [anchor](crate::_docs::anchor) has saved
+    /// them. They are as fast as in a group without an anchor, and still succeed while the anchor's
+    /// store is unavailable.
     ///
-    /// **The loss of all replicas undoes such writes of the last five seconds,** or of an outage
-    /// of the store. Use it for data that is cheap to lose, such as a cache. The next write of any
-    /// other client saves them too. They count towards the anchor's size.
+    /// **If all replicas are lost, so are the unsaved writes of the last five seconds,** or all
+    /// since the store became unavailable. Use it for data that is cheap to lose, such as a cache.
+    /// The next write of any other client saves them too. They count towards the anchor's size.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -41,8 +42,9 @@ impl Client {
         self.flagged(|flags| flags.is_unsaved = true)
     }
 
-    /// Returns a client whose writes go on when other writes have filled the anchor. They can use
-    /// its last sixteenth, as those of configurations and jobs do. Keep them few and small.
+    /// Returns a client that can still write when the anchor is full for other clients. The last
+    /// sixteenth of the anchor's size is reserved for configurations, jobs and such clients, so
+    /// keep their writes few and small.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -69,16 +71,16 @@ impl Client {
         Self::of(self.sender().flagged(change), Arc::clone(&self.shared.tasks))
     }
 
-    /// Waits until the write with this revision, and all earlier ones, outlive the loss of all
-    /// replicas. A write returns only then anyway, unless it is [`unsaved`](Self::unsaved). But a
-    /// read or a watch can show a value a moment earlier. In a group without an
-    /// [anchor](crate::_docs::anchor), the request succeeds at once.
+    /// Waits until the [anchor](crate::_docs::anchor) has saved the write with this revision and
+    /// all earlier ones, so that they survive the loss of all replicas. A write already waits for
+    /// that itself, unless it is [`unsaved`](Self::unsaved). But a read or a watch can show a value
+    /// a moment before it is saved. In a group without an anchor, the request succeeds at once.
     ///
     /// # Errors
     ///
-    /// [`Reason::NotSaved`] if the data is too large for the anchor or the store is away, and
-    /// [`Reason::GroupReplaced`]. No error undoes the write, so each
-    /// [may have applied](crate::Error::may_have_applied).
+    /// [`Reason::NotSaved`] if the data is too large for the anchor or the store is unavailable,
+    /// and [`Reason::GroupReplaced`]. No error undoes the write, so each [may have
+    /// applied](crate::Error::may_have_applied).
     ///
     /// # Cancel safety
     ///
@@ -96,7 +98,8 @@ impl Client {
 
     /// Runs `writes`, and waits until they and all earlier writes in the group are
     /// [saved](Self::saved). With it, many [`unsaved`](Self::unsaved) writes in a row share one
-    /// save. The call begins before the writes, so that it notices a recovery that loses one.
+    /// save. It takes the writes as an argument so that it can notice if a recovery of the group
+    /// loses one of them.
     ///
     /// # Errors
     ///
@@ -213,7 +216,7 @@ impl Client {
     }
 }
 
-/// The request of [`Client::saved`].
+/// A request that waits until the anchor has saved a revision. Returned by [`Client::saved`].
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Saved<'a> {

@@ -29,7 +29,7 @@ const WALK_MAX: u32 = 100;
 
 /// # The history of a key
 impl Client {
-    /// Tells what a key was before, and when it changed: lists its puts and deletions, the newest first.
+    /// Lists the history of a key: its puts and deletions, the newest first.
     ///
     /// ```
     /// # #[tokio::main]
@@ -55,8 +55,9 @@ impl Client {
     /// The list has no gaps, and includes every write that was acknowledged before the call. It reaches back as far as the
     /// group's history, which is an hour by default. It ends with the value that the key had when that history begins.
     ///
-    /// With a [limit](VersionsRead::limit) of at most 100 that is below the key's [`version`](KeyValue::version), the time
-    /// depends only on the limit. Otherwise the client receives all retained versions of the key.
+    /// With a [limit](VersionsRead::limit) of at most 100 that is below the key's [`version`](KeyValue::version), the
+    /// client fetches only that many versions. Otherwise it fetches all retained versions of the key, which takes
+    /// longer.
     ///
     /// # Errors
     ///
@@ -87,7 +88,8 @@ pub struct KeyVersions {
     pub revision: Revision,
 }
 
-/// Lists the retained versions of a key. Returned by [`Client::versions`], which has an example.
+/// A request that lists the retained versions of a key. Returned by [`Client::versions`], which has
+/// an example.
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct VersionsRead<'a> {

@@ -3,7 +3,8 @@
 use crate::types::{LeaseId, Permission, limits};
 use std::fmt;
 
-/// What a caller lacks for a call that was [denied](super::Reason::PermissionDenied).
+/// The permission that a caller lacks for a call that was
+/// [denied](super::Reason::PermissionDenied).
 ///
 /// ```
 /// use quorate::{Reason, auth::MissingRight};
@@ -28,7 +29,7 @@ pub enum MissingRight {
     NotKept,
 }
 
-/// Why the group does not [know](super::Reason::Unauthenticated) the user of a caller.
+/// The reason why a caller is [not authenticated](super::Reason::Unauthenticated).
 ///
 /// ```
 /// use quorate::{Reason, auth::LoginRefusal};
@@ -62,7 +63,8 @@ pub enum LoginRefusal {
     NotSupported,
 }
 
-/// Why the group has [refused](super::Reason::PolicyRefused) a request about its policy.
+/// The reason why the group has [refused](super::Reason::PolicyRefused) a request about its users
+/// and roles.
 ///
 /// ```
 /// # async fn f(client: quorate::Client) {

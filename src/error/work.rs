@@ -16,7 +16,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The future of a call that runs the application's work, which can fail with `E`.
+/// The future of a call that runs the application's own code (its *work*), which can fail with `E`.
 ///
 /// `E` is any `'static` type that converts into `Box<dyn Error + Send + Sync>`, as `std::io::Error`, `anyhow::Error` and
 /// `String` do. If the compiler cannot infer `E`, it defaults to [`WorkError`](crate::WorkError), so `?` accepts all of
@@ -47,7 +47,8 @@ pub struct Work<F, E> {
     _error: PhantomData<fn() -> E>,
 }
 
-/// Gives the error type of a [`Work`] a default. Every type implements it. [`Work::new`] has an example.
+/// A marker trait that gives the error type of a [`Work`] a default. Every type implements it. [`Work::new`] has an
+/// example.
 ///
 /// A call returns an `F` that is declared as `impl DefaultsTo<WorkError>`, and awaiting it requires
 /// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, so `E` becomes `WorkError`.

@@ -8,8 +8,8 @@ use std::fmt;
 
 pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Any error of the application's [work](crate::Work). It is the error type of work that names none, so `?` converts
-/// into it. Name it only in the bounds of [your own call](crate::Work::new) that takes work.
+/// A type-erased error of the application's [work](crate::Work). It is the error type of work that names none, so `?`
+/// converts into it. Name it only in the bounds of [your own call](crate::Work::new) that takes work.
 // It must not implement `std::error::Error`: its `From` would then overlap with `impl From<T> for T`.
 pub struct WorkError(HeldError);
 

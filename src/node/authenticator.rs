@@ -32,7 +32,8 @@ impl Node {
     }
 }
 
-/// Checks credentials against the policy of a member's group. Returned by [`Node::authenticator`]. Cheap to clone.
+/// A handle that checks credentials against the policy of a member's group. Returned by [`Node::authenticator`]. Cheap
+/// to clone.
 ///
 /// While authentication is off, every login succeeds and every right is given. A login with wrong credentials then ends
 /// when authentication is switched on.
@@ -56,7 +57,8 @@ pub struct Authenticator {
     writes: Arc<SharedWrites>,
 }
 
-/// A caller that an [`Authenticator`] has recognized. Equal logins have the same rights, and can share a client.
+/// The identity of a caller that an [`Authenticator`] has authenticated. Equal logins have the same rights, and can
+/// share a client.
 ///
 /// A login outlasts its token. It ends when its user is removed, or loses the password or name that it has shown.
 ///

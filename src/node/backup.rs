@@ -131,7 +131,7 @@ fn not_written(error: io::Error) -> Error {
     lmdb::disk_fault("cannot write the backup".to_owned(), Path::new(""), error).into()
 }
 
-/// Inspects and restores the backups that [`Node::backup`] writes, and backs up a member that is stopped.
+/// Functions that inspect and restore the files which [`Node::backup`] writes, and that back up a stopped member.
 ///
 /// A backup is restored offline, into the data folder of each founder of a new group:
 ///

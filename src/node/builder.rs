@@ -41,7 +41,7 @@ pub(crate) enum Entrance {
     Join(String),
 }
 
-/// The options of a node, made by [`Node::builder`].
+/// A builder that sets the options of a [`Node`], and starts it. Made by [`Node::builder`].
 ///
 /// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join). Processes that all have the
 /// same options and no fixed addresses, such as the pods of a Deployment, start with [`autopilot`](Self::autopilot).
@@ -115,16 +115,16 @@ impl NodeBuilder {
         self
     }
 
-    /// The address, `host:port`, on which the node listens for other members and for remote clients. If a host name has
-    /// several addresses on this host, the node listens on all of them.
+    /// Sets the address, `host:port`, on which the node listens for other members and for remote clients. If a host
+    /// name has several addresses on this host, the node listens on all of them.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.0.listen = Some(address.into());
         self
     }
 
-    /// The address at which other members reach this node, if it differs from the `listen` address. It must be a
-    /// specific host and port: `0.0.0.0` and port 0 are refused. So is an IPv6 address of this host
-    /// if the node listens at that port only on IPv4, and the reverse, unless a proxy is there.
+    /// Sets the address at which other members reach this node, if it differs from the `listen` address. It must be a
+    /// specific host and port: `0.0.0.0` and port 0 are refused. So is an IPv6 address of this host if the node listens
+    /// at that port only on IPv4, and the reverse, unless a proxy is there.
     ///
     /// ```
     /// // The port is mapped: the node listens on one address, and the others connect to another.
@@ -181,22 +181,23 @@ impl NodeBuilder {
         self
     }
 
-    /// While authentication is off, serves only members and the clients in this process, and raises
-    /// the alarm [`AuthIsOff`](crate::admin::Alarm::AuthIsOff). Also refuses to switch it off.
+    /// Refuses remote clients while authentication is off. The member then serves only other
+    /// members and the clients in this process, and raises the alarm
+    /// [`AuthIsOff`](crate::admin::Alarm::AuthIsOff). Also refuses to switch it off.
     pub fn require_auth(mut self) -> Self {
         self.0.require_auth = true;
         self
     }
 
-    /// The name of the group. Nodes with different group names refuse to work together, which protects two groups that
-    /// were given the same addresses by mistake.
+    /// Sets the name of the group. Nodes with different group names refuse to work together, which protects two groups
+    /// that were given the same addresses by mistake.
     pub fn group_name(mut self, name: impl Into<String>) -> Self {
         self.0.group_name = Some(name.into());
         self
     }
 
-    /// The interval at which the leader sends heartbeats: 200 ms by default, from 20 ms to 10 s. It has to be the same
-    /// on all members.
+    /// Sets the interval at which the Raft leader sends heartbeats: 200 ms by default, from 20 ms to 10 s. It has to be
+    /// the same on all members.
     ///
     /// If a Raft leader falls silent without its process ending, an election begins five intervals after
     /// the last heartbeat. The minimum time to live is five intervals for a session, and fifteen
@@ -207,8 +208,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The address space that is reserved for the state, in bytes. The file of the state can never become larger. The
-    /// default is 128 GiB, and the minimum 16 MiB.
+    /// Sets the address space that is reserved for the state, in bytes. The file of the state can never become larger.
+    /// The default is 128 GiB, and the minimum 16 MiB.
     ///
     /// On a 32-bit system the default is 512 MiB and the maximum 1 GiB, because a second state is mapped during a
     /// defragmentation or while a snapshot arrives. If the process lacks the address space, the node tries half of the
@@ -218,15 +219,15 @@ impl NodeBuilder {
         self
     }
 
-    /// The number of new entries after which the log is compacted: 20,000 by default. A compaction keeps half that
+    /// Sets the number of new entries after which the log is compacted: 20,000 by default. A compaction keeps half that
     /// number of entries, so that a member that was briefly down can catch up from the log.
     pub fn snapshot_every(mut self, entries: u64) -> Self {
         self.0.snapshot_every = Some(entries);
         self
     }
 
-    /// The maximum rate at which this node sends snapshots, to all members together: 16 MiB per second by default, and
-    /// at least 1 MiB. The limit also applies when this node sends its state to repair a member whose own state
+    /// Sets the maximum rate at which this node sends snapshots, to all members together: 16 MiB per second by default,
+    /// and at least 1 MiB. The limit also applies when this node sends its state to repair a member whose own state
     /// [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt).
     ///
     /// The limit keeps a snapshot from delaying the group's writes, which use the same disk and network. But choose a
@@ -252,9 +253,9 @@ impl NodeBuilder {
         self
     }
 
-    /// How many connections of remote clients this member accepts: 16,384 by default, and at least 16. The member turns
-    /// further clients away, and they try another member. Each connection takes a file descriptor of this process, so
-    /// `ulimit -n` limits them too. See [Limits](crate::_docs::limits).
+    /// Sets how many connections of remote clients this member accepts: 16,384 by default, and at least 16. The member
+    /// turns further clients away, and they try another member. Each connection takes a file descriptor of this
+    /// process, so `ulimit -n` limits them too. See [Limits](crate::_docs::limits).
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").max_client_connections(50_000);
@@ -265,8 +266,9 @@ impl NodeBuilder {
         self
     }
 
-    /// The maximum total size of keys, history and leases: 8 GiB by default. The quota is limited to three quarters of
-    /// the [`map_size`](Self::map_size) (to half, if the map is small), and should be the same on all members.
+    /// Sets the maximum total size of keys, history and leases: 8 GiB by default. The quota is limited to three
+    /// quarters of the [`map_size`](Self::map_size) (to half, if the map is small), and should be the same on all
+    /// members.
     ///
     /// When the quota is used up, the group refuses writes that need space, with [`Reason::NoSpace`]. It still deletes
     /// keys, compacts history, ends leases and answers reads. When a tenth of the quota is free again, it accepts all
@@ -294,8 +296,8 @@ impl NodeBuilder {
         self
     }
 
-    /// How long history is kept, so that past revisions can be read and watched: one hour by default, and at least one
-    /// second. It has to be the same on all members. Older history is compacted.
+    /// Sets how long history is kept, so that past revisions can be read and watched: one hour by default, and at least
+    /// one second. It has to be the same on all members. Older history is compacted.
     ///
     /// History may be kept up to 10% longer than `time`, and up to 20% longer after a change of the Raft leader.
     ///
@@ -332,7 +334,7 @@ impl NodeBuilder {
         self.0.keep_all_history = false;
     }
 
-    /// How long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
+    /// Sets how long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
     /// founders when the group is founded, and [`join`](Self::join) for a member that accepts this node. If the node's
     /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for the state from
     /// another member. A start logs what it is waiting for after five seconds, and then once a minute.
@@ -374,7 +376,7 @@ impl NodeBuilder {
         self
     }
 
-    /// A request that takes at least this long counts as slow: 300 ms by default. The member logs a warning with the
+    /// Sets the duration from which a request counts as slow: 300 ms by default. The member logs a warning with the
     /// time of each phase of a slow request, at most five times a minute. `Duration::MAX` turns this off.
     ///
     /// ```

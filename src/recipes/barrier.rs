@@ -1,4 +1,5 @@
-//! Several processes have to finish one step before any of them begins the next. A barrier holds them until all are there.
+//! A distributed barrier: it holds several processes until all have finished one step, so that none
+//! begins the next step early.
 //!
 //! ```
 //! # #[tokio::main]
@@ -37,7 +38,8 @@ use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, recipe_prefix};
 use std::sync::Arc;
 
-/// A point at which a number of parties wait for each other. Made by [`Session::barrier`]. The [module](self) has a program.
+/// A distributed barrier, at which a number of parties wait for each other. Made by [`Session::barrier`]. The
+/// [module](self) has a program.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     parties: SizedQueue,
@@ -46,7 +48,8 @@ pub struct Barrier {
 }
 
 impl Session {
-    /// The [barrier](crate::recipes::barrier) with this name. All its users must give the same number of parties.
+    /// Returns the [barrier](crate::recipes::barrier) with this name. All its users must give the same number of
+    /// parties.
     #[must_use]
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
         let all = recipe_prefix("barrier", name.as_ref());

@@ -1,4 +1,4 @@
-//! Processes that read a number, add to it and write it back lose each other's updates. A counter adds atomically.
+//! A distributed atomic counter: processes add to one number without losing each other's updates.
 //!
 //! ```
 //! # #[tokio::main]
@@ -32,7 +32,8 @@ use std::fmt;
 
 const KEY: &str = "value";
 
-/// A number that begins at 0. Made by [`Client::counter`]. The [module](self) has a program.
+/// A distributed atomic counter, which begins at 0. Made by [`Client::counter`]. The [module](self)
+/// has a program.
 #[derive(Clone)]
 pub struct Counter {
     name: String,
@@ -49,7 +50,7 @@ struct Addition {
 
 /// # Recipe: counters
 impl Client {
-    /// The [counter](crate::recipes::counter) with this name.
+    /// Returns the atomic [counter](crate::recipes::counter) with this name.
     #[must_use]
     pub fn counter(&self, name: impl AsRef<str>) -> Counter {
         let prefix = recipe_prefix("counter", name.as_ref());

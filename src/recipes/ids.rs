@@ -1,4 +1,5 @@
-//! Replicas need numbers for new records that no other replica uses, without a write to the group for each.
+//! A generator of unique ids: numbers that no other process gets, without a write to the group for
+//! each.
 //!
 //! ```
 //! # #[tokio::main]
@@ -32,7 +33,8 @@ use std::sync::{Arc, Mutex};
 /// The ids that one write reserves. All versions must use the same number, or their blocks would overlap.
 const BLOCK: i64 = 1024;
 
-/// A source of unique ids. Made by [`Client::ids`]. The [module](self) has a program.
+/// A generator of ids that are unique among all processes. Made by [`Client::ids`]. The
+/// [module](self) has a program.
 #[derive(Clone, Debug)]
 pub struct Ids {
     client: Client,
@@ -42,8 +44,8 @@ pub struct Ids {
 
 /// # Recipe: unique ids
 impl Client {
-    /// A source of [unique ids](crate::recipes::ids). Make it once in a process: its clones share the reserved ids. The
-    /// name is that of the [permission](crate::auth::Permission::ids).
+    /// Returns a generator of [unique ids](crate::recipes::ids). Make it once in a process: its clones share the
+    /// reserved ids. `name` selects the [permission](crate::auth::Permission::ids) that the caller needs.
     #[must_use]
     pub fn ids(&self, name: impl AsRef<str>) -> Ids {
         let key = recipe_prefix("ids", name.as_ref()) + "reserved";

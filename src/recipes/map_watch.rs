@@ -44,7 +44,7 @@ const QUIET_TIME: Duration = Duration::from_secs(10);
 /// the group into each cursor, also after an unreadable entry.
 const DIGEST_OF_NONE: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// One step of a [`MapWatch`].
+/// A change that a [`MapWatch`] reports.
 #[derive(Clone, Debug)]
 pub enum MapChange<T> {
     /// The watch begins afresh. Forget all entries: those that exist follow as puts.
@@ -61,7 +61,8 @@ pub enum MapChange<T> {
     Synced,
 }
 
-/// The changes of one revision, or a part of the existing entries. Yielded by [`MapWatch`].
+/// A batch of changes of a map: those of one revision, or a part of the existing entries. Yielded
+/// by [`MapWatch`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MapBatch<T> {
@@ -73,7 +74,8 @@ pub struct MapBatch<T> {
     pub cursor: MapCursor,
 }
 
-/// Where a [`MapWatch`] resumes. It is valid only for its group and its map.
+/// A position in the changes of a map, from which a [`MapWatch`] can resume. It is valid only for
+/// its group and its map.
 ///
 /// serde, `Display` and `FromStr` write and read it as a text of 58 characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,7 +91,7 @@ pub struct MapCursor {
     next: u64,
 }
 
-/// Opens a [`MapWatch`]. Returned by [`Map::watch`].
+/// A request that opens a [`MapWatch`]. Returned by [`Map::watch`].
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct MapWatchBuilder<T> {
@@ -97,7 +99,7 @@ pub struct MapWatchBuilder<T> {
     cursor: Option<MapCursor>,
 }
 
-/// Yields the entries of a map, and then their changes. Made by [`Map::watch`].
+/// A stream of the entries of a map, and then of their changes. Made by [`Map::watch`].
 ///
 /// It is also a [`Stream`], which ends after its first error.
 ///
@@ -155,8 +157,8 @@ struct ExistingEntries {
 
 /// # Watches
 impl<T> Map<T> {
-    /// Yields the existing entries, and then each change, with decoded values and with keys
-    /// without the prefix. [`MapWatch`] has an example.
+    /// Watches the map: yields the existing entries, and then each change, with decoded values and
+    /// with keys without the prefix. [`MapWatch`] has an example.
     pub fn watch(&self) -> MapWatchBuilder<T> {
         MapWatchBuilder { map: self.clone(), cursor: None }
     }

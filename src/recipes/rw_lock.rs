@@ -1,4 +1,5 @@
-//! Many processes may read a resource together, but a process that changes it has to be alone.
+//! A distributed read-write lock: many processes may read a resource together, but one that changes
+//! it is alone.
 //!
 //! ```
 //! # #[tokio::main]
@@ -41,21 +42,22 @@ use bytes::Bytes;
 const READ: &[u8] = READER;
 const WRITE: &[u8] = b"write ";
 
-/// A lock for one writer or many readers. Made by [`Session::rw_lock`]. The [module](self) has a program.
+/// A distributed read-write lock, for one writer or many readers. Made by [`Session::rw_lock`]. The [module](self) has
+/// a program.
 #[derive(Clone, Debug)]
 pub struct RwLock {
     session: Session,
     prefix: String,
 }
 
-/// Proof that no writer holds an [`RwLock`]. Dropping the guard releases the lock in the background.
+/// A guard of shared access to an [`RwLock`]. Dropping the guard releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct ReadGuard {
     key: SessionKey,
 }
 
-/// Proof that no other contender holds an [`RwLock`]. Dropping the guard releases the lock in the background.
+/// A guard of exclusive access to an [`RwLock`]. Dropping the guard releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WriteGuard {
@@ -63,7 +65,8 @@ pub struct WriteGuard {
 }
 
 impl Session {
-    /// The [read-write lock](crate::recipes::rw_lock) with this name. It is independent of the plain lock of that name.
+    /// Returns the [read-write lock](crate::recipes::rw_lock) with this name. It is independent of the plain lock of
+    /// that name.
     #[must_use]
     pub fn rw_lock(&self, name: impl AsRef<str>) -> RwLock {
         RwLock { session: self.clone(), prefix: recipe_prefix("rw-lock", name.as_ref()) }
@@ -71,7 +74,7 @@ impl Session {
 }
 
 impl RwLock {
-    /// Waits until all writers that have asked earlier are done.
+    /// Takes the lock as a reader, after all writers that have asked earlier are done.
     ///
     /// # Errors
     ///
@@ -84,7 +87,7 @@ impl RwLock {
         Ok(ReadGuard { key: self.wait(READ).await? })
     }
 
-    /// Waits until all readers and writers that have asked earlier are done.
+    /// Takes the lock as a writer, after all readers and writers that have asked earlier are done.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! A resource can serve only a few processes at once. A semaphore admits that many, and lets the others wait in order.
+//! A distributed counting semaphore: it admits a few processes to a resource at once, and lets the
+//! others wait in order.
 //!
 //! ```
 //! # #[tokio::main]
@@ -37,7 +38,8 @@ use crate::error::Result;
 use crate::fault::{Bug, bug};
 use crate::types::{Compare, recipe_prefix};
 
-/// A limited number of permits under one name. Made by [`Session::semaphore`]. The [module](self) has a program.
+/// A distributed counting semaphore, which has a limited number of permits. Made by [`Session::semaphore`]. The
+/// [module](self) has a program.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     queue: SizedQueue,
@@ -51,7 +53,8 @@ pub struct Permit {
 }
 
 impl Session {
-    /// The [semaphore](crate::recipes::semaphore) with this name. All its users must give the same number of permits.
+    /// Returns the [semaphore](crate::recipes::semaphore) with this name. All its users must give the same number of
+    /// permits.
     #[must_use]
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Semaphore {
         let prefix = recipe_prefix("semaphore", name.as_ref());

@@ -1,4 +1,5 @@
-//! What each process of a service reports about its elections, jobs and shards.
+//! Status reports of supervised work: what each process of a service says about its elections, jobs
+//! and shards.
 //!
 //! ```text
 //! quorate/work-report/relay/<lease>-<number> = {"kind":"election","state":"running",…}
@@ -12,7 +13,7 @@ use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, LeaseId, limits, recipe_prefix, shown_name};
 use serde::{Deserialize, Serialize};
 
-/// Work counts as failing from this many failures in a row on.
+/// The number of failures in a row from which work counts as failing.
 pub const FAILING_AFTER: u32 = 2;
 /// The characters of an error that a report, or the record of a job's run, keeps.
 const ERROR_CHARS_MAX: usize = 500;
@@ -49,7 +50,7 @@ pub struct WorkReport {
     pub lease: Option<LeaseId>,
 }
 
-/// The recipe of a [`WorkReport`].
+/// The kind of work that a [`WorkReport`] describes: an election, a job or a set of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -62,7 +63,7 @@ pub enum WorkKind {
     Shards,
 }
 
-/// What one process does about its work.
+/// The state of a piece of supervised work in one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -1,4 +1,5 @@
-//! Identical replicas sometimes need a small number each: for a port, a device, or the machine bits of an id format.
+//! Worker ids: a small number for each live process that no other one has, such as for a port, a
+//! device, or the machine bits of an id format.
 //!
 //! ```
 //! # #[tokio::main]
@@ -40,7 +41,8 @@ use crate::util::backoff::Backoff;
 use futures::FutureExt;
 use std::collections::BTreeSet;
 
-/// A number that no other live session has. Made by [`Session::worker_id`]. Dropping it releases the number.
+/// A small number that is unique among the live sessions, such as the machine bits of a Snowflake id. Made by
+/// [`Session::worker_id`]. Dropping it releases the number.
 #[derive(Debug)]
 #[must_use = "the number is released when this is dropped"]
 pub struct WorkerId {

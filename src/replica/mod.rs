@@ -100,7 +100,8 @@ use tokio::time::sleep;
 /// The longest wait of the destructor for the removal of the member.
 const DROP_WITHIN: Duration = Duration::from_secs(2);
 
-/// One of the identical processes of a service. Returned by [`NodeBuilder::autopilot`].
+/// One of the identical processes of a service, which form a group and manage its members by
+/// themselves. Returned by [`NodeBuilder::autopilot`].
 ///
 /// Call [`shutdown`](Self::shutdown) when the process is told to stop.
 /// Dropping a replica ends its sessions, and blocks for up to two more seconds to give its vote
@@ -161,10 +162,10 @@ impl NodeBuilder {
         Replica::start(autopilot.added_to(self), |replica| replica.started().boxed()).await
     }
 
-    /// Like [`autopilot`](Self::autopilot), but returns as soon as the folder and the port are
-    /// open. The application can then answer probes with [`Replica::rollout_waits_for`], and can
-    /// shut the replica down in order, while the replica looks for its group. Requests wait for the
-    /// group until their timeout.
+    /// Starts a replica like [`autopilot`](Self::autopilot), but returns as soon as the directory
+    /// and the port are open. The application can then answer probes with
+    /// [`Replica::rollout_waits_for`], and can shut the replica down in order, while the replica
+    /// looks for its group. Requests wait for the group until their timeout.
     ///
     /// # Errors
     ///
@@ -259,7 +260,8 @@ impl Replica {
         self.unless_failed(opened).await
     }
 
-    /// After [`NodeBuilder::open_replica`], waits until [`NodeBuilder::autopilot`] would return.
+    /// Waits until a replica from [`NodeBuilder::open_replica`] has started, which is when
+    /// [`NodeBuilder::autopilot`] would return.
     ///
     /// # Errors
     ///

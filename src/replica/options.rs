@@ -12,8 +12,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How identical replicas find each other, and what group they keep. Pass the same value to
-/// [`NodeBuilder::autopilot`] in every replica. [Replicas](crate::_docs::replicas) says what is guaranteed.
+/// The options with which identical replicas find each other, and manage the members of their group. Pass the same
+/// value to [`NodeBuilder::autopilot`] in every replica. [Replicas](crate::_docs::replicas) says what is guaranteed.
 ///
 /// ```
 /// let autopilot = quorate::Autopilot::dns("billing-peers:7401", 3).voters(5).zone("eu-west-1a");
@@ -36,8 +36,8 @@ impl Autopilot {
         Self(options)
     }
 
-    /// Like [`dns`](Self::dns), but calls `list` for the addresses of all replicas, including this one. The future runs
-    /// on a tokio runtime of the replica, and must not block.
+    /// Finds the replicas by calling `list`, which returns the addresses of all replicas, including this one. The
+    /// future runs on a tokio runtime of the replica, and must not block.
     ///
     /// ```
     /// let list = || async { Ok::<_, std::io::Error>(vec!["10.0.0.1:7401".to_owned()]) };
@@ -83,28 +83,31 @@ impl Autopilot {
         self
     }
 
-    /// How long a group with an anchor serves without its store: 30 s by default, and from 30
-    /// heartbeats to an hour. After the loss of a majority, the replicas wait slightly longer, and
-    /// so does the first start. The Raft leader renews a long permit as often as the default one.
+    /// Sets the length of the permit, the lease for which a group with an anchor serves without its
+    /// store: 30 s by default, and from 30 heartbeats to an hour. After the loss of a majority, the
+    /// replicas wait slightly longer, and so does the first start. The Raft leader renews a long
+    /// permit as often as the default one.
     pub fn permit(mut self, time: Duration) -> Self {
         self.0.permit = Some(time);
         self
     }
 
-    /// The number of voters: 3 by default, or 5. The group survives the sudden loss of one voter of 3, or of two of 5.
+    /// Sets the number of voters: 3 by default, or 5. The group survives the sudden loss of one voter of 3, or of two
+    /// of 5.
     pub fn voters(mut self, count: usize) -> Self {
         self.0.voters = Some(count as u64);
         self
     }
 
-    /// The number of further replicas that have a copy of the data, and can get a vote at once: 4 by default, and at
-    /// most 16. All other replicas are clients of the members.
+    /// Sets the number of learners, the further replicas that replicate the data and can get a vote at once: 4 by
+    /// default, and at most 16. All other replicas are clients of the members.
     pub fn learners(mut self, count: usize) -> Self {
         self.0.learners = Some(count as u64);
         self
     }
 
-    /// The zone of this replica: the name of the things that fail together. The voters are spread over the zones.
+    /// Sets the zone of this replica, which is its failure domain: the name of the things that fail together. The
+    /// voters are spread over the zones.
     pub fn zone(mut self, name: impl Into<String>) -> Self {
         self.0.zone = Some(name.into());
         self
@@ -134,7 +137,7 @@ impl Autopilot {
         self
     }
 
-    /// How long a shutdown waits for another replica to take over the data and the vote: 20 s by default. The last
+    /// Sets how long a shutdown waits for another replica to take over the data and the vote: 20 s by default. The last
     /// replica can wait that long. Choose a time in which a new replica can start and copy the data, and let the
     /// supervisor wait longer before it kills the process.
     pub fn leave_within(mut self, time: Duration) -> Self {

@@ -8,8 +8,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// An [`Anchor`] for tests. Clones share the objects and the fault. By default each save writes
-/// all data, as in Kubernetes.
+/// An in-memory [`Anchor`] for tests, with fault injection. Clones share the objects and the fault.
+/// By default each save writes all data, as in Kubernetes.
 ///
 /// ```
 /// use quorate::testing::{AnchorFault, Group, MemoryAnchor};
@@ -21,7 +21,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 pub struct MemoryAnchor(Arc<Mutex<MemoryStore>>);
 
-/// How the store of a [`MemoryAnchor`] fails.
+/// A fault that a test injects into a [`MemoryAnchor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AnchorFault {

@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The time in which the Raft leader notices a skip, and deletes the expired keys.
 const SKIP_SETTLES: Duration = Duration::from_millis(700);
 
-/// The options of a test group. Made by [`Group::builder`].
+/// A builder that sets the options of a test [`Group`], and starts it. Made by [`Group::builder`].
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct GroupBuilder {
     members: usize,
@@ -40,7 +40,8 @@ pub struct GroupBuilder {
     timeout: Duration,
 }
 
-/// Real members and clients in one test, with a simulated network and clock. See the [module](super) for a first test.
+/// A test cluster of real members and clients, on a simulated network and clock. See the [module](super) for a first
+/// test.
 ///
 /// Each member or remote client is a *process*, and has an index. The members come first, from 0. Dropping the group
 /// kills all processes, and removes their files.
@@ -89,7 +90,8 @@ impl GroupBuilder {
         self
     }
 
-    /// How much of the group's time a call may wait before it panics. The default is two minutes.
+    /// Sets how much of the group's time a call may wait before it panics. The default is two
+    /// minutes.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -271,7 +273,8 @@ impl Group {
         self.ask(move |driver| driver.add_task(index, Box::new(start))).await;
     }
 
-    /// Like [`spawn`](Self::spawn), for each process that the group has now. `task` gets the index of its process.
+    /// Runs `task` like [`spawn`](Self::spawn), in each process that the group has now. `task` gets the index of its
+    /// process.
     pub async fn spawn_on_all(
         &self,
         task: impl AsyncFnOnce(usize, Client) -> Result<(), Box<dyn std::error::Error>>
@@ -286,13 +289,13 @@ impl Group {
         }
     }
 
-    /// Moves the time on.
+    /// Advances the simulated time.
     pub async fn run_for(&self, time: Duration) {
         self.ask(move |driver| driver.run_until(time, |_| None::<()>)).await;
     }
 
-    /// Lets days pass in a moment for keys with a time to live, and for the wall clocks. Keys
-    /// whose time is up are gone when this returns.
+    /// Jumps ahead in time, for example by days, but only for keys with a time to live and for the
+    /// wall clocks. Keys whose time is up are gone when this returns.
     ///
     /// Sessions stay, and timers do not notice the jump. It also runs the group for a second or
     /// two, which is all that [`elapsed`](Self::elapsed) counts.
@@ -316,7 +319,7 @@ impl Group {
         self.run_for(SKIP_SETTLES).await;
     }
 
-    /// Moves the time on until `is_done` returns true. It is called at least every 10 ms of the group's time.
+    /// Advances the simulated time until `is_done` returns true. It is called at least every 10 ms of the group's time.
     pub async fn run_until(&self, mut is_done: impl FnMut() -> bool) {
         let began = self.elapsed();
         while !is_done() {
@@ -342,7 +345,8 @@ impl Group {
         self.ask(set).await;
     }
 
-    /// Like [`set_clocks`](Self::set_clocks), for one process. Its clock keeps the difference after a restart.
+    /// Sets the wall clock of one process, like [`set_clocks`](Self::set_clocks). Its clock keeps the difference after
+    /// a restart.
     pub async fn set_clock(&self, index: usize, time: SystemTime) {
         self.check(index);
         self.ask(move |driver| driver.slots[index].clock.set(time, driver.now())).await;

@@ -1,4 +1,5 @@
-//! Tests the failover of your service in one `#[tokio::test]`, without processes, ports, folders or waiting.
+//! A simulated cluster that tests the failover of your service in one `#[tokio::test]`, without
+//! processes, ports, directories or waiting.
 //!
 //! A failover takes seconds and several processes, so it is rarely tested. A [`Group`] runs real members and your own
 //! tasks on a simulated network and clock, and lets the test kill, pause and isolate them.

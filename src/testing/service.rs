@@ -69,8 +69,8 @@ impl Group {
         self.add_process(Some((ServiceRole::Replica, starter(service))), false).await
     }
 
-    /// Like [`add_replica`](Self::add_replica), but returns as soon as the service runs. Use it to
-    /// test that a release does not become [ready](App::readiness).
+    /// Starts a further replica like [`add_replica`](Self::add_replica), but returns as soon as the
+    /// service runs. Use it to test that a release does not become [ready](App::readiness).
     ///
     /// # Errors
     ///

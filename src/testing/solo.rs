@@ -31,7 +31,8 @@ pub async fn app() -> Result<App> {
     Ok(app)
 }
 
-/// A configuration that has `value` until the test [sets](Config::set) another one.
+/// Returns a configuration for a unit test, which has `value` until the test [sets](Config::set)
+/// another one.
 ///
 /// # Errors
 ///

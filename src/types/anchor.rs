@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// The [anchor](crate::_docs::anchor) of a group, as its Raft leader sees it. Returned by
+/// The status of a group's [anchor](crate::_docs::anchor), as the Raft leader sees it. Returned by
 /// [`Client::anchor_status`](crate::Client::anchor_status). The `Display` form is a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -41,8 +41,9 @@ impl AnchorStatus {
     }
 }
 
-/// One history of a store that can fail over. A failover may lose the latest writes, and the old
-/// primary may stay writable. [`Anchor::timeline`](crate::anchor::Anchor::timeline) returns it.
+/// The timeline of a store that can fail over, as in PostgreSQL: one branch of its history. A
+/// failover may lose the latest writes, and the old primary may stay writable.
+/// [`Anchor::timeline`](crate::anchor::Anchor::timeline) returns it.
 #[cfg(feature = "node")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreTimeline {
@@ -75,7 +76,7 @@ pub(crate) fn location_checksum(address: &str) -> Option<u32> {
     (!location.contains('=')).then(|| crc32c::crc32c(location.as_bytes()))
 }
 
-/// How much of its anchor a group needs. The `Display` form is a sentence.
+/// The space that a group needs in its anchor. The `Display` form is a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AnchorUsage {
@@ -118,8 +119,9 @@ impl fmt::Display for AnchorUsage {
     }
 }
 
-/// The revisions that a recovery has skipped. Any write with such a revision is lost. None of them
-/// has returned `Ok`, unless it was [unsaved](crate::Client::unsaved), or the store has lost it or an operator has replaced it.
+/// The range of revisions that a recovery of the group has skipped. Any write with such a revision is lost. None of
+/// them has returned `Ok`, unless it was [unsaved](crate::Client::unsaved), or the store has lost it or an operator has
+/// replaced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LostWrites {

@@ -3,8 +3,8 @@
 use super::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// How a group of replicas manages itself, as its Raft leader sees it. Returned by
-/// [`Admin::autopilot_status`](crate::admin::Admin::autopilot_status).
+/// The status of the autopilot that manages the members of a group of replicas, as the Raft leader
+/// sees it. Returned by [`Admin::autopilot_status`](crate::admin::Admin::autopilot_status).
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {

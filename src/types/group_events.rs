@@ -106,8 +106,8 @@ pub enum GroupEvent {
     },
 }
 
-/// Why a leader does not lead any more. Each member concludes this from the messages that it has received, so two
-/// members can name different causes.
+/// The reason why a Raft leader has lost its leadership. Each member concludes this from the messages that it has
+/// received, so two members can name different causes.
 ///
 /// ```
 /// use quorate::{GroupEvent, LeaderLoss};

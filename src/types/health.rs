@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// Whether a member can serve requests, and if not, why. `Node::health` returns it, and so does
+/// The health of a member: whether it can serve requests, and if not, why. `Node::health` returns it, and so does
 /// [`Status::health`](super::Status::health). Its `Display` form is one line, suitable as the response to a health
 /// probe.
 ///

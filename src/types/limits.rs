@@ -17,8 +17,8 @@ const THOUSAND: usize = if cfg!(test) { 250 } else { 1000 };
 
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// An additional limit for keys with many zero bytes: the length of a key plus the number of its zero bytes must not
-/// exceed this. The reason is that the history stores each zero byte of a key as two bytes.
+/// The limit for the length of a key plus the number of its zero bytes. It exists because the history stores each zero
+/// byte of a key as two bytes.
 pub const ESCAPED_KEY_BYTES_MAX: usize = 1900;
 /// The largest task of a queue, in bytes. Only [`REQUEST_BYTES_MAX`] limits other values.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;

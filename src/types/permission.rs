@@ -6,7 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
-/// One thing that a role allows. Permissions add up, and none denies.
+/// A right that a role grants, such as reading a range of keys or taking a lock. Permissions add
+/// up, and none denies.
 ///
 /// Files and the command line use the text form, which `Display` writes and `FromStr` reads. In a key or a name, `%`
 /// and two hexadecimal digits stand for one byte, such as `%20` for a space.
@@ -59,7 +60,7 @@ pub enum Permission {
     Backup,
 }
 
-/// What a [`Permission`] allows on its keys.
+/// The kind of access that a [`Permission`] allows to its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
     /// Get, range, watch, and the comparisons of a transaction.
@@ -70,7 +71,7 @@ pub enum Access {
     ReadWrite,
 }
 
-/// How a [`Permission`] lets a recipe be used.
+/// The kind of use that a [`Permission`] allows of a recipe.
 ///
 /// ```
 /// use quorate::auth::{Permission, RecipeUse};

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The name of the role that allows everything, and of the user that must have it while authentication is on.
 pub const ROOT: &str = "root";
 
-/// The users, roles and token issuers of a group. It has no passwords, so it can be kept in a file, in any format of
-/// serde. [`Auth::apply`](crate::auth::Auth::apply) puts it in force.
+/// The access-control policy of a group: its users, roles and token issuers. It has no passwords, so it can be kept in
+/// a file, in any format of serde. [`Auth::apply`](crate::auth::Auth::apply) puts it in force.
 ///
 /// ```
 /// use quorate::KeyRange;
@@ -125,7 +125,7 @@ fn default_user_claim() -> String {
     "sub".to_owned()
 }
 
-/// Whether authentication is on, and how the group knows the caller that has asked.
+/// The authentication status of a group: whether it is on, and as which user the caller is known.
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {

@@ -3,7 +3,7 @@
 use super::{KeyValue, Revision};
 use serde::{Deserialize, Serialize};
 
-/// How fresh a read must be.
+/// The consistency level of a read, which says how fresh its answer must be.
 ///
 /// ```
 /// # use quorate::Consistency;

@@ -3,8 +3,8 @@
 use super::Revision;
 use std::time::Duration;
 
-/// The age of the revisions after the previous mark, up to this one. Returned by
-/// [`Admin::revision_marks`](crate::admin::Admin::revision_marks).
+/// A mark that tells the age of a run of revisions: those after the previous mark, up to this one.
+/// Returned by [`Admin::revision_marks`](crate::admin::Admin::revision_marks).
 ///
 /// ```
 /// # fn f(marks: Vec<quorate::admin::RevisionMark>, entry: quorate::KeyValue) {

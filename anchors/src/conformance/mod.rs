@@ -9,9 +9,10 @@ use std::io;
 /// How many writers race for one version.
 const RIVALS: usize = 8;
 
-/// Tests the behaviour on which quorate's guarantees rest. **Use an anchor that no group uses.**
-/// `delete` has to delete an object from the store, as an operator would. If the adapter keeps
-/// changes, the test fills them to their limit, and drops them.
+/// Runs the conformance test of an anchor adapter, which checks the behaviour that quorate's
+/// guarantees rest on. **Use an anchor that no group uses.** `delete` has to delete an object from
+/// the store, as an operator would. If the adapter keeps changes, the test fills them to their
+/// limit, and drops them.
 ///
 /// The test cannot show whether a write survives a crash or a failover of the store.
 ///

@@ -36,7 +36,7 @@ const WAITING_MAX: usize = 7;
 const RECORD_FORMAT: u8 = 1;
 const BACKUP_MAGIC: &[u8; 4] = b"QANC";
 const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
-/// The first bytes of an encrypted saved state, and of an encrypted change.
+/// The magic bytes with which an anchor's encrypted saved state and its encrypted changes begin.
 pub const SEALED_PREFIXES: [&[u8; 5]; 2] = [b"QANC\x02", b"QCHG\x02"];
 
 /// The format of a saved state or a change.

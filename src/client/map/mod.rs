@@ -27,7 +27,8 @@ use std::slice::from_ref;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A map of keys with a common prefix to values of one type. Returned by [`Client::map`].
+/// A typed table: the keys with a common prefix, whose values all have the type `T`. Returned by
+/// [`Client::map`].
 ///
 /// Values are stored as JSON, unless another [codec](Self::codec) is set. A write fails if the value could not be read
 /// back unchanged, for example an infinite number in JSON. See [`Codec`] for what each codec can store.
@@ -149,7 +150,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
-    /// Like [`get`](Self::get), with the revision of the entry.
+    /// Reads the value of a key like [`get`](Self::get), together with the revision of its last
+    /// write.
     ///
     /// # Cancel safety
     ///
@@ -159,7 +161,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         found.map(|kv| self.entry_of(&kv)).transpose()
     }
 
-    /// The time until a key expires. Returns `None` if the key does not exist, or never expires.
+    /// Reads the time until a key expires. Returns `None` if the key does not exist, or never
+    /// expires.
     ///
     /// # Cancel safety
     ///
@@ -190,7 +193,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         self.ttl.into_iter().fold(put, super::Put::ttl).await
     }
 
-    /// Like [`put`](Self::put), but writes nothing and returns `None` if the key exists.
+    /// Writes an entry like [`put`](Self::put) if the key does not exist, and otherwise returns
+    /// `None`.
     ///
     /// # Cancel safety
     ///
@@ -200,10 +204,10 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         self.ttl.into_iter().fold(put, super::PutIf::ttl).await
     }
 
-    /// Edits an entry as [`update`](Self::update) does, if its last write was at `revision`.
-    /// Returns the new revision, or `None` if the entry has been written or deleted since.
-    /// Revision 0 stands for a key that does not exist. Unlike `update`, it also writes a value that
-    /// is unchanged.
+    /// Writes a value if the entry's last write was at `revision`, which is a compare-and-swap. Like
+    /// [`update`](Self::update), it keeps the expiry and the fields that `T` does not know. Returns the new revision,
+    /// or `None` if the entry has been written or deleted since. Revision 0 stands for a key that does not exist.
+    /// Unlike `update`, it also writes a value that is unchanged.
     ///
     /// ```
     /// # async fn f(seats: quorate::Map<u32>) -> quorate::Result<()> {
@@ -302,16 +306,17 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         self.client.put(key, value).ttl(time).await
     }
 
-    /// Reads a value, passes it to `edit`, and writes the result if the key has not been written meanwhile. Otherwise
-    /// it tries again with the new value, until the timeout of the client. Returns the value that was written.
+    /// Changes a value atomically: reads it, passes it to `edit`, and writes the result if the key has not been written
+    /// meanwhile. Otherwise it tries again with the new value, until the timeout of the client. Returns the value that
+    /// was written.
     ///
     /// `edit` gets `None` if the key does not exist, and returns `None` to delete it. It may be called several times,
     /// so it must not have side effects. The callers of one key in one process take turns, in the
     /// order of their calls. A call that is no longer polled loses its turn after 50 ms.
     ///
-    /// After `Ok`, a read returns what it would after a `put` of the result. The key keeps its expiry,
-    /// and stored data that `T` cannot read stays with the struct or the item that has it.
-    /// [The manual](crate::_docs::maps#what-an-edit-keeps) has the rules.
+    /// After `Ok`, a read returns what it would after a `put` of the result. The key keeps its expiry, and stored data
+    /// that `T` does not know, such as a field that a newer release has added, stays in the struct or list item that
+    /// has it. [The manual](crate::_docs::maps#what-an-edit-keeps) has the rules.
     ///
     /// If `edit` leaves the value unchanged, and the stored JSON has all its fields, nothing is
     /// written: the entry keeps its revision, and no watch sees a change. With an anchor, the call
@@ -320,7 +325,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// # Errors
     ///
     /// [`WrongType`](crate::Reason::WrongType) as for `get` and `put`, or if it is unclear where
-    /// such data belongs after the edit. Nothing is written then.
+    /// the data that `T` does not know belongs after the edit. Nothing is written then.
     ///
     /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if every attempt conflicted with another write to the key.
     /// After any error for which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of
@@ -349,8 +354,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         Commit::new(self.edit(key, move |old| Ok(edit(old))))
     }
 
-    /// Like [`update`](Self::update), but `edit` can fail with [any error](crate::Work). If it
-    /// fails, nothing is written.
+    /// Changes a value like [`update`](Self::update), with an `edit` that can fail with [any
+    /// error](crate::Work). If it fails, nothing is written.
     ///
     /// # Cancel safety
     ///
@@ -484,8 +489,8 @@ impl<T> Map<T> {
         Self { codec, ..self }
     }
 
-    /// Returns a map that gives each key which it creates or [puts](Self::put) a time to live, in
-    /// the same write. An edit keeps the expiry that its key has.
+    /// Returns a map whose entries expire: each key that it creates or [puts](Self::put) gets this
+    /// time to live in the same write. An edit of an existing key keeps that key's expiry.
     /// [`Put::ttl`](super::Put::ttl) has the guarantees and the errors.
     ///
     /// ```
@@ -499,9 +504,9 @@ impl<T> Map<T> {
         Self { ttl: time.into(), ..self.clone() }
     }
 
-    /// Lets an edit such as [`update`](Self::update) store the whole value, as [`put`](Self::put)
-    /// does. The expiry stays, and data that `T` does not know is lost. Use it for a migration that
-    /// removes a field.
+    /// Returns a map whose edits, such as [`update`](Self::update), drop the stored fields that `T`
+    /// does not know. By default an edit keeps them. The key keeps its expiry either way. Use it
+    /// for a migration that removes a field.
     #[must_use]
     pub fn drop_unknown_fields(self) -> Self {
         Self { keeps_unknown_fields: false, ..self }

@@ -11,7 +11,7 @@ use futures::stream::{self, BoxStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Reads entries of a map. Returned by [`Map::range`].
+/// A request that reads a range of the entries of a [`Map`]. Returned by [`Map::range`].
 ///
 /// Await it for one [`MapPage`], or call [`stream`](Self::stream) for all entries. A page costs
 /// only its own entries, wherever it begins.
@@ -44,7 +44,7 @@ struct Start {
     is_included: bool,
 }
 
-/// Entries of a map at one revision. Returned by [`MapRange`].
+/// A page of the entries of a [`Map`], read at one revision. Returned by [`MapRange`].
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct MapPage<T> {

@@ -380,8 +380,8 @@ impl Session {
         self.inner.state.lost(self.client().sender()).await;
     }
 
-    /// Like [`lost`](Self::lost), for a background task: the future borrows nothing, and does not keep the session
-    /// alive. So it also completes when the last clone of the session is dropped.
+    /// Returns a future like [`lost`](Self::lost) for a background task: it borrows nothing, and does not keep the
+    /// session alive. So it also completes when the last clone of the session is dropped.
     ///
     /// # Cancel safety
     ///
@@ -435,7 +435,7 @@ impl Session {
         unless_lost(&self.inner.state, self.client().sender(), step)
     }
 
-    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    /// Runs `work` like [`run`](Self::run), for work that can fail with [any error](Work).
     ///
     /// # Errors
     ///

@@ -46,9 +46,9 @@ use write_set::{Expiry, WriteSet};
 
 /// # Optimistic transactions
 impl Client {
-    /// Reads keys, decides, and writes, as if no other client ran at the same time. Use it if a write depends on several
-    /// keys or on a whole range. Returns the result of the closure, and
-    /// [on request](Commit::with_revision) the revision of the commit.
+    /// Runs a closure as a serializable transaction, and runs it again after a conflict with another write. Use it if a
+    /// write depends on several keys or on a whole range. Returns the result of the closure, and [on
+    /// request](Commit::with_revision) the revision of the commit.
     ///
     /// ```
     /// # #[tokio::main]
@@ -186,7 +186,8 @@ fn gave_up(waited: Duration, runs: u32, longest: Duration, cause: &str) -> Error
     Error::new(Reason::DeadlinePassed { waited }).worded(text)
 }
 
-/// The reads and writes of one run of the closure of [`Client::transact`].
+/// An optimistic transaction: the reads and buffered writes of one run of the closure of
+/// [`Client::transact`].
 ///
 /// A write only enters a buffer, and later reads see it. In an entry that comes from the buffer, the revisions and the
 /// version are 0, because the group assigns them at the commit.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// # Transactions and expiry
 impl<T: Serialize + DeserializeOwned> Map<T> {
-    /// Like [`get`](Self::get), as part of a [transaction](crate::Client::transact).
+    /// Reads a value like [`get`](Self::get), as part of a [transaction](crate::Client::transact).
     ///
     /// ```
     /// # #[tokio::main]
@@ -50,7 +50,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         found.map(|kv| self.decode_entry(&kv)).transpose()
     }
 
-    /// Like [`entries`](Self::entries), as part of a transaction.
+    /// Reads all entries like [`entries`](Self::entries), as part of a transaction.
     ///
     /// # Errors
     ///
@@ -94,8 +94,8 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         Ok(())
     }
 
-    /// Like [`set_ttl`](Self::set_ttl), as part of a transaction. The value may be one that the
-    /// closure has just put.
+    /// Sets the expiry of a key like [`set_ttl`](Self::set_ttl), as part of a transaction. The
+    /// value may be one that the closure has just put.
     ///
     /// # Errors
     ///

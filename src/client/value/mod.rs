@@ -36,7 +36,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub(crate) use edit::Edit;
 
-/// How typed values are stored.
+/// The serialization format of typed values.
 ///
 /// ```
 /// # #[tokio::main]

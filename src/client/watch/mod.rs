@@ -69,7 +69,7 @@ impl Client {
     }
 }
 
-/// Opens a watch. Returned by [`Client::watch`].
+/// A request that opens a [`Watch`]. Returned by [`Client::watch`].
 ///
 /// By default the watch sees all writes that are answered after it was opened. Use [`from`](Self::from) or
 /// [`with_existing`](Self::with_existing) to begin earlier.
@@ -207,7 +207,8 @@ fn by_revision(mut entries: Vec<KeyValue>) -> VecDeque<Changes> {
     all.into()
 }
 
-/// Yields all changes of a range, one revision at a time. Returned by [`Client::watch`].
+/// A stream of all changes of a key or range, one revision at a time. Returned by
+/// [`Client::watch`].
 ///
 /// A watch is also a [`Stream`], which ends after its first error. A slow application loses no changes: the watch
 /// buffers a limited amount, and fetches the rest from the history later. Falling behind causes an error only if

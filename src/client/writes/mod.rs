@@ -86,7 +86,8 @@ impl Client {
     /// Deletes a key or all keys of a range, and returns how many were deleted.
     ///
     /// Locks, counters and the other recipes keep their keys below `quorate/`. A range deletes
-    /// these only if it begins there, or is [`KeyRange::all`]. So the prefix `q` frees no lock.
+    /// these keys only if it begins with `quorate/` itself, or is [`KeyRange::all`]. For example,
+    /// deleting the prefix `q` frees no lock.
     ///
     /// ```
     /// # #[tokio::main]
@@ -179,7 +180,7 @@ impl Client {
     }
 }
 
-/// Writes a key. Returned by [`Client::put`].
+/// A request that writes a key. Returned by [`Client::put`].
 ///
 /// Returns the revision of the write. The key is detached from its lease, unless the request sets a lease, a
 /// [`ttl`](Self::ttl) or [`ignore_lease`](Self::ignore_lease).
@@ -286,7 +287,7 @@ impl<'a> Put<'a> {
     }
 }
 
-/// Writes a key, and also returns its previous entry. Returned by [`Put::prev`].
+/// A request that writes a key, and also returns its previous entry. Returned by [`Put::prev`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -318,7 +319,8 @@ impl PutPrev<'_> {
     }
 }
 
-/// Writes a key under a condition. Returned by [`Client::put_if_absent`] and [`Client::update_if`].
+/// A request that writes a key under a condition, which is a compare-and-swap. Returned by
+/// [`Client::put_if_absent`] and [`Client::update_if`].
 ///
 /// Returns the revision of the write, or `None` if the condition did not hold.
 ///
@@ -382,7 +384,7 @@ impl PutIf<'_> {
     }
 }
 
-/// Deletes a key or range. Returned by [`Client::delete`].
+/// A request that deletes a key or range. Returned by [`Client::delete`].
 ///
 /// Returns how many keys were deleted.
 ///
@@ -416,7 +418,8 @@ impl<'a> Delete<'a> {
         Ok(self.with_revision().await?.0)
     }
 
-    /// Deletes the keys. Returns their number, and the revision from which on they are absent.
+    /// Deletes the keys, and returns their number together with the revision from which on they are
+    /// absent.
     ///
     /// # Cancel safety
     ///
@@ -429,7 +432,7 @@ impl<'a> Delete<'a> {
     }
 }
 
-/// Deletes a key or range, and returns the deleted entries in key order. Returned by [`Delete::prev`].
+/// A request that deletes a key or range, and returns the deleted entries in key order. Returned by [`Delete::prev`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -461,7 +464,7 @@ impl DeletePrev<'_> {
     }
 }
 
-/// Deletes a key if it has not been written since a given revision. Returned by [`Client::delete_if`].
+/// A request that deletes a key if it has not been written since a given revision. Returned by [`Client::delete_if`].
 ///
 /// Returns whether the key was deleted.
 ///
@@ -491,7 +494,8 @@ impl DeleteIf<'_> {
         Ok(self.with_revision().await?.0)
     }
 
-    /// Sends the request. Returns whether it has deleted the key, and the revision after it.
+    /// Sends the request, and returns whether it has deleted the key, together with the revision
+    /// after it.
     ///
     /// # Cancel safety
     ///
@@ -507,7 +511,7 @@ impl DeleteIf<'_> {
     }
 }
 
-/// A transaction. Returned by [`Client::txn`].
+/// A request for an atomic if-then-else transaction, as in etcd. Returned by [`Client::txn`].
 ///
 /// If there are no conditions, the operations of [`then`](Self::then) are carried out. A transaction that contains no
 /// put or delete is served as a read, without an entry in the log. All changes of a transaction get the same revision,
@@ -603,7 +607,8 @@ fn mark_cut_off(txn: &TxnOp, outcome: &mut TxnOutcome) {
     }
 }
 
-/// Removes old history. Returned by [`Client::compact`].
+/// A request that compacts the history, which removes old revisions. Returned by
+/// [`Client::compact`].
 ///
 /// ```
 /// # #[tokio::main]

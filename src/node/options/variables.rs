@@ -49,8 +49,9 @@ impl NodeOptions {
         Self::from_vars(PREFIX, std::env::vars_os())
     }
 
-    /// Like [`from_env`](Self::from_env), but reads those name-value pairs in `variables` whose names begin with
-    /// `prefix`. The prefix's trailing underscore is optional. If a name occurs twice, the later value is used.
+    /// Reads options like [`from_env`](Self::from_env), but from those name-value pairs in `variables` whose names
+    /// begin with `prefix`. The prefix's trailing underscore is optional. If a name occurs twice, the later value is
+    /// used.
     ///
     /// # Errors
     ///

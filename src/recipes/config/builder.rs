@@ -21,11 +21,12 @@ const KEPT_MAX: usize = 100;
 
 /// # Recipe: configuration
 impl Client {
-    /// Opens the shared value under `key`. While the key does not exist, the value is `default`.
-    /// That is not stored, so a later release of your program can have another one.
+    /// Opens a shared configuration: the value under `key`, which every process reads locally.
+    /// While the key does not exist, the value is `default`. The default is not stored, so a later
+    /// release of your program can have another one.
     ///
     /// This call writes no key. [`config_with`](Self::config_with) adds a check and a history, so
-    /// that a process that starts during a bad value takes the last good one.
+    /// that a process that starts while a bad value is stored takes the last known good value.
     ///
     /// # Errors
     ///
@@ -42,9 +43,9 @@ impl Client {
         self.config_with(key, default).keep(0).await
     }
 
-    /// Keeps a wrong setting away from all processes, also from those that start while it is stored. Opens the shared
-    /// value under `key` like [`config`](Self::config), with a [check](ConfigBuilder::validate) and a
-    /// [history](Config::history) of the last 20 good values.
+    /// Opens a shared configuration like [`config`](Self::config), with [validation](ConfigBuilder::validate) and a
+    /// [history](Config::history) of the last 20 valid values. No process then uses a wrong setting, not even one that
+    /// starts while that setting is stored.
     ///
     /// ```
     /// # #[tokio::main]
@@ -67,8 +68,8 @@ impl Client {
     /// # Guarantees
     ///
     /// - No process uses a value that its own check refuses.
-    /// - A process that starts during a refused value takes the newest earlier value that passes its check. It looks
-    ///   in the revisions that the group has not compacted, and then in the history.
+    /// - A process that starts while a refused value is stored takes the newest earlier value that passes its check. It
+    ///   looks in the revisions that the group has not compacted, and then in the history.
     ///
     /// # Errors
     ///
@@ -103,7 +104,8 @@ impl Client {
     }
 }
 
-/// The options of a [`Config`]. Awaiting it opens the configuration. Made by [`Client::config_with`].
+/// A builder that sets the options of a [`Config`]. Awaiting it opens the configuration. Made by
+/// [`Client::config_with`].
 ///
 /// ```
 /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -192,9 +194,10 @@ impl<T> ConfigBuilder<T> {
         self
     }
 
-    /// Like [`open_in_outage`](Self::open_in_outage), but without a good value in the member's data the configuration
-    /// opens with its default, after three seconds. This process then differs from those that
-    /// have the stored value, until it gets that value. The work of an `App` waits for it.
+    /// Lets the configuration open in an outage like [`open_in_outage`](Self::open_in_outage), but
+    /// falls back to its default after three seconds if it finds no valid stored value. This
+    /// process then differs from those that have the stored value, until it gets that value. The
+    /// work of an `App` waits for it.
     pub fn default_in_outage(mut self) -> Self {
         self.in_outage = InOutage::TakeCopyOrDefault;
         self

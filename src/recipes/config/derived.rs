@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl<T: Send + Sync + 'static> Config<T> {
-    /// A program seldom uses a setting as it is stored: it parses it, or merges it with a file. `map` builds such a
-    /// value now and again after each change, so that request handlers only read it.
+    /// Derives a value from the configuration, and builds it again after each change. Use it to parse a setting or to
+    /// merge it with a file, so that request handlers only read the result.
     ///
     /// ```
     /// # #[tokio::main]

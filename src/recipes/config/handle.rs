@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
-/// A value that every process reads locally, and that any process can change. Made by
+/// A shared configuration: a value that every process reads locally, and that any process can change. Made by
 /// [`Client::config_with`](crate::Client::config_with) or [`Client::config`](crate::Client::config).
 ///
 /// All clones share one copy and one watch, which end when the last clone is dropped.
@@ -52,7 +52,7 @@ pub struct Config<T> {
     pub(super) default: Arc<T>,
 }
 
-/// A good value in the history of a configuration. [`Config::history`] has an example.
+/// An entry in the history of a configuration's valid values. [`Config::history`] has an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConfigVersion<T> {
@@ -181,7 +181,7 @@ impl<T> Config<T> {
         self.local.changed().await
     }
 
-    /// Shows what the value was before a change that has done harm. Returns the last good values, the newest first.
+    /// Lists the last valid values, the newest first, for example to see what the value was before a harmful change.
     /// The default comes last, until the history is full.
     ///
     /// ```
@@ -227,8 +227,9 @@ impl<T> Config<T> {
         Ok(good.collect())
     }
 
-    /// Undoes a change. Writes the value that has this revision in the [history](Self::history) again, byte for byte,
-    /// and returns the revision of the new write. This also replaces a refused value, and brings a deleted key back.
+    /// Rolls the configuration back to an earlier value. Writes the value that has this revision in the
+    /// [history](Self::history) again, byte for byte, and returns the revision of the new write. This also replaces a
+    /// refused value, and brings a deleted key back.
     ///
     /// ```
     /// # #[tokio::main]

@@ -14,7 +14,7 @@ use crate::types::{KeyRange, KeyValue, Revision, recipe_prefix};
 use crate::util::erased::sort_by;
 use serde::{Deserialize, Serialize};
 
-/// The value of a configuration that one process uses. Returned by [`Admin::config_uses`].
+/// A report of the configuration value that one process uses. Returned by [`Admin::config_uses`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -38,7 +38,7 @@ pub struct ConfigUse {
     pub derived: Vec<String>,
 }
 
-/// A stored value that a process refuses.
+/// A report of a stored configuration value that a process refuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConfigRefusal {

@@ -26,7 +26,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Proof that this candidate leads. Made by [`Election::campaign`](super::Election::campaign) and
+/// A guard that this candidate has while it leads an election, with a fencing token. Made by
+/// [`Election::campaign`](super::Election::campaign) and
 /// [`Election::run_as_leader`](super::Election::run_as_leader).
 ///
 /// Dropping it resigns in the background. It is not `Clone`, so a candidate resigns only once.
@@ -210,7 +211,7 @@ impl Leadership {
         self.term.entry.token()
     }
 
-    /// Returns a condition to add to your own transactions. It is true only while this leadership lasts.
+    /// Returns a condition for your own transactions, which is true only while this leadership lasts.
     pub fn held(&self) -> Compare {
         self.term.entry.held()
     }
@@ -242,8 +243,8 @@ impl Leadership {
         self.term.entry.set_value(Bytes::from(name.into())).await
     }
 
-    /// Work that is dropped in the middle of a step leaves that step half done. Before a planned hand-over this future
-    /// completes, so that the work can finish its step and return. It also completes when the leadership is lost.
+    /// Completes when the leader's work should stop: before a planned hand-over, or when the leadership is lost. The
+    /// work can then finish its step and return, whereas dropping it would leave that step half done.
     ///
     /// ```
     /// # async fn f(election: quorate::recipes::Election) -> quorate::Result<()> {
@@ -342,7 +343,7 @@ impl Leadership {
         ran.map_err(|loss| loss.unknown_outcome_if(may_begin))
     }
 
-    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    /// Runs `work` like [`run`](Self::run), for work that can fail with [any error](Work).
     ///
     /// # Errors
     ///

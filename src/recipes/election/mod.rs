@@ -68,7 +68,7 @@ const LEADER_CHANGES: Metric = Metric {
     meaning: "Times that this process has become the leader of an election",
 };
 
-/// An election, for candidates and observers. Made by [`Session::election`].
+/// A leader election, for candidates and observers. Made by [`Session::election`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -149,8 +149,9 @@ impl Client {
 }
 
 impl Election {
-    /// Some processes make better leaders than others, for example those near the database. When the leadership becomes
-    /// free, the waiting candidate with the highest priority gets it. The default priority is 0.
+    /// Sets the priority of this candidate, which is 0 by default. When the leadership becomes free, the waiting
+    /// candidate with the highest priority gets it. Use it to prefer some processes, for example those near the
+    /// database.
     ///
     /// ```
     /// # #[tokio::main]
@@ -178,8 +179,8 @@ impl Election {
         self
     }
 
-    /// A process that cannot do the work should not lead, for example while it has no connection to its database. The
-    /// candidate stands only while `health` is `true`.
+    /// Lets this candidate stand only while `health` is `true`. Use it so that a process does not lead while it cannot
+    /// do the work, for example without a connection to its database.
     ///
     /// ```
     /// # #[tokio::main]
@@ -209,9 +210,9 @@ impl Election {
         self
     }
 
-    /// After a failover, the preferred process should get the leadership back. As the leader, this candidate is
-    /// [asked to stop](Leadership::stop_requested) once a candidate with a higher [priority](Self::priority) has waited
-    /// for `time` without a break. By default a leader never yields.
+    /// Makes this candidate give the leadership back to a preferred one, for example after a failover. As the leader,
+    /// it is [asked to stop](Leadership::stop_requested) once a candidate with a higher [priority](Self::priority) has
+    /// waited for `time` without a break. By default a leader never yields.
     ///
     /// ```
     /// # fn f(session: quorate::Session) {
@@ -399,8 +400,8 @@ impl Election {
         leaders(self.session.client(), self.queue.entries.keys()).await
     }
 
-    /// A request handler has to know whether this process leads, or else which one does, and cannot wait for the group.
-    /// Returns a [`LeaderView`], which answers from memory.
+    /// Returns a [`LeaderView`], which tells from memory whether this process leads, or else which one does. Use it in
+    /// request handlers, which cannot wait for the group.
     ///
     /// The view knows the campaigns of this `Election` and of its clones. It does not know those of a value that another
     /// call of [`Session::election`] has returned.

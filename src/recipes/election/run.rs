@@ -82,8 +82,8 @@ impl Election {
         Work::new(self.run_terms(name.into(), pending::<()>(), work).map(finished))
     }
 
-    /// A process that is told to end, for example by SIGTERM, should finish its current job and then hand over. This is
-    /// [`run_as_leader`](Self::run_as_leader) with a future, `shutdown`, whose completion ends the campaign.
+    /// Campaigns and runs `work` like [`run_as_leader`](Self::run_as_leader), until the future `shutdown` completes.
+    /// With it, a process that is told to end, for example by SIGTERM, can finish its current job and then hand over.
     ///
     /// ```
     /// # #[tokio::main]

@@ -15,8 +15,8 @@ use std::future::pending;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
-/// Tells a request handler whether this process leads, and which one does, without a request and without waiting. Made
-/// by [`Election::view`](super::Election::view).
+/// A local view of an election, which tells without a request whether this process leads, and which one does. Made by
+/// [`Election::view`](super::Election::view).
 ///
 /// ```
 /// # #[tokio::main]

@@ -23,12 +23,13 @@ impl Client {
         keys.status_in(&entries)
     }
 
-    /// Asks for one run of the [job](crate::recipes::job) beside its schedule, also while it is
+    /// Requests one extra run of the [job](crate::recipes::job) outside its schedule, even if it is
     /// suspended. Returns `false` if no process has ever used the name.
     ///
-    /// The run starts when a process offers the job and no other run lasts. Requests until then
-    /// count as one. Its [slot](super::JobRun::slot) is the time of its start. An interrupted run
-    /// that [may start again](super::Job::retry_interrupted) comes first.
+    /// The run starts as soon as some process takes part in the job and no other run is in
+    /// progress. Several requests until then lead to one run. Its [slot](super::JobRun::slot) is
+    /// the time of its start. An interrupted run that [may start
+    /// again](super::Job::retry_interrupted) comes first.
     ///
     /// # Errors
     ///
@@ -42,8 +43,8 @@ impl Client {
         control(self, &keys, Op::put(&keys.requested, "")).await
     }
 
-    /// Lets no slot of the job start until [`resume_job`](Self::resume_job). A run that has begun
-    /// goes on. Returns `false` if no process has ever used the name.
+    /// Suspends a job, so that no scheduled run starts until [`resume_job`](Self::resume_job). A
+    /// run that has begun goes on. Returns `false` if no process has ever used the name.
     ///
     /// # Errors
     ///
@@ -57,8 +58,8 @@ impl Client {
         control(self, &keys, Op::put(&keys.suspended, "")).await
     }
 
-    /// Ends a suspension, whose slots count as [missed](super::Missed). Returns `false` if no
-    /// process has ever used the name.
+    /// Resumes a suspended job. The slots that have passed meanwhile count as
+    /// [missed](super::Missed). Returns `false` if no process has ever used the name.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! A job has to run on a schedule, once for the whole service and not once in each replica.
+//! Distributed scheduled jobs, like cron: a job runs once for the whole service, and not once in
+//! each replica.
 //!
 //! ```
 //! # #[tokio::main]

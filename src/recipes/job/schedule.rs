@@ -12,7 +12,7 @@ const PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Limits the time that it takes to find the oldest slot that is due.
 const RUN_UP_TO_MAX: u32 = 1000;
 
-/// When a [job](super) runs.
+/// The schedule of a [job](super): the times, called *slots*, at which it runs.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     pub(super) text: ScheduleText,
@@ -34,7 +34,8 @@ enum Slots {
     Cron(std::sync::Arc<croner::Cron>, jiff::tz::TimeZone),
 }
 
-/// What happens to slots that have passed while no process could start them, or during a long run.
+/// The policy for the slots of a job that have passed while no process could start them, or during
+/// a long run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Missed {

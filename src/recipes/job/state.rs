@@ -54,7 +54,8 @@ pub(super) struct StoredRun {
     pub(super) missed: Option<StoredMisses>,
 }
 
-/// A job at one revision. Returned by [`Client::job_status`](crate::Client::job_status).
+/// The schedule and the latest runs of a job, read at one revision. Returned by
+/// [`Client::job_status`](crate::Client::job_status).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
@@ -87,7 +88,7 @@ pub struct MissedSlots {
     pub count: u64,
 }
 
-/// One run in a [`JobStatus`].
+/// The record of one run in a [`JobStatus`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunRecord {
@@ -105,7 +106,7 @@ pub struct RunRecord {
     pub outcome: RunOutcome,
 }
 
-/// How a run of a job has ended.
+/// The outcome of a run of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RunOutcome {

@@ -59,7 +59,8 @@ const HELD: Metric = Metric {
     meaning: "The time from getting a lock to releasing or dropping its guard",
 };
 
-/// Proof that this process holds a lock. Made by [`Session::lock`] and [`Session::try_lock`].
+/// A guard of a distributed lock that this process holds, with a fencing token. Made by
+/// [`Session::lock`] and [`Session::try_lock`].
 ///
 /// Dropping the guard releases the lock in the background. The guard is not `Clone`, so a lock is released only once.
 ///
@@ -192,7 +193,8 @@ impl Session {
         LockGuard::wait(self, name.as_ref(), process_name()).await
     }
 
-    /// Like [`lock`](Self::lock), but the key shows operators the text `holder` instead of this process's `host:pid`.
+    /// Waits for a lock like [`lock`](Self::lock), but its key shows operators the text `holder` instead of this
+    /// process's `host:pid`.
     ///
     /// # Cancel safety
     ///
@@ -239,8 +241,8 @@ impl Session {
         Ok(entry.map(LockGuard::new))
     }
 
-    /// Like [`try_lock`](Self::try_lock), but the lock's key shows operators the text `holder` instead of this
-    /// process's `host:pid`.
+    /// Takes a free lock like [`try_lock`](Self::try_lock), but its key shows operators the text `holder` instead of
+    /// this process's `host:pid`.
     ///
     /// # Cancel safety
     ///
@@ -280,7 +282,7 @@ impl LockGuard {
         self.entry.token()
     }
 
-    /// Returns a condition to add to your own transactions. It is true only while this guard holds the lock.
+    /// Returns a condition for your own transactions, which is true only while this guard holds the lock.
     pub fn held(&self) -> Compare {
         self.entry.held()
     }
@@ -319,7 +321,7 @@ impl LockGuard {
         self.entry.run(work).await
     }
 
-    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    /// Runs `work` like [`run`](Self::run), for work that can fail with [any error](Work).
     ///
     /// # Errors
     ///

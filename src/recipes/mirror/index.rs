@@ -15,7 +15,8 @@ use std::ops::{Bound, RangeBounds};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
 
-/// Finds the entries of a [`Mirror`] by a value of type `K`. Made by [`Mirror::index`].
+/// A secondary index, which finds the entries of a [`Mirror`] by a value of type `K`. Made by
+/// [`Mirror::index`].
 ///
 /// Reads never wait, and are at least as new as those of the mirror. Entries come in the order of
 /// their index values, and then of their keys. Clones share the index, and keep the mirror open.
@@ -75,8 +76,8 @@ impl<T: Send + Sync + 'static> Mirror<T> {
         self.multi_index(move |entry| [value(entry)])
     }
 
-    /// Like [`index`](Self::index), for entries that have no value or several. `values` can return
-    /// an `Option` or a `Vec`, for example.
+    /// Returns an index like [`index`](Self::index), for entries that have no value or several.
+    /// `values` can return an `Option` or a `Vec`, for example.
     #[must_use]
     pub fn multi_index<I>(
         &self,

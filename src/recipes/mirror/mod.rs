@@ -1,4 +1,5 @@
-//! Mirrors: a local copy of all keys with a prefix, kept current by one watch. Reads never wait.
+//! Mirrors: in-memory caches of all keys with a prefix, each kept current by one watch. Reads never
+//! wait.
 //!
 //! ```text
 //! read the range at 70 ─▶ all entries ─┐
@@ -43,7 +44,8 @@ use updates::{MirrorState, MirrorWriter, SnapshotFollowers};
 const PROGRESS_PAUSE_MIN: Duration = Duration::from_millis(4);
 const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// A local copy of all keys with a prefix, whose values have one type. Made by [`Client::mirror`] and [`Map::mirror`].
+/// An in-memory cache of all keys with a prefix and their typed values, which a watch keeps current. Made by
+/// [`Client::mirror`] and [`Map::mirror`].
 ///
 /// All clones share one copy and one watch, which end when the last clone is dropped.
 /// [The typed store](crate::_docs::maps) shows a mirror that serves a handler.
@@ -116,11 +118,11 @@ impl<T> fmt::Debug for Mirror<T> {
 
 /// # Recipe: mirrors
 impl Client {
-    /// Keeps a local copy of all keys that begin with `prefix`, whose values are a `T` in JSON. For another
-    /// [codec](crate::Codec) use [`Map::mirror`].
+    /// Opens a [`Mirror`]: an in-memory cache of all keys that begin with `prefix`, whose values are a `T` in JSON. For
+    /// another [codec](crate::Codec) use [`Map::mirror`].
     ///
-    /// Returns when the mirror is complete. An entry that is no `T` does not fail this call, only the
-    /// [reads](Mirror::get) of that entry.
+    /// Returns when the mirror is complete. An entry that does not decode as a `T` does not fail this
+    /// call, only the [reads](Mirror::get) of that entry.
     ///
     /// # Errors
     ///
@@ -139,10 +141,11 @@ impl Client {
 
 /// # Mirrors
 impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
-    /// Keeps a local copy of all keys of the map.
+    /// Opens a [`Mirror`]: an in-memory cache of all entries of the map, which a watch keeps
+    /// current.
     ///
-    /// Returns when the mirror is complete. An entry that is no `T` does not fail this call, only the
-    /// [reads](Mirror::get) of that entry.
+    /// Returns when the mirror is complete. An entry that does not decode as a `T` does not fail this
+    /// call, only the [reads](Mirror::get) of that entry.
     ///
     /// # Errors
     ///
@@ -167,7 +170,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
         self.mirror_with(Consistency::Linearizable).await
     }
 
-    /// Like [`mirror`](Self::mirror), with a choice of how fresh the first entries must be.
+    /// Opens a mirror like [`mirror`](Self::mirror), with a choice of how fresh the first entries
+    /// must be.
     ///
     /// With [`Consistency::Serializable`] the mirror opens from what one member has, which is the
     /// process's own if it has one. That needs no majority, so a process that restarts during an
@@ -228,7 +232,7 @@ impl<T> Mirror<T> {
         Ok(self.state.borrow().snapshot.get(key)?.cloned())
     }
 
-    /// Like [`get`](Self::get), with the revision of the entry.
+    /// The value of a key as from [`get`](Self::get), together with the revision of its last write.
     ///
     /// # Errors
     ///

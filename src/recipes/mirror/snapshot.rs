@@ -51,7 +51,8 @@ impl<T> MirroredValue<T> {
     }
 }
 
-/// The entries of a [`Mirror`](super::Mirror) at one revision, in the order of their keys.
+/// An immutable view of the entries of a [`Mirror`](super::Mirror) at one revision, in the order of
+/// their keys.
 ///
 /// It never changes. Taking, cloning or holding it copies no entry, and delays nothing.
 ///
@@ -89,7 +90,7 @@ impl<T> Snapshot<T> {
         self.entries.get(key).map(|stored| self.value_of(key, stored)).transpose()
     }
 
-    /// Like [`get`](Self::get), with the revision of the entry.
+    /// The value of a key as from [`get`](Self::get), together with the revision of its last write.
     ///
     /// # Errors
     ///

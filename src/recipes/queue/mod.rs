@@ -98,7 +98,8 @@ use suspects::SuspectTurns;
 /// between two searches: a millisecond for each of these tasks, and at most this time.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A queue of tasks of the type `T`. Made by [`Client::queue`]. The [module](self) has a program.
+/// A distributed work queue with at-least-once delivery, for tasks of the type `T`. Made by
+/// [`Client::queue`]. The [module](self) has a program.
 pub struct WorkQueue<T> {
     keys: QueueKeys,
     client: Client,
@@ -120,7 +121,8 @@ pub struct QueueTask<T> {
 
 /// # Recipe: work queues
 impl Client {
-    /// The [work queue](crate::recipes::queue) with this name. Its tasks are stored as JSON.
+    /// Returns the [work queue](crate::recipes::queue) with this name. Its tasks are stored as
+    /// JSON.
     #[must_use]
     pub fn queue<T>(&self, name: impl AsRef<str>) -> WorkQueue<T> {
         let keys = QueueKeys { prefix: recipe_prefix("queue", name.as_ref()) };
@@ -425,8 +427,8 @@ impl<T> QueueTask<T> {
         self.ack_with([]).await
     }
 
-    /// Like [`ack`](Self::ack), and runs `writes` in the same transaction. They happen if and only if this call removes the
-    /// task. There can be up to 124 of them.
+    /// Acknowledges the task like [`ack`](Self::ack), and runs `writes` in the same transaction. They happen if and
+    /// only if this call removes the task. There can be up to 124 of them.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Work has to be spread over the replicas that are there, and no piece may have two owners during a deployment.
+//! Sharding of work: each shard is assigned to one of the live processes, and never has two owners,
+//! even during a deployment.
 //!
 //! ```
 //! # #[tokio::main]

@@ -51,8 +51,8 @@ struct ShardMeters {
     failures: CounterMeter,
 }
 
-/// A set of shards, and the options with which this process takes part. Made by [`Session::shards`]. The
-/// [module](super) has a program.
+/// A set of shards that are spread over the processes, with the options under which this process takes part. Made by
+/// [`Session::shards`]. The [module](super) has a program.
 #[derive(Clone, Debug)]
 #[must_use = "the process takes part only during `own` or `own_until`"]
 pub struct Shards {
@@ -71,8 +71,8 @@ pub struct Shards {
 struct Draining(watch::Sender<Option<Result<()>>>);
 
 impl Session {
-    /// The set of `count` [shards](crate::recipes::shards) with this name. The first process fixes the count for good, so
-    /// choose several times as many shards as there will ever be processes.
+    /// Returns the set of `count` [shards](crate::recipes::shards) with this name. The first process fixes the count
+    /// for good, so choose several times as many shards as there will ever be processes.
     pub fn shards(&self, name: impl AsRef<str>, count: u32) -> Shards {
         let (session, name) = (self.clone(), name.as_ref().to_owned());
         let (keys, settle_after, stop_within) = (ShardKeys::new(&name), SETTLE_AFTER, STOP_WITHIN);
@@ -96,13 +96,14 @@ impl Shards {
         Self { weight, ..self }
     }
 
-    /// How long no process must have joined or left before the shards are first given out, or balanced. The default is
-    /// 3 s, and the most is an hour. The shards of a process that leaves go to the others without this wait.
+    /// Sets how long no process must have joined or left before the shards are first given out, or balanced. The
+    /// default is 3 s, and the most is an hour. The shards of a process that leaves go to the others without this wait.
     pub fn settle_after(self, time: Duration) -> Self {
         Self { settle_after: time, ..self }
     }
 
-    /// How long work may go on after it was [asked to stop](Shard::stop_requested). It is then dropped. The default is 10 s.
+    /// Sets how long work may go on after it was [asked to stop](Shard::stop_requested). It is then dropped. The
+    /// default is 10 s.
     pub fn stop_within(self, time: Duration) -> Self {
         Self { stop_within: time, ..self }
     }
@@ -118,7 +119,8 @@ impl Shards {
         Self { restarts_failed: true, ..self }
     }
 
-    /// Like [`own_until`](Self::own_until), for a process that never drains. It returns only with an error.
+    /// Runs `work` for each shard that this process gets, like [`own_until`](Self::own_until) for a process that never
+    /// drains. It returns only with an error.
     ///
     /// # Errors
     ///

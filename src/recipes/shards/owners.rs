@@ -10,7 +10,8 @@ use crate::types::{FencingToken, KeyRange, LeaseId};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// A local copy of the owners of a set of shards. Made by [`Client::shard_owners`]. The [module](super) has a program.
+/// An in-memory routing table that tells which process owns each shard of a set. Made by [`Client::shard_owners`]. The
+/// [module](super) has a program.
 ///
 /// The copy can be stale, so a process has to refuse requests for a shard that it does not own. Clones share one watch.
 #[derive(Clone, Debug)]
@@ -25,7 +26,8 @@ enum OwnerValue {
     Name(String),
 }
 
-/// A set of shards at one revision. Returned by [`Admin::shard_status`].
+/// The processes of a set of shards and what each owns, read at one revision. Returned by
+/// [`Admin::shard_status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardStatus {
@@ -35,7 +37,7 @@ pub struct ShardStatus {
     pub processes: Vec<ShardProcess>,
 }
 
-/// A process in a [`ShardStatus`].
+/// A process and the shards that it owns, in a [`ShardStatus`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardProcess {
@@ -51,7 +53,8 @@ pub struct ShardProcess {
 
 /// # Recipe: shards
 impl Client {
-    /// Keeps a local copy of the owners of the [shards](crate::recipes::shards) with this name. They need not exist yet.
+    /// Opens an in-memory routing table that tells which process owns each of the [shards](crate::recipes::shards) with
+    /// this name. The shards need not exist yet.
     ///
     /// # Errors
     ///

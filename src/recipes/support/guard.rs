@@ -43,7 +43,8 @@ macro_rules! guard_methods {
             self.$($key)*.run(work).await
         }
 
-        /// Like [`run`](Self::run), for work that can fail with [any error](crate::Work).
+        /// Runs `work` like [`run`](Self::run), for work that can fail with [any
+        /// error](crate::Work).
         ///
         /// # Errors
         ///

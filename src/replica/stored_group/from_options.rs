@@ -6,9 +6,9 @@ use crate::node::NodeOptions;
 use std::time::Duration;
 
 impl NodeOptions {
-    /// The group that the options `anchor`, `group_name` and `permit` describe, with this
-    /// [`timeout`](StoredGroup::timeout). `None` without an anchor. Without a name, the call reads
-    /// it from the store. The group's secret and `anchor_key` open the anchor's data.
+    /// Returns the [`StoredGroup`] that the options `anchor`, `group_name` and `permit` describe,
+    /// with this [`timeout`](StoredGroup::timeout). `None` without an anchor. Without a name, the
+    /// call reads it from the store. The group's secret and `anchor_key` open the anchor's data.
     ///
     /// # Errors
     ///

@@ -27,8 +27,9 @@ use tokio::time::{Instant, sleep};
 /// The pause between two reads of a record that is about to change.
 const POLL: Duration = Duration::from_millis(200);
 
-/// A group as its [anchor](crate::_docs::anchor) has it, for tools such as the command line. The
-/// calls need a tokio runtime, and the same rights in the store as a replica.
+/// Direct access to what a group has stored in its [anchor](crate::_docs::anchor), for tools such
+/// as the command line. The calls need a tokio runtime, and the same rights in the store as a
+/// replica.
 ///
 /// ```
 /// # async fn f(anchor: impl quorate::anchor::Anchor, secret: &str) -> quorate::Result<()> {
@@ -46,7 +47,7 @@ pub struct StoredGroup {
     keys: KeyOptions,
 }
 
-/// What the record of an anchor says about its group.
+/// A summary of an anchor's record, the object that names the only group that may serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordInfo {
@@ -69,7 +70,7 @@ pub struct RecordInfo {
     pub wait_left: Duration,
 }
 
-/// Both objects of an anchor.
+/// The contents of an anchor: its record and its saved state.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct AnchorContents {
@@ -85,7 +86,7 @@ pub struct AnchorContents {
 }
 
 impl StoredGroup {
-    /// Does not contact the store.
+    /// Creates a handle to a group's anchor, without contacting the store.
     #[must_use]
     pub fn new(anchor: impl Anchor, group_name: impl Into<String>) -> Self {
         Self {
@@ -97,7 +98,7 @@ impl StoredGroup {
         }
     }
 
-    /// Opens and encrypts the anchor's data with the group's secret, or with its
+    /// Sets the key that decrypts and encrypts the anchor's data: the group's secret, or its
     /// [`anchor_key`](crate::Autopilot::anchor_key). Several are separated by commas. It needs the
     /// feature `tls`.
     ///

@@ -28,15 +28,15 @@ use futures::future::BoxFuture;
 use std::path::Path;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The right to replace the data of an anchor. No group serves while it lasts, which is for one
-/// permit. Made by [`StoredGroup::take_over`].
+/// The exclusive right to replace the data of an anchor. No group serves while it lasts, which is
+/// for one permit. Made by [`StoredGroup::take_over`].
 #[derive(Debug)]
 pub struct Takeover {
     block: RecordBlock,
     contents: AnchorContents,
 }
 
-/// The next data of an anchor, in a private node. Made by [`Takeover::draft`].
+/// The data that will replace an anchor's, staged in a private node. Made by [`Takeover::draft`].
 #[derive(Debug)]
 pub struct AnchorDraft {
     block: RecordBlock,
@@ -259,7 +259,7 @@ impl RecordBlock {
 }
 
 impl Takeover {
-    /// The anchor as the old group has left it.
+    /// The contents of the anchor, as the old group has left them.
     #[must_use]
     pub fn contents(&self) -> &AnchorContents {
         &self.contents

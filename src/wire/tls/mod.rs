@@ -77,7 +77,8 @@ const RELOAD_WAIT: Duration = Duration::from_millis(200);
 /// How often a warning about the same invalid files is repeated.
 const REMIND_EVERY: Duration = Duration::from_secs(60);
 
-/// Encrypts connections, with a shared [secret](Self::secret) or with certificates in PEM files.
+/// The TLS settings that encrypt connections, with a shared [secret](Self::secret) or with
+/// certificates in PEM files.
 ///
 /// Without a secret, all members and clients have certificates from one certificate authority.
 /// Members and clients recognize a
@@ -188,7 +189,8 @@ impl Tls {
         Self::trusting(Trust::Secret(Secret(secret.into())))
     }
 
-    /// Like [`secret`](Self::secret), from a file. New connections use its present content.
+    /// Encrypts with a shared secret like [`secret`](Self::secret), which it reads from a file. New
+    /// connections use its present content.
     #[must_use]
     pub fn secret_file(path: impl Into<PathBuf>) -> Self {
         Self::trusting(Trust::SecretFile(path.into()))

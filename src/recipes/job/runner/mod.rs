@@ -44,7 +44,8 @@ const START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// otherwise keep the thread from dropping the other work of that session.
 const LOSS_WARNING_DELAY: Duration = Duration::from_millis(100);
 
-/// A job, and the options with which this process takes part. Made by [`Session::job`]. The [module](super) has a program.
+/// A distributed scheduled job, with the options under which this process takes part. Made by [`Session::job`]. The
+/// [module](super) has a program.
 #[derive(Clone, Debug)]
 #[must_use = "the process takes part only during `run` or `run_until`"]
 pub struct Job {
@@ -60,7 +61,8 @@ pub struct Job {
     label: String,
 }
 
-/// One run of a job. The work of [`Job::run`] gets it.
+/// One run of a scheduled job, with its slot and its fencing token. The work of [`Job::run`] gets
+/// it.
 ///
 /// It counts as [lost](Self::lost) once that work has ended, also for tasks that the work has spawned.
 #[derive(Debug)]
@@ -118,8 +120,8 @@ enum RunCause {
 }
 
 impl Session {
-    /// The [job](crate::recipes::job) with this name. If processes give different schedules, all follow that of the
-    /// process that has started last.
+    /// Returns the scheduled [job](crate::recipes::job) with this name. If processes give different schedules, all
+    /// follow that of the process that has started last.
     pub fn job(&self, name: impl AsRef<str>, schedule: Schedule) -> Job {
         let (name, keys) = (name.as_ref().to_owned(), JobKeys::new(name.as_ref()));
         Job {
@@ -137,7 +139,7 @@ impl Session {
 }
 
 impl Job {
-    /// What this process does about missed slots. The default is [`Missed::RunLatest`].
+    /// Sets what this process does about missed slots. The default is [`Missed::RunLatest`].
     pub fn missed(self, missed: Missed) -> Self {
         Self { missed, ..self }
     }
@@ -167,7 +169,8 @@ impl Job {
         Self { label: label.to_owned(), ..self }
     }
 
-    /// Like [`run_until`](Self::run_until), without a signal to shut down. It returns only with an error.
+    /// Runs `work` for each slot that this process wins, like [`run_until`](Self::run_until) without a signal to shut
+    /// down. It returns only with an error.
     ///
     /// # Errors
     ///

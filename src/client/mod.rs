@@ -68,6 +68,7 @@ mod reads;
 mod writes;
 
 mod map;
+mod map_range;
 mod transact;
 mod versions;
 mod watch;
@@ -86,7 +87,8 @@ pub use lease::{
     LeaseGrant, LeaseGranted, LeaseKeepAlive, LeaseList, LeaseRevoke, LeaseTimeToLive,
 };
 pub(crate) use local_callers::KeyTurn;
-pub use map::{Map, MapEntry, MapPage, MapRange};
+pub use map::{Map, MapEntry};
+pub use map_range::{MapPage, MapRange};
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
 pub(crate) use pages::first_after;

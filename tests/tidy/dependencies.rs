@@ -67,6 +67,7 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     (
         "tokio",
         &[
+            "admin",
             "anchor",
             "app",
             "util",

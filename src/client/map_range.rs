@@ -1,6 +1,6 @@
 //! Reads the entries of a [`Map`] in pages or as a stream, forwards or backwards from any key.
 
-use super::{Map, MapEntry};
+use super::map::{Map, MapEntry};
 use crate::client::RangeRead;
 use crate::client::pages::first_after;
 use crate::error::{Error, Reason, Result};
@@ -60,10 +60,12 @@ pub struct MapPage<T> {
     pub revision: Revision,
 }
 
-impl<'a, T> MapRange<'a, T> {
-    pub(super) fn new(map: &'a Map<T>) -> Self {
-        Self {
-            map,
+/// # Pages and ranges
+impl<T> Map<T> {
+    /// Reads entries in the order of their keys. [`MapRange`] has an example.
+    pub fn range(&self) -> MapRange<'_, T> {
+        MapRange {
+            map: self,
             prefix: String::new(),
             start: None,
             is_descending: false,
@@ -72,7 +74,9 @@ impl<'a, T> MapRange<'a, T> {
             consistency: Consistency::default(),
         }
     }
+}
 
+impl<'a, T> MapRange<'a, T> {
     /// Begins with the entry that follows `key` in the direction of the read. The key need not
     /// exist. `None` begins with the first entry.
     pub fn after<'k>(mut self, key: impl Into<Option<&'k str>>) -> Self {

@@ -9,10 +9,6 @@
 //!        value  {"on":true}
 //! ```
 
-mod range;
-
-pub use range::{MapPage, MapRange};
-
 use super::answers::with_total_wait;
 use super::value::{Codec, Edit, wrong_type};
 use super::{Client, Commit, KeyTurn};
@@ -71,8 +67,8 @@ use tokio::time::Instant;
 /// | follow changes | [`watch`](Self::watch) |
 /// | cache all entries in memory | [`mirror`](Self::mirror), [`mirror_with`](Self::mirror_with) |
 pub struct Map<T> {
-    client: Client,
-    prefix: Bytes,
+    pub(super) client: Client,
+    pub(super) prefix: Bytes,
     codec: Codec,
     keeps_unknown_fields: bool,
     ttl: Option<Duration>,
@@ -467,14 +463,6 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     }
 }
 
-/// # Pages and ranges
-impl<T> Map<T> {
-    /// Reads entries in the order of their keys. [`MapRange`] has an example.
-    pub fn range(&self) -> MapRange<'_, T> {
-        MapRange::new(self)
-    }
-}
-
 /// # Options
 impl<T> Map<T> {
     /// Sets how values are stored. All programs that use the prefix must set the same codec.
@@ -537,7 +525,7 @@ impl<T> Map<T> {
 }
 
 impl<T: DeserializeOwned> Map<T> {
-    fn entry_of(&self, kv: &KeyValue) -> Result<MapEntry<T>> {
+    pub(super) fn entry_of(&self, kv: &KeyValue) -> Result<MapEntry<T>> {
         let key = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
             .map_err(|error| wrong_type(&kv.key, &error))?;
         Ok(MapEntry { key, value: self.decode_entry(kv)?, revision: kv.mod_revision })

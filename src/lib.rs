@@ -45,15 +45,15 @@
 //! the traffic, and shuts other processes out.
 //!
 //! With `QUORATE_ENDPOINTS` the program is a *remote client* of a group that runs elsewhere. That
-//! also works with `default-features = false`, and so on Windows.
+//! also works with `default-features = false`, and therefore on Windows.
 //!
 //! Continue with the [tutorial](_docs::tutorial) and [How it works](_docs::how_it_works).
 //!
 //! # What a service uses
 //!
 //! - [`Map`] is a [typed table](_docs::maps) below a key prefix.
-//! - [`Client`], from [`App::client`], reads and writes bytes. [`client`] has its requests, and
-//!   [`Watch`] yields the changes of keys.
+//! - [`Client`], from [`App::client`], reads and writes bytes. The module [`client`] has its request
+//!   types, and [`Watch`] yields the changes of keys.
 //! - [`recipes`] has locks, elections, shards, jobs, configuration, service discovery and more.
 //! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
 //! - [`limits`] lists the limits of keys, values and requests.
@@ -156,6 +156,7 @@ pub mod admin;
 
 #[cfg(any(unix, not(feature = "node")))]
 pub use app::{App, AppBuilder, GroupEvents, Owner, WithLock};
+#[doc(inline)]
 pub use client::{Client, ClientBuilder, Codec, Map, MapEntry, MapPage, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work, WorkError};
 #[cfg(feature = "sim")]
@@ -163,6 +164,7 @@ pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work, WorkError};
 pub use member::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use node::{Node, NodeBuilder, NodeOptions, SecretText};
+#[doc(inline)]
 pub use recipes::{MapChange, MapCursor};
 #[cfg(all(feature = "node", unix))]
 pub use replica::{Autopilot, Replica};

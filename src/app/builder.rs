@@ -46,7 +46,7 @@ impl App {
     /// # Errors
     ///
     /// [`BadOption`](crate::Reason::BadOption) if a variable is wrong, or if none says how to
-    /// start. The text lists the ways to start. Without the feature `node` the only way is
+    /// start. Its message lists the ways to start. Without the feature `node` the only way is
     /// `QUORATE_ENDPOINTS`, and a variable that asks for a member is an error.
     pub fn from_env(service: &str) -> Result<AppBuilder> {
         Self::from_vars(service, std::env::vars_os())

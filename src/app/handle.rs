@@ -55,7 +55,6 @@ pub(super) const STOPPING: &str = "the process is stopping";
 /// |---|---|
 /// | start the service | [`from_env`](Self::from_env), [`from_vars`](Self::from_vars), [`from_options`](Self::from_options), [`from_client`](Self::from_client) |
 /// | read and write shared data | [`client`](Self::client), [`config`](Self::config) |
-/// | use other recipes | [`session`](Self::session) |
 /// | stop the service | [`stop`](Self::stop), [`stopping`](Self::stopping), [`is_stopping`](Self::is_stopping), [`shutdown`](Self::shutdown) |
 /// | answer probes | [`liveness`](Self::liveness), [`readiness`](Self::readiness), [`ready`](Self::ready) |
 /// | monitor this process | [`health`](Self::health), [`status`](Self::status), [`events`](Self::events), [`address`](Self::address) |
@@ -64,6 +63,7 @@ pub(super) const STOPPING: &str = "the process is stopping";
 /// | run work on a schedule | [`spawn_job`](Self::spawn_job), [`spawn_job_with`](Self::spawn_job_with) |
 /// | end spawned work | [`end_work`](Self::end_work) |
 /// | take a lock | [`with_lock`](Self::with_lock), [`lock`](Self::lock), [`try_lock`](Self::try_lock) |
+/// | use semaphores and other recipes | [`session`](Self::session) |
 /// | find where work runs | [`leadership`](Self::leadership), [`shard`](Self::shard), [`find_leader`](Self::find_leader), [`find_shard`](Self::find_shard) |
 #[derive(Clone)]
 pub struct App(pub(super) Arc<AppState>);

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Mutex;
 use std::task::{Context, Poll};
 
-/// A [`Stream`] of the changes of a group's Raft leader, members and alarms. Returned by
+/// A stream of the changes of a group's Raft leader, members and alarms. Returned by
 /// [`Node::events`](crate::Node::events) and [`App::events`](crate::App::events).
 ///
 /// The member never waits for the application. If more than 256 events are waiting, the oldest

@@ -134,14 +134,15 @@ use watch::handle::WatchMultiplexer;
 /// # let node = quorate::Node::builder(folder.path()).solo().await?;
 /// # let client = node.client();
 /// client.put("jobs/1", "sweep the floor").await?;
-/// let jobs = client.range("jobs/".."jobs0").await?;
+/// let jobs = client.range(quorate::KeyRange::prefix("jobs/")).await?;
 /// assert_eq!(jobs.count, 1);
 /// # Ok(()) }
 /// ```
 ///
 /// # Methods by task
 ///
-/// Most services need only the first five rows.
+/// Most services need only the first five rows. Methods such as `get` and `put` return a request,
+/// whose own methods set options such as a timeout. It is sent when you await it.
 ///
 /// | task | methods |
 /// |---|---|
@@ -151,15 +152,15 @@ use watch::handle::WatchMultiplexer;
 /// | read and write several keys atomically | [`transact`](Self::transact) |
 /// | follow changes | [`watch`](Self::watch) |
 /// | read or drop history | [`versions`](Self::versions), [`compact`](Self::compact) |
-/// | let keys expire | [`lease_grant`](Self::lease_grant), [`lease_keep_alive`](Self::lease_keep_alive), [`lease_revoke`](Self::lease_revoke), [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list) |
+/// | manage leases by hand | [`lease_grant`](Self::lease_grant), [`lease_keep_alive`](Self::lease_keep_alive), [`lease_revoke`](Self::lease_revoke), [`lease_time_to_live`](Self::lease_time_to_live), [`lease_list`](Self::lease_list) |
 /// | hold locks, stand in elections | [`session`](Self::session), [`clear_up`](Self::clear_up), [`force_out`](Self::force_out) |
 /// | connect, or use a key prefix | [`connect`](Self::connect), [`builder`](Self::builder), [`namespace`](Self::namespace), [`status`](Self::status) |
 /// | control saves to an anchor | [`unsaved`](Self::unsaved), [`saved`](Self::saved), [`saving`](Self::saving), [`with_reserve`](Self::with_reserve) |
-/// | write your own recipe | [`spawn`](Self::spawn), [`sleep`](Self::sleep), [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_forked`](Self::is_forked), [`is_final`](Self::is_final), [`has_stale_watches`](Self::has_stale_watches) |
 /// | share settings, cache keys | [`config`](Self::config), [`config_with`](Self::config_with), [`mirror`](Self::mirror) |
-/// | count, and queue tasks | [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue) |
+/// | count, make ids, queue tasks | [`counter`](Self::counter), [`ids`](Self::ids), [`queue`](Self::queue) |
 /// | find other processes | [`discover`](Self::discover), [`discover_or_all`](Self::discover_or_all), [`election_leader`](Self::election_leader), [`shard_owners`](Self::shard_owners) |
 /// | control scheduled jobs | [`job_status`](Self::job_status), [`run_job_now`](Self::run_job_now), [`suspend_job`](Self::suspend_job), [`resume_job`](Self::resume_job) |
+/// | write your own recipe | [`spawn`](Self::spawn), [`sleep`](Self::sleep), [`system_time`](Self::system_time), [`ended`](Self::ended), [`is_forked`](Self::is_forked), [`is_final`](Self::is_final), [`has_stale_watches`](Self::has_stale_watches) |
 /// | operate the group | [`admin`](Self::admin), [`auth`](Self::auth), [`members`](Self::members), [`promote_member`](Self::promote_member), [`replace_member`](Self::replace_member), [`remove_member`](Self::remove_member), [`backup`](Self::backup), [`anchor_status`](Self::anchor_status), [`recent_events`](Self::recent_events), [`metrics`](#method.metrics) |
 #[derive(Clone)]
 pub struct Client {

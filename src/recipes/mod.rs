@@ -1,4 +1,5 @@
-//! Locks, leader election, shards, jobs, shared configuration and more, built on the client.
+//! Coordination primitives (*recipes*) that are built on the client: locks, leader election, shards,
+//! jobs, shared configuration and more.
 //!
 //! | you need | recipe |
 //! |---|---|
@@ -7,7 +8,7 @@
 //! | work that is spread over the processes | [`shards`], [`queue`] |
 //! | work that runs once, on a schedule | [`job`] |
 //! | processes that wait for each other | [`barrier`] |
-//! | numbers | [`counter`], [`ids`], [`worker_id`] |
+//! | counters and unique numbers | [`counter`], [`ids`], [`worker_id`] |
 //! | shared data in the memory of each process | [`config`], [`mirror`] |
 //! | the changes of a map, from a stored cursor | [`MapWatch`] |
 //! | the instances of a service | [`registry`] |

@@ -160,18 +160,17 @@ pub(crate) fn point(point: Point) {
 #[inline(always)]
 pub(crate) fn point(_: Point) {}
 
-/// Whether a simulation or a crash test has installed its hook. Such a test is short and has few
-/// clients, so it needs lower limits to reach all code. Other tests get the limits of production.
+/// The name that a test has given this process, in place of its host and its id.
 #[cfg(feature = "sim")]
-pub(crate) fn has_hook() -> bool {
-    crate::sim::hook().is_some()
+pub(crate) fn fixed_process_name() -> Option<&'static str> {
+    crate::sim::hook()?.process_name()
 }
 
-/// Always false without the feature `sim`.
+/// Always `None` without the feature `sim`.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
-pub(crate) fn has_hook() -> bool {
-    false
+pub(crate) fn fixed_process_name() -> Option<&'static str> {
+    None
 }
 
 /// Whether a test has switched this bug on.

@@ -147,6 +147,7 @@ pub mod sim;
 mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
+mod tuning;
 mod types;
 mod util;
 mod wire;

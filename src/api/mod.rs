@@ -63,10 +63,6 @@ use std::time::Duration;
 
 /// The maximum number of reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
-/// The node's limit for the total size of the key ranges in one watch stream (all watches of one client). Above the
-/// limit the node refuses the stream, and the client has to send all its watches again. So a client uses only half of
-/// the limit. The other half is a margin for watches that the client has closed and the node still counts.
-pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 /// A lease renewal request is batched with other requests only if it has at most this many leases.
 const FEW_LEASES: usize = 16;
 

@@ -28,8 +28,10 @@ pub(crate) struct DiskSpace {
 /// The total and free space of the file system that `folder` is on; `None` if the file system does not report them.
 pub(crate) fn disk_space(folder: &Path) -> Option<DiskSpace> {
     #[cfg(feature = "sim")]
-    if crate::sim::hook().is_some_and(|it| it.is_disk_full(folder)) {
-        return Some(DiskSpace { all: 1 << 30, left: 0 });
+    match crate::sim::hook().map(|hook| hook.free_space(folder)) {
+        Some(crate::sim::FreeSpace::Unknown) => return None,
+        Some(crate::sim::FreeSpace::Exhausted) => return Some(DiskSpace { all: 1 << 30, left: 0 }),
+        Some(crate::sim::FreeSpace::Real) | None => {}
     }
     let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

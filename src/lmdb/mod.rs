@@ -50,6 +50,7 @@ pub(crate) use worker::{Inbox, Worker};
 use self::errors::DATA;
 use crate::error::Fault;
 use crate::fault::{Point, point};
+use crate::tuning::tuning;
 use heed::{EnvFlags, EnvOpenOptions, WithoutTls};
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::os::fd::BorrowedFd;
@@ -67,11 +68,6 @@ pub(crate) type Env = heed::Env<WithoutTls>;
 pub(crate) type ReadTxn<'env> = heed::RoTxn<'env, WithoutTls>;
 /// A read transaction that keeps its environment open.
 pub(crate) type OwnedReadTxn = heed::RoTxn<'static, WithoutTls>;
-
-/// How long to wait for an environment to close after its node has shut down. The threads of the node finish their
-/// queued work first.
-const CLOSE_TIMEOUT: Duration =
-    if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
 
 /// The name of a temporary subfolder. A new environment is created there, and then moved up to its final folder.
 const DRAFT: &str = "draft";
@@ -217,7 +213,7 @@ fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     // The temporary environment has no readers, so the smallest reader table is enough.
     let env = open_mapped(&draft, Options { readers: 1, ..options })?;
     force_sync(&env)?;
-    if !close(env, CLOSE_TIMEOUT) {
+    if !close(env, tuning().lmdb_close_timeout) {
         return Err(Fault::already_open(&draft));
     }
     point(Point::EnvDrafted);
@@ -282,9 +278,9 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     }
 }
 
-/// Waits until this process has no environment open in `folder`. Returns false if `CLOSE_TIMEOUT` passes first.
+/// Waits until this process has no environment open in `folder`. Returns false if the time limit passes first.
 fn wait_until_closed(folder: &Path) -> bool {
-    closing_event(folder).is_none_or(|closing| closing.wait_timeout(CLOSE_TIMEOUT))
+    closing_event(folder).is_none_or(|closing| closing.wait_timeout(tuning().lmdb_close_timeout))
 }
 
 /// The event that fires when the environment in `folder` closes; `None` if this process has none open there.

@@ -27,13 +27,11 @@ use crate::api::level::Level;
 use crate::api::{Applied, LeaseTick};
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
+use crate::tuning::tuning;
 use crate::types::{LeaseId, limits};
 use crate::util::erased::Gather;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// Once an `Expire` command has deleted this many keys, it skips its remaining leases.
-const ENDED_KEYS_MAX: u64 = if cfg!(test) { 1000 } else { limits::DELETED_KEYS_MAX };
 
 impl Writer<'_> {
     pub(super) fn grant(
@@ -111,7 +109,7 @@ impl Writer<'_> {
         let (mut ended, mut deleted) = (Vec::new(), 0);
         for id in leases.iter().copied().gather::<BTreeSet<_>>() {
             // The skipped leases are still past their deadlines, so the leader proposes their expiry again at once.
-            if deleted >= ENDED_KEYS_MAX {
+            if deleted >= tuning().expired_keys_max {
                 break;
             }
             // The lease may be gone: another command can have revoked it since the leader proposed this expiry.

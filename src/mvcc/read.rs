@@ -39,7 +39,8 @@ use super::tables::{self, Tables};
 use super::versioned_map::ScanOrder;
 use crate::api::Position;
 use crate::error::{Fault, Reason};
-use crate::types::{KeyRange, KeyValue, LeaseId, Revision, limits};
+use crate::tuning::tuning;
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 use bytes::Bytes;
 use heed::RoTxn;
 use std::cell::Cell;
@@ -353,8 +354,6 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
 
 /// A value that a transaction compares or sorts counts towards the `ScanLimit` as one key per this many bytes.
 const VALUE_BYTES: usize = 4096;
-/// The maximum number of keys that a transaction with writes may scan. It is smaller in tests.
-pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
 
 /// The number of keys that a transaction can still scan. A transaction that writes has a limit, because every member
 /// runs its scans on the thread that applies entries, and later entries have to wait. All members must count the same
@@ -365,7 +364,7 @@ pub(super) struct ScanLimit {
 
 impl ScanLimit {
     pub(super) fn for_write() -> Self {
-        Self { left: Cell::new(Some(READ_KEYS_MAX)) }
+        Self { left: Cell::new(Some(tuning().read_keys_max)) }
     }
 
     /// The limit for read-only transactions, which is unlimited in effect: they do not block other transactions.
@@ -374,7 +373,7 @@ impl ScanLimit {
     }
 
     pub(super) fn is_unlimited(&self) -> bool {
-        self.allows(READ_KEYS_MAX + 1)
+        self.allows(tuning().read_keys_max + 1)
     }
 
     pub(super) fn allows(&self, keys: u64) -> bool {
@@ -400,7 +399,7 @@ impl ScanLimit {
     }
 
     pub(super) fn check(&self) -> Result<(), Reason> {
-        let limit = READ_KEYS_MAX;
+        let limit = tuning().read_keys_max;
         self.left.get().map(drop).ok_or(Reason::TooManyKeysRead { limit })
     }
 }

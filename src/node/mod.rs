@@ -49,6 +49,7 @@ use crate::member::running::RaftMember;
 use crate::raft::identity::id_after;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
+use crate::tuning::tuning;
 use crate::types::{NodeId, Status};
 use crate::util::erased::{Tasks, run_as_task};
 use crate::wire::{Server, Service};
@@ -71,9 +72,6 @@ use tokio::time::timeout;
 
 /// The default timeout for the calls of clients from `Node::client`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for each step of a shutdown, such as finishing the calls that are under way, or closing the files of
-/// the state or of the log.
-const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
 /// The keep-alive time of tokio's blocking threads: in effect, they never exit. If the system refuses a new thread,
 /// tokio queues the work for an existing blocking thread, but panics if it has none.
 const THREADS_STAY_FOR: Duration = Duration::from_secs(u32::MAX as u64);
@@ -431,10 +429,11 @@ impl RunningNode {
                 }
             }
             drop(session_tasks);
+            let grace = tuning().shutdown_grace;
             handler.close();
             member.context.end_waits();
             // End the watches first. Otherwise remote watches would wait for events, and delay the
-            // server's shutdown by `GRACE`.
+            // server's shutdown by `grace`.
             member.context.state.watches.close();
             if let Some(server) = server {
                 let context = &member.context;
@@ -442,16 +441,16 @@ impl RunningNode {
                 // removes, and an operator can also replace a member after its shutdown.
                 server.refer_clients_to(&context.other_addresses());
                 server
-                    .shutdown(if is_leaderless { context.timing.heartbeat / 10 } else { GRACE })
+                    .shutdown(if is_leaderless { context.timing.heartbeat / 10 } else { grace })
                     .await;
             }
-            let (log, state) = member.stop(GRACE).await;
+            let (log, state) = member.stop(grace).await;
             state.have_calls_ended.send_replace(is_leaderless);
             // A long pause would let the other members take this shutdown for an outage.
             #[cfg(feature = "testing")]
             let pause = Duration::from_millis(50);
             #[cfg(feature = "testing")]
-            for _ in 0..GRACE.as_millis() / pause.as_millis() {
+            for _ in 0..grace.as_millis() / pause.as_millis() {
                 crate::util::world::let_others_end(pause).await;
                 // This function and the state have one each. A task of openraft keeps its handle
                 // until its call to a silent member has timed out.
@@ -467,11 +466,11 @@ impl RunningNode {
                     return false;
                 }
                 // Close the log even if closing the state fails.
-                let closed = [state.close(GRACE), log.close(GRACE)];
+                let closed = [state.close(grace), log.close(grace)];
                 drop(lock);
                 closed.into_iter().all(|closed| closed)
             });
-            match timeout(GRACE * 3, closed).await {
+            match timeout(grace * 3, closed).await {
                 Ok(Ok(true)) => Ok(()),
                 Ok(Ok(false) | Err(_)) | Err(_) => Err(Fault::assertion(
                     "the data directory is still being read after the shutdown",
@@ -557,7 +556,9 @@ impl PrivateRuntime {
             let (done, ended) = tokio::sync::oneshot::channel();
             // The wait for the threads blocks, so it must not run on a thread of the caller's executor.
             let wait = move || {
-                handed_over.into_iter().for_each(|runtime| runtime.shutdown_timeout(GRACE));
+                handed_over
+                    .into_iter()
+                    .for_each(|runtime| runtime.shutdown_timeout(tuning().shutdown_grace));
                 let _ = done.send(());
             };
             match std::thread::Builder::new().name("quorate-end".to_owned()).spawn(wait) {

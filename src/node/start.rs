@@ -3,7 +3,7 @@
 use super::builder::{Entrance, ReplicaStart, Start};
 use super::handler::NodeHandler;
 use super::waiting::{StartReporter, report_until_ready};
-use super::{GRACE, Node, NodeOptions, PrivateRuntime, RunningNode, log_folder};
+use super::{Node, NodeOptions, PrivateRuntime, RunningNode, log_folder};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
 use crate::client::SharedWrites;
@@ -24,6 +24,7 @@ use crate::raft::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::log::LogStore;
 use crate::raft::replication::addresses::Addresses;
 use crate::raft::state::State;
+use crate::tuning::tuning;
 use crate::util::erased::Tasks;
 use crate::util::vec_map::VecMap;
 use crate::wire::limits::ServerLimits;
@@ -191,9 +192,9 @@ impl NodeOptions {
                     }
                     let Some(founding) = &records.founding else {
                         if let Some(state) = &state {
-                            state.close(GRACE);
+                            state.close(tuning().shutdown_grace);
                         }
-                        log.close(GRACE);
+                        log.close(tuning().shutdown_grace);
                         return Ok(Opened::Vacant(base));
                     };
                     if !founding.name.is_empty() {
@@ -231,7 +232,7 @@ impl NodeOptions {
             }) {
                 // The group has just been founded. Only a closed state can be given its first
                 // revision.
-                open.close(GRACE);
+                open.close(tuning().shutdown_grace);
                 self.set_first_revision(Some(&records), &log, map_bytes)?;
             }
             if let Some((restored, first)) = restored.zip(records.first_state()) {
@@ -324,7 +325,7 @@ impl NodeOptions {
         let Some(base) = base.filter(|_| may_renumber) else {
             return records.check_base(base).map(|()| None);
         };
-        open.close(GRACE);
+        open.close(tuning().shutdown_grace);
         *state = None;
         let restored = RestoredBase::read(self.folder(), map_bytes, base)?;
         if !first.is_some_and(|first| restored.leads_to(first)) {

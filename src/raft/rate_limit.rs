@@ -14,6 +14,7 @@
 //! the cancellation has freed, and only then grows the file.
 
 use crate::error::Reason;
+use crate::tuning::Tuning;
 use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use std::num::NonZeroU64;
@@ -23,7 +24,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// The size of the chunks in which a state is sent.
-pub(crate) const CHUNK_BYTES: usize = 512 << 10;
+pub(crate) const CHUNK_BYTES: usize = Tuning::SHIPPED.snapshot_chunk_bytes;
 /// The lowest rate that can be configured, in bytes per second. At this rate a chunk takes half a second, so the call
 /// for a chunk does not time out even if several transfers share the rate.
 pub(crate) const RATE_MIN: u64 = 1 << 20;

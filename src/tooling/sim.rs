@@ -15,12 +15,12 @@ use crate::error::Result;
 pub use crate::fault::{Bug, Point};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::replica::Replica;
+pub use crate::tuning::{DefragmentTuning, ScanTuning, Tuning};
 use crate::types::TxnOp;
 use crate::util::world::network::INSTALLED;
 pub use crate::util::world::network::{Io, Port, World};
 pub use crate::util::world::workers::{give_way, stall};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 /// The callbacks with which a test injects faults. The test can act at [points](Point), which are named places in the
 /// code, and can enable deliberate [bugs](Bug).
@@ -29,19 +29,26 @@ pub trait Hook: Send + Sync + 'static {
     fn point(&self, point: Point);
     /// Whether to enable a known bug, to show that the checks of the test find it.
     fn bug(&self, bug: Bug) -> bool;
-    /// Whether members defragment their files as soon as a few pages are free. Tests with real processes last only
-    /// seconds, and would never reach the normal thresholds for defragmentation.
-    fn shrinks_early(&self) -> bool {
-        false
+    /// What the disk of a directory reports as its free space.
+    fn free_space(&self, _directory: &std::path::Path) -> FreeSpace {
+        FreeSpace::Real
     }
-    /// Whether the disk of a folder reports that it has no free space.
-    fn is_disk_full(&self, _folder: &std::path::Path) -> bool {
-        false
-    }
-    /// How long a simulated member waits between two defragmentations of its file. `None` selects the short default.
-    fn defragmentation_pause(&self) -> Option<Duration> {
+    /// The name that recipes store for this process, in place of its host and its id. A simulation needs a fixed one,
+    /// because a seed must give the same run on every machine.
+    fn process_name(&self) -> Option<&'static str> {
         None
     }
+}
+
+/// What a disk reports as its free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FreeSpace {
+    /// What the host's file system reports.
+    Real,
+    /// Nothing, so the library assumes that there is enough. A run then does not depend on the host's disk.
+    Unknown,
+    /// The disk is full.
+    Exhausted,
 }
 
 static HOOK: OnceLock<Box<dyn Hook>> = OnceLock::new();
@@ -53,6 +60,18 @@ pub fn install_hook(hook: impl Hook) {
 
 pub(crate) fn hook() -> Option<&'static dyn Hook> {
     HOOK.get().map(|hook| &**hook)
+}
+
+static TUNING: OnceLock<Tuning> = OnceLock::new();
+
+/// Replaces the shipped tuning for all members and clients of this process. Can be called once, before the first of
+/// them starts.
+pub fn install_tuning(tuning: Tuning) {
+    assert!(TUNING.set(tuning).is_ok(), "a process can have only one tuning");
+}
+
+pub(crate) fn installed_tuning() -> Option<&'static Tuning> {
+    TUNING.get()
 }
 
 /// Installs the simulated network for all members of this process. Can be called once, before the first member starts.

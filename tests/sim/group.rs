@@ -50,8 +50,6 @@ pub struct Setup {
     pub history: History,
     /// Whether clients write large values and the quota is small.
     pub is_tight: bool,
-    /// `None` if the members defragment all the time.
-    pub defragmentation_pause: Option<Duration>,
     /// Whether the clients only take locks, under the faults that concern sessions.
     pub is_takeover: bool,
     /// Whether the clients are those of users, and the policy changes.

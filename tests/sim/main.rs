@@ -1,7 +1,7 @@
 //! Deterministic simulation: runs whole groups in one thread, with random faults, and checks the results.
 //!
 //! ```text
-//! seed ─▶ dice ─▶ setup, nemesis, work, net, disk, randomness     each seed has a process of its own, so
+//! seed ─▶ dice ─▶ setup, tuning, nemesis, work, net, disk, …      each seed has a process of its own, so
 //!                      │                                          that runs cannot affect each other
 //!                      ▼
 //!                 group, step by step ──▶ book, truth ──▶ checks ──▶ report
@@ -45,6 +45,7 @@ mod run;
 mod scenario;
 mod system;
 mod transact;
+mod tuning;
 mod work;
 
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
@@ -86,13 +87,16 @@ fn failing() {
     failing::at_every_change();
 }
 
-/// Waits for the simulated disk, of which a process can only have one. Also installs a hook without
-/// faults. Only with a hook does the library flush often enough for a fault to hit a flush, and
-/// ignore the free space of the host's disk.
+/// Waits for the simulated disk, of which a process can only have one. Also installs a tuning with
+/// which the library flushes often enough for a fault to hit a flush, and a hook that hides the free
+/// space of the host's disk.
 fn take_disk() -> MutexGuard<'static, ()> {
     static DISK: Mutex<()> = Mutex::new(());
     static HOOK: Once = Once::new();
-    HOOK.call_once(|| quorate::sim::install_hook(NoFaults));
+    HOOK.call_once(|| {
+        quorate::sim::install_tuning(quorate::sim::Tuning::SHORT_RUNS);
+        quorate::sim::install_hook(NoFaults);
+    });
     DISK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -103,6 +107,10 @@ impl quorate::sim::Hook for NoFaults {
 
     fn bug(&self, _: quorate::sim::Bug) -> bool {
         false
+    }
+
+    fn free_space(&self, _: &std::path::Path) -> quorate::sim::FreeSpace {
+        quorate::sim::FreeSpace::Unknown
     }
 }
 

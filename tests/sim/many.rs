@@ -5,7 +5,8 @@ use crate::points;
 use crate::power;
 use crate::run::{self, Report};
 use crate::system;
-use quorate::sim::{Bug, Point};
+use crate::tuning;
+use quorate::sim::{Bug, Point, Tuning};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -26,7 +27,8 @@ pub fn one(seed: u64) {
     use_one_processor();
     let report = run::run(seed);
     println!("{MARK}{}", encode(&report));
-    assert!(report.violations.is_empty(), "seed {seed}: {:#?}", report.violations);
+    let tuning = tuning::describe(&tuning::of_seed(seed));
+    assert!(report.violations.is_empty(), "seed {seed} with {tuning}: {:#?}", report.violations);
 }
 
 /// Tests power losses of one recording in this process and prints the report.
@@ -141,11 +143,13 @@ struct Sum {
 pub fn many(from: u64, seeds: u64) {
     let started = std::time::Instant::now();
     let sum = Mutex::new(Sum::default());
-    let scenario =
-        std::env::var("SCENARIO").map(|it| format!(" SCENARIO={it}")).unwrap_or_default();
+    let variable = |name| std::env::var(name).map(|value| format!(" {name}={value}"));
+    let variables = ["SCENARIO", "TUNING"].map(|name| variable(name).unwrap_or_default()).concat();
     on_all_processors(from, seeds, |seed, processor| {
         let report = child_with(seed, "", processor);
-        sum.lock().unwrap().add(report, &format!("repeat it with: make sim SEED={seed}{scenario}"));
+        sum.lock()
+            .unwrap()
+            .add(report, &format!("repeat it with: make sim SEED={seed}{variables}"));
         false
     });
     let sum = sum.into_inner().unwrap();
@@ -326,11 +330,15 @@ impl Sum {
         for (name, count) in report["counts"].as_object().into_iter().flatten() {
             *self.counts.entry(name.clone()).or_default() += count.as_u64().unwrap_or(0);
         }
+        let tuning = tuning::of_seed(report["seed"].as_u64().expect("each report has its seed"));
+        *self.counts.entry("seeds with the shipped tuning".to_owned()).or_default() +=
+            u64::from(tuning == Tuning::SHIPPED);
         if report["violations"].as_array().is_none_or(|violations| !violations.is_empty()) {
             println!("seed {} failed; {again}", report["seed"]);
             for violation in report["violations"].as_array().into_iter().flatten().take(5) {
                 println!("    {}", violation.as_str().unwrap_or_default());
             }
+            println!("    with {}", tuning::describe(&tuning));
             self.failed.push(report);
         }
     }

@@ -9,7 +9,7 @@ use crate::dice::Dice;
 use crate::disk;
 use crate::group::{Setup, folder};
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION};
-use quorate::sim::{Bug, Hook, Point};
+use quorate::sim::{Bug, FreeSpace, Hook, Point};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +34,6 @@ struct Inner {
     book: Book,
     folders: Vec<PathBuf>,
     bugs: Vec<Bug>,
-    defragmentation_pause: Option<Duration>,
     state: Mutex<State>,
 }
 
@@ -58,6 +57,9 @@ struct Armed {
 pub const ENDED: &str = "ended at";
 pub const STALLED: &str = "stood still at";
 
+/// The name of each simulated process. The real one has the host and the process id, which differ between runs.
+pub const PROCESS_NAME: &str = "host:1";
+
 /// The largest number of armed points. A new one replaces the oldest.
 const ARMED_MAX: usize = 8;
 
@@ -79,15 +81,7 @@ impl Points {
             fired: BTreeMap::new(),
             differing: BTreeSet::new(),
         };
-        let defragmentation_pause = setup.defragmentation_pause;
-        Self(Arc::new(Inner {
-            net,
-            book,
-            folders,
-            bugs,
-            defragmentation_pause,
-            state: Mutex::new(state),
-        }))
+        Self(Arc::new(Inner { net, book, folders, bugs, state: Mutex::new(state) }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -186,8 +180,12 @@ impl Hook for Points {
         self.0.book.fall(host);
     }
 
-    fn defragmentation_pause(&self) -> Option<Duration> {
-        self.0.defragmentation_pause
+    fn free_space(&self, _: &Path) -> FreeSpace {
+        FreeSpace::Unknown
+    }
+
+    fn process_name(&self) -> Option<&'static str> {
+        Some(PROCESS_NAME)
     }
 
     fn bug(&self, bug: Bug) -> bool {

@@ -12,6 +12,7 @@ use crate::net::Net;
 use crate::points::Points;
 use crate::scenario::setup;
 use crate::system;
+use crate::tuning;
 use quorate::Peek;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,6 +49,9 @@ pub fn run(seed: u64) -> Report {
         let said = tracing::subscriber::set_global_default(LogPrinter(book.clone()));
         said.expect("each seed has a process of its own");
     }
+    let tuning = tuning::of_seed(seed);
+    book.say(|| tuning::describe(&tuning));
+    quorate::sim::install_tuning(tuning);
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "saves") {
         return crate::replicas::anchored::run_saves(seed, root.path(), &book);
     }

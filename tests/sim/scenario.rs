@@ -21,7 +21,7 @@ pub fn setup(seed: u64) -> Setup {
     match std::env::var("SCENARIO").unwrap_or_default().trim() {
         "" | "general" => general(seed, &[1, 2, 3, 3, 3, 4, 5, 5, 7]),
         "versions" => versions(seed),
-        "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
+        "defragmentation" => general(seed, &[3]),
         "takeover" => takeover(seed),
         "auth" => auth(seed),
         "transact" => transact(seed),
@@ -47,7 +47,6 @@ fn takeover(seed: u64) -> Setup {
         is_short: true,
         history: History::All,
         is_tight: false,
-        defragmentation_pause: Some(Duration::from_secs(3600)),
         snapshot_every: 200,
         workers: 1,
         lasts: setup.lasts * 2 / 5,
@@ -65,7 +64,6 @@ fn auth(seed: u64) -> Setup {
         is_short: true,
         is_tight: false,
         step: Duration::from_millis(5),
-        defragmentation_pause: Some(Duration::from_secs(3)),
         snapshot_every: *dice.pick(&[5, 20, 20, 100, 500]),
         workers: 2,
         lasts: Duration::from_millis(dice.within(2600, 4200)),
@@ -111,11 +109,6 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
         step: millis(2),
         history,
         is_tight,
-        // Constant defragmentation takes much of the time of a run, so most runs have pauses.
-        defragmentation_pause: Dice::new(seed)
-            .fork("defragmentation")
-            .percent(75)
-            .then_some(millis(3000)),
         is_takeover: false,
         has_users: false,
         has_closures: false,

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 const MAY_NAME: &[(&str, &[&str])] = &[
     ("util", &[]), // every module may import it
     ("types", &[]),
-    ("fault", &["sim"]), // with its feature only
+    ("tuning", &["types", "sim"]), // every module may import it
+    ("fault", &["sim"]),           // with its feature only
     ("error", &["types"]),
     ("logging", &[]),
     ("codec", &[]),
@@ -127,7 +128,7 @@ fn modules_import_only_from_lower_layers() {
                 let is_for_test = named == "testing" || (named == "replica" && !is_core);
                 if named != source.module
                     && !(source.is_test && is_for_test)
-                    && !["util"].iter().chain(*allowed).any(|it| *it == named)
+                    && !["util", "tuning"].iter().chain(*allowed).any(|it| *it == named)
                 {
                     let module = &source.module;
                     faults.add(&source.path, line, format!("`{module}` names crate::{named}"));

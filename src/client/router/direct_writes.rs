@@ -22,18 +22,13 @@
 use super::events::{Ask, AskPurpose, EndpointLink, EventContext, Question, RouterAction, Uptime};
 use crate::api::{Call, EncodedProposal, Request, Response};
 use crate::client::sender::ATTEMPT_MIN;
-use crate::fault::has_hook;
+use crate::tuning::{Tuning, tuning};
 use crate::types::{NodeId, Status};
 use crate::util::backoff::{Backoff, Pacing};
 use std::time::Duration;
 
-/// A client is *busy* once it has made this many calls with small writes within a [`PERIOD`], until the next period
-/// ends. The number is low in tests, whose clients write rarely.
-fn busy_calls() -> u32 {
-    if cfg!(test) || has_hook() { 3 } else { 32 }
-}
-
-/// The time over which calls are counted, and the pause between two checks of the route.
+/// The time over which calls are counted, and the pause between two checks of the route. A client is *busy* once it
+/// has made [`Tuning::direct_write_calls`] calls with small writes within a period, until the next period ends.
 const PERIOD: Duration = Duration::from_millis(200);
 /// How long a member may take to answer the status request of a check.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
@@ -41,12 +36,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 /// succeeds in this time, and needs no second attempt.
 pub(super) const GRACE: Duration = Duration::from_millis(100);
 
-/// A call is direct only if its timeout is longer than this. An attempt of a write gets more than `ATTEMPT_MIN` only
-/// if that is a third of the write's timeout. So if a direct first attempt times out, time remains for a retry through
-/// the endpoint. The limit is lower in a simulation, whose clients have short timeouts.
-fn timeout_floor() -> Duration {
-    if has_hook() { STATUS_TIMEOUT } else { ATTEMPT_MIN }
-}
+// The floor leaves time for a retry only if it is the shortest timeout of an attempt.
+const _: () =
+    assert!(Tuning::SHIPPED.direct_write_timeout_floor.as_millis() == ATTEMPT_MIN.as_millis());
 
 /// The longest pause between two attempts to connect to the same leader, which a firewall may block permanently.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -77,13 +69,13 @@ enum AwaitedStatus {
 
 impl DirectWrites {
     /// Returns the leader and its term if the call should go there. Each call that could do so
-    /// counts towards [`busy_calls`].
+    /// counts towards [`Tuning::direct_write_calls`].
     pub(super) fn choose(&mut self, now: Uptime, call: &Call) -> Option<(EndpointLink, u64)> {
         let Request::Propose { proposals, .. } = &call.request else { return None };
         // A large write would gain little, and would delay the checks on the same connection.
         let is_suited =
             |it: &EncodedProposal| it.is_small() && it.origin().is_some_and(|origin| !origin.again);
-        if call.timeout <= timeout_floor() || !proposals.iter().all(is_suited) {
+        if call.timeout <= tuning().direct_write_timeout_floor || !proposals.iter().all(is_suited) {
             return None;
         }
         if self.period_end <= now {
@@ -91,7 +83,7 @@ impl DirectWrites {
             self.calls_in_period = 0;
         }
         self.calls_in_period = self.calls_in_period.saturating_add(1);
-        if self.calls_in_period == busy_calls() {
+        if self.calls_in_period == tuning().direct_write_calls {
             self.busy_until = self.period_end + PERIOD;
         }
         if self.busy_until <= now {

@@ -5,10 +5,10 @@ use super::messages::{Message, WatchId, WatchPlan};
 use super::multiplexer::MultiplexerLoop;
 use super::prompts::Prompts;
 use super::staleness::Staleness;
-use crate::api::RANGE_BYTES_MAX;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::RequestSender;
 use crate::error::{Error, Reason, Result};
+use crate::tuning::tuning;
 use crate::types::{Changes, Revision};
 use crate::util::erased::Tasks;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -20,7 +20,9 @@ use tokio::sync::{mpsc, watch};
 const WATCHES_MAX: usize = 1 << 20;
 /// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
 /// member may still count watches that the client has closed.
-const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
+fn range_bytes_max() -> usize {
+    tuning().watch_range_bytes_max / 2
+}
 
 /// The handle of the task that receives changes for all watches.
 #[derive(Debug)]
@@ -71,7 +73,7 @@ impl WatchMultiplexer {
         let bytes = plan.range.bytes();
         let are_many = self.open.fetch_add(1, Ordering::Relaxed) >= WATCHES_MAX;
         let are_long =
-            self.range_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > RANGES_BYTES_MAX;
+            self.range_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > range_bytes_max();
         if are_many || are_long {
             self.open.fetch_sub(1, Ordering::Relaxed);
             self.range_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -4,18 +4,17 @@
 //! - Each chunk is sent only once, and only if it begins where the previous chunk ended. A late or repeated request
 //!   gets an error, so a client never writes a backup with a gap or an overlap.
 //! - A backup keeps LMDB from reusing pages, which makes the file grow. So no backup begins while [`BACKUPS_MAX`]
-//!   others wait for a request, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
+//!   others wait for a request, and a backup is dropped if its client has sent no request for `Tuning::backup_idle`.
 
 use crate::error::{Error, Reason};
 use crate::raft::state::running_backups::Reading;
+use crate::tuning::tuning;
 use crate::util::poison::IgnorePoison;
 use crate::util::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::time::Instant;
 
 const BACKUPS_MAX: usize = 4;
-const IDLE_MAX: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 30 });
 
 /// The backups in progress, by the random id that the client has chosen.
 #[derive(Debug, Default)]
@@ -62,6 +61,9 @@ impl ClientBackups {
     }
 
     pub(crate) fn drop_idle(&self) {
-        self.0.lock().ignore_poison().retain(|_, transfer| transfer.used.elapsed() < IDLE_MAX);
+        self.0
+            .lock()
+            .ignore_poison()
+            .retain(|_, transfer| transfer.used.elapsed() < tuning().backup_idle);
     }
 }

@@ -4,8 +4,8 @@
 //! (`client/router/spreading`).
 
 use crate::api::{Call, MemberLoad, Request, Response};
-use crate::fault::has_hook;
 use crate::member::local_member::LocalMember;
+use crate::tuning::tuning;
 use crate::types::NodeId;
 use crate::util::erased::join_all;
 use crate::util::poison::IgnorePoison;
@@ -14,12 +14,6 @@ use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// A member with fewer connections than this keeps its clients: they have chosen it as the nearest, and cost it
-/// little. The number is low in a simulation, which has few clients.
-fn crowd() -> usize {
-    if has_hook() { 3 } else { 64 }
-}
 
 /// The pause between two polls of the other members, and the timeout of a poll.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -41,7 +35,7 @@ impl Loads {
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
-        self.slots.used() >= crowd()
+        self.slots.used() >= tuning().crowded_connections
     }
 
     pub(crate) fn report(&self, local: &LocalMember, is_ready: bool) -> MemberLoad {

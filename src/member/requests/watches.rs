@@ -9,15 +9,8 @@ use super::gateway::Gateway;
 use crate::api::{CursorUpdate, PushSink, Response, WatchRequest, WatchResponse};
 use crate::codec::layout::Layout;
 use crate::error::Error;
-use crate::fault::has_hook;
-use std::time::Duration;
+use crate::tuning::tuning;
 use tokio::time::Instant;
-
-/// A step is pushed only if this time has passed since the call began, and since its previous push. It is short in a
-/// simulation, whose clients write too often for the real value.
-fn quiet_time() -> Duration {
-    Duration::from_millis(if has_hook() { 2 } else { 100 })
-}
 
 /// The limit for all pushes of one call. The client does not acknowledge them, and on a slow link they would delay the
 /// lease renewals that share their connection.
@@ -73,7 +66,7 @@ impl Pusher {
 
     fn accepts(&self, step: &WatchResponse) -> bool {
         let WatchResponse::Step { updates, .. } = step else { return false };
-        self.quiet_since.elapsed() >= quiet_time()
+        self.quiet_since.elapsed() >= tuning().watch_quiet_time
             && step.size_hint() <= self.bytes_left
             // `Ended` may mean that the caller has lost a permission, and only answers reach the audit log.
             && updates.iter().all(|(_, update)| matches!(update, CursorUpdate::Changes { .. }))

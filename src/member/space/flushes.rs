@@ -1,14 +1,14 @@
 //! Decides when applied entries are flushed from memory to the tables. The entries are already durable in the log.
 //!
 //! A flush rewrites a whole page even for a small change. So the member collects a stream of small writes for up to
-//! `COLLECT_TIME`, and writes each changed page only once. It flushes sooner in two cases:
+//! `Tuning::flush_collect_time`, and writes each changed page only once. It flushes sooner in two cases:
 //!
 //! - No new writes arrive, or the quota or the disk is nearly exhausted. The used space is measured only at a flush, so
 //!   waiting would leave the quota check with an outdated size.
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
 use super::quota::Space;
-use crate::fault::has_hook;
+use crate::tuning::tuning;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,6 @@ use tokio::time::{Instant, sleep};
 
 /// How often the member checks whether a flush is due, while it has unflushed entries.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The longest time for which entries are collected.
-const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// The member flushes before the unflushed entries take this much memory. A larger flush would not fit into the cache
-/// that keeps recently flushed data for reads.
-const COLLECT_BYTES: u64 = 8 << 20;
 
 /// The entries that are applied but not flushed.
 #[derive(Clone, Copy)]
@@ -39,8 +34,8 @@ impl Unflushed {
     fn is_due(self) -> bool {
         !self.is_growing
             || self.is_space_short
-            || self.bytes + self.new_bytes >= COLLECT_BYTES
-            || self.age >= COLLECT_TIME
+            || self.bytes + self.new_bytes >= tuning().flush_collect_bytes
+            || self.age >= tuning().flush_collect_time
     }
 }
 
@@ -66,9 +61,7 @@ pub(crate) fn flush_in_time(space: Arc<Space>) -> BoxFuture<'static, ()> {
                     is_growing,
                     is_space_short,
                 };
-                // Simulations and crash tests flush at each check, so that more of their faults hit
-                // a flush.
-                if unflushed.is_due() || has_hook() {
+                if unflushed.is_due() {
                     break;
                 }
             }
@@ -94,10 +87,10 @@ mod tests {
         assert!(!slow.is_due());
         assert!(Unflushed { is_growing: false, ..slow }.is_due());
         assert!(Unflushed { is_space_short: true, ..slow }.is_due());
-        assert!(Unflushed { bytes: COLLECT_BYTES, ..slow }.is_due());
-        let half = COLLECT_BYTES / 2;
+        assert!(Unflushed { bytes: tuning().flush_collect_bytes, ..slow }.is_due());
+        let half = tuning().flush_collect_bytes / 2;
         assert!(!Unflushed { bytes: half, ..slow }.is_due());
         assert!(Unflushed { bytes: half, new_bytes: half, ..slow }.is_due());
-        assert!(Unflushed { age: COLLECT_TIME, ..slow }.is_due());
+        assert!(Unflushed { age: tuning().flush_collect_time, ..slow }.is_due());
     }
 }

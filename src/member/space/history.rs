@@ -9,12 +9,12 @@
 //! its leadership, and a tick is valid only in the term of the leader that proposed it.
 
 use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
-use crate::fault::has_hook;
 use crate::member::local_member::LocalMember;
 use crate::mvcc::StateVersion;
 use crate::raft::calls;
 use crate::raft::config::History;
-use crate::types::{Revision, limits};
+use crate::tuning::tuning;
+use crate::types::Revision;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,6 @@ const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
 /// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
 /// the current piece goes uncounted.
 const PIECE_MAX: Duration = Duration::from_secs(60);
-
-/// A client is forgotten after this long without a write. A simulation cannot run for hours, so it uses a short time.
-fn client_idle() -> Duration {
-    if has_hook() { Duration::from_secs(30) } else { limits::CLIENT_IDLE }
-}
 
 /// Compacts history according to the configuration, while this member leads.
 pub(crate) fn compact_history(local: Arc<LocalMember>, history: History) -> BoxFuture<'static, ()> {
@@ -112,7 +107,7 @@ async fn compact_by_count(local: &LocalMember, kept: u64) {
 /// Proposes the ticks after which inactive clients are forgotten, while this member leads.
 pub(crate) fn forget_clients(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let time = client_idle() / u32::try_from(CLIENT_TICKS).unwrap_or(1);
+        let time = tuning().client_idle / u32::try_from(CLIENT_TICKS).unwrap_or(1);
         while let Some(deciding_term) =
             wait_interval(&local, time, StateVersion::client_ticks).await
         {

@@ -11,6 +11,7 @@ use crate::raft::Types;
 use crate::raft::calls::{self, Trigger};
 use crate::raft::config::Retention;
 use crate::raft::log::LogStore;
+use crate::tuning::tuning;
 use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
@@ -25,8 +26,6 @@ const LOG_CHECK_EVERY: Duration = Duration::from_millis(400);
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit for creating a snapshot, which only has to flush the applied state to the disk.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
-/// The disk counts as fast again after this time without a slow sync.
-const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Purges the log when it has too many bytes. openraft limits only the number of entries, and thirty thousand large
 /// entries can take many gigabytes.
@@ -135,7 +134,8 @@ impl DiskSpeed {
         let (node, folder) = (local.identity.node, log.folder().display());
         let took = log.slowest_flush();
         if took < local.timing.election_max() / 2 {
-            let was_slow = self.last.is_some_and(|last| last.elapsed() < RECOVERED_AFTER);
+            let was_slow =
+                self.last.is_some_and(|last| last.elapsed() < tuning().disk_recovered_after);
             if !was_slow && self.slow.ends().is_some() {
                 tracing::warn!(node, %folder, "the disk is fast enough again");
             }

@@ -9,7 +9,7 @@
 //!
 //! active ──▶ frozen ──▶ recent flushes ──▶ tables
 //!    ▲         │       ┌──┬───┬─────╥─────────────────┐
-//!  apply       └─────▶ │  │   │     ║ indexed │ … │ … │ ─▶ the oldest are dropped above recent_bytes()
+//!  apply       └─────▶ │  │   │     ║ indexed │ … │ … │ ─▶ the oldest are dropped above cache_bytes
 //!            flushed   └──┴───┴─────╨─────────────────┘
 //!                       small ones    one hash index for all
 //!                       are merged
@@ -45,7 +45,8 @@ use super::versioned_map::{
     Range, ScanOrder, VersionedEntry, VersionedMap, pack_slot, unpack_slot,
 };
 use crate::api::Position;
-use crate::fault::{Bug, bug, has_hook};
+use crate::fault::{Bug, bug};
+use crate::tuning::tuning;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -363,23 +364,13 @@ impl<'a, V> Iterator for MergedRange<'a, V> {
     }
 }
 
-/// The maximum size of the cache of recent flushes. It is small in tests, so that the tests cause evictions.
-fn recent_bytes() -> usize {
-    if cfg!(test) || has_hook() { 512 << 10 } else { 8 << 20 }
-}
-
-/// Memtables of at least this size are indexed and not merged any more.
-fn indexed_bytes() -> usize {
-    if cfg!(test) || has_hook() { 16 << 10 } else { 1 << 20 }
-}
-
 /// A cached memtable absorbs the next older memtable if the older one is at most this many times its size.
 const MERGED_RATIO: usize = 2;
 
 /// A read cache of the memtables that were most recently flushed to the tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecentFlushes {
-    /// The memtables that are smaller than `indexed_bytes`, from the newest to the oldest.
+    /// The memtables that are smaller than `cache_indexed_bytes`, from the newest to the oldest.
     small: Arc<[Arc<Memtable>]>,
     indexed: Arc<IndexedFlushes>,
     /// The position of the oldest cached change. A key whose newest change is older is not in the cache.
@@ -420,7 +411,7 @@ impl RecentFlushes {
 
     /// Returns a copy of this cache that also contains the memtable `flushed`.
     pub(super) fn followed_by(&self, flushed: &Arc<Memtable>) -> Self {
-        if flushed.bytes() >= indexed_bytes() {
+        if flushed.bytes() >= tuning().cache_indexed_bytes {
             let indexed =
                 Arc::new(self.indexed.followed_by(self.small.iter().rev().chain([flushed])));
             return Self::new(Arc::default(), indexed);
@@ -440,10 +431,10 @@ impl RecentFlushes {
             _ => Arc::new(merged(&parts, is_in_older)),
         };
         let small = std::iter::once(first).chain(older.cloned()).collect::<Vec<_>>();
-        // If the merged memtable has reached `indexed_bytes`, move it to the index. It is then the
+        // If the merged memtable has reached `cache_indexed_bytes`, move it to the index. It is then the
         // only element of `small`, because the loop above has merged all older small memtables into
         // it.
-        if small[0].bytes() >= indexed_bytes() {
+        if small[0].bytes() >= tuning().cache_indexed_bytes {
             let indexed = Arc::new(self.indexed.followed_by(small.iter().rev()));
             return Self::new(Arc::default(), indexed);
         }
@@ -506,12 +497,12 @@ impl IndexedFlushes {
     }
 
     /// Returns a copy of this index with the memtables `newer` added, which are given from the oldest to the newest.
-    /// The copy omits as many of the oldest memtables as needed to stay within `recent_bytes`.
+    /// The copy omits as many of the oldest memtables as needed to stay within `cache_bytes`.
     fn followed_by<'a>(&self, newer: impl IntoIterator<Item = &'a Arc<Memtable>>) -> Self {
         let newer: Vec<_> = newer.into_iter().collect();
         let all = self.parts.iter().map(|part| &part.memtable).chain(newer.iter().copied());
         let all: Vec<_> = all.collect();
-        let mut left = recent_bytes();
+        let mut left = tuning().cache_bytes;
         let fits = |it: &&&Arc<Memtable>| {
             let fits = it.bytes() <= left;
             left = left.saturating_sub(it.bytes());

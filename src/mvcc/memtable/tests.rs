@@ -69,7 +69,7 @@ fn keys_that_are_created_and_deleted_do_not_fill_the_cache() {
 
 #[test]
 fn a_merge_keeps_a_delete_if_an_older_small_or_indexed_memtable_has_the_key() {
-    for bytes in [indexed_bytes() / 2, indexed_bytes()] {
+    for bytes in [tuning().cache_indexed_bytes / 2, tuning().cache_indexed_bytes] {
         let recent = RecentFlushes::default()
             .followed_by(&flushed(&[("a", 2, Some(&vec![0; bytes]))]))
             .followed_by(&flushed(&[("a", 3, None)]))
@@ -81,7 +81,7 @@ fn a_merge_keeps_a_delete_if_an_older_small_or_indexed_memtable_has_the_key() {
 
 #[test]
 fn a_lookup_by_position_finds_a_change_if_the_oldest_memtable_has_no_changes() {
-    for bytes in [1, indexed_bytes()] {
+    for bytes in [1, tuning().cache_indexed_bytes] {
         let only_leases = flushed(&[]);
         for lease in 0..10 {
             only_leases.lease(&[lease], None);
@@ -113,19 +113,19 @@ fn many_small_flushes_are_merged_into_few_memtables() {
 
 #[test]
 fn the_cache_evicts_its_oldest_memtables_when_it_exceeds_its_size_limit() {
-    let large = vec![0; recent_bytes() / 11];
+    let large = vec![0; tuning().cache_bytes / 11];
     let mut recent = RecentFlushes::default();
     for number in 0..30u64 {
         recent = recent.followed_by(&flushed(&[(&format!("k{number}"), number + 2, Some(&large))]));
         let parts = recent.indexed.parts.iter().map(|part| &part.memtable);
         let bytes: usize = parts.chain(recent.small.iter()).map(|it| it.bytes()).sum();
-        assert!(bytes <= recent_bytes(), "{bytes}");
+        assert!(bytes <= tuning().cache_bytes, "{bytes}");
     }
     assert_eq!(shown(&recent, "k29"), Some((31, true)));
     assert_eq!(shown(&recent, "k0"), None);
-    // A memtable above `recent_bytes` is not cached. All older memtables must then be evicted too,
+    // A memtable above `cache_bytes` is not cached. All older memtables must then be evicted too,
     // or lookups would find outdated values in them.
-    let huge = vec![0; recent_bytes()];
+    let huge = vec![0; tuning().cache_bytes];
     recent = recent.followed_by(&flushed(&[("k29", 40, Some(&huge))]));
     assert_eq!(shown(&recent, "k29"), None);
     assert_eq!(shown(&recent, "k28"), None);

@@ -308,7 +308,7 @@ fn entries_shifted_into_a_page_by_earlier_writes_count_towards_the_answer_size_l
 #[test]
 fn a_write_that_scans_too_many_keys_is_rejected() {
     let mut lab = Lab::with_map(MAP_BYTES);
-    let limit = crate::mvcc::read::READ_KEYS_MAX;
+    let limit = crate::tuning::tuning().read_keys_max;
     for chunk in 0..limit / 100 {
         let puts = (0..100).map(|n| Op::put(format!("k{chunk:05}/{n:02}"), "v"));
         _ = lab.txn([], puts, []).unwrap();

@@ -100,7 +100,7 @@ async fn a_disk_failure_fails_the_current_write_the_node_and_all_later_writes() 
     assert!(is_the_disk(&node.ready().await.unwrap_err()));
 }
 
-/// If the requests kept waiting, the server would cut their connection after `GRACE`.
+/// If the requests kept waiting, the server would cut their connection after the grace period.
 #[tokio::test]
 async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_leader() {
     let mut group = Group::start(2, HEARTBEAT).await;

@@ -20,15 +20,15 @@
 //! - One task proposes all ticks, one after the other. So a tick that has taken effect overrides all earlier ones.
 
 use crate::api::LeaseTick;
-use crate::fault::has_hook;
+use crate::tuning::tuning;
 use crate::types::{LeaseId, limits};
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The shortest time to live of a long lease. The simulation lowers it, so that its leases are of both kinds.
+/// The shortest time to live of a long lease.
 pub(crate) fn long_ttl() -> Duration {
-    Duration::from_millis(if has_hook() { 1500 } else { 30_000 })
+    tuning().long_lease_ttl
 }
 
 /// The leader logs its clock this many times during the shortest time to live that has a logged deadline. A restart of

@@ -16,7 +16,7 @@
 //!   this member ([`State::report_damage`]).
 //! - The scan reads from one view (an LMDB read transaction), which keeps LMDB from reusing pages. If the file grows
 //!   too much, the scan ends, and begins again later.
-//! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
+//! - However many reports arrive, scans begin at least [`ScanTuning::rest_min`] apart.
 //! - If a damaged page crashes the process inside LMDB, the next start does not crash again. The interrupted scan
 //!   leaves a marker file, which makes that start check all pages before LMDB reads them.
 
@@ -26,69 +26,20 @@ use crate::mvcc::{FullScan, View};
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::state::State;
 use crate::raft::{drop_in_background, random_part_of, run_blocking};
+use crate::tuning::{ScanTuning, tuning};
 use futures::future::BoxFuture;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The longest time between two scans; each pause is shortened at random by up to half. The first scan begins sooner,
-/// at most `FIRST` after the start, because the data may have been damaged while the node was stopped.
-const EVERY: Duration = Duration::from_secs(24 * 3600);
-const FIRST: Duration = Duration::from_secs(3600);
-/// The shortest pause between two scans, however many reports of damage arrive.
-const REST_MIN: Duration = Duration::from_secs(600);
-/// How many bytes one step of a scan reads. A step takes a few milliseconds on one processor.
-const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. At this rate a state of 8 GiB, the largest default quota, takes four minutes. Large values are
 /// read twice, so a state that consists of them takes eight minutes.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// A scan is cancelled if the LMDB file grows by more than this many bytes, or by more than a quarter of its size if
-/// that is larger. In both cases the allowed growth is capped at a quarter of the free disk space.
-const GROWTH: u64 = 1 << 30;
-
-/// The timing and the limits of scans.
-#[derive(Clone, Copy, Debug)]
-struct ScanLimits {
-    every: Duration,
-    first: Duration,
-    rest_min: Duration,
-    piece_bytes: usize,
-    growth: u64,
-}
-
-impl ScanLimits {
-    const NORMAL: Self = Self {
-        every: EVERY,
-        first: FIRST,
-        rest_min: REST_MIN,
-        piece_bytes: PIECE_BYTES,
-        growth: GROWTH,
-    };
-
-    /// The limits in simulation tests. The pauses are short, because a simulation covers only minutes.
-    #[cfg(feature = "sim")]
-    const SIMULATED: Self = Self {
-        every: Duration::from_secs(4),
-        first: Duration::from_secs(4),
-        rest_min: Duration::from_secs(1),
-        piece_bytes: 2 << 10,
-        growth: GROWTH,
-    };
-
-    fn here() -> Self {
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
-            return Self::SIMULATED;
-        }
-        Self::NORMAL
-    }
-}
 
 /// The background task that scans all rows periodically and on request. `node` is the id of this member.
 pub(crate) fn scan_periodically(state: Arc<State>, node: u64) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let limits = ScanLimits::here();
+        let limits = tuning().scan;
         let mut rest = limits.first / 2 + random_part_of(limits.first / 2);
         loop {
             // If a scan was requested during the previous scan, this wait ends at once.
@@ -178,7 +129,7 @@ impl State {
     async fn scan_rows(
         self: &Arc<Self>,
         (view, before): (View, u64),
-        limits: &ScanLimits,
+        limits: &ScanTuning,
     ) -> Result<ScanResult, Fault> {
         let source = view.store();
         let growth = limits.growth.max(before / 4).min(self.growth_max(&source, before));
@@ -216,9 +167,10 @@ impl State {
 mod tests {
     use super::*;
     use crate::raft::state::tests::{empty_state, op_entry};
+    use crate::tuning::Tuning;
     use crate::types::Op;
 
-    const SMALL: ScanLimits = ScanLimits { piece_bytes: 100, ..ScanLimits::NORMAL };
+    const SMALL: ScanTuning = ScanTuning { piece_bytes: 100, ..Tuning::SHIPPED.scan };
 
     async fn put_and_flush(state: &Arc<State>, indexes: std::ops::Range<u64>) {
         let put = |index| op_entry(index, Op::put(format!("k{index}"), vec![7; 500]));
@@ -237,7 +189,7 @@ mod tests {
         for part in 1..40 {
             put_and_flush(&state, part * 100..part * 100 + 100).await;
         }
-        let limits = ScanLimits { growth: 1 << 20, ..SMALL };
+        let limits = ScanTuning { growth: 1 << 20, ..SMALL };
         assert_eq!(state.scan_rows(rows, &limits).await.unwrap(), ScanResult::TooLong);
     }
 
@@ -246,7 +198,7 @@ mod tests {
         let (_folder, state) = empty_state();
         state.request_scan();
         state.request_scan();
-        timeout(EVERY, state.scan_requested.notified()).await.unwrap();
-        timeout(EVERY, state.scan_requested.notified()).await.unwrap_err();
+        timeout(SMALL.every, state.scan_requested.notified()).await.unwrap();
+        timeout(SMALL.every, state.scan_requested.notified()).await.unwrap_err();
     }
 }

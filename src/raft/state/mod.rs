@@ -64,7 +64,7 @@ use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
-use crate::fault::{Bug, Point, bug, has_hook, point};
+use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
@@ -490,9 +490,7 @@ impl State {
         if let Some(disk) = *self.pretended.lock().ignore_poison() {
             return Some((disk, free));
         }
-        // The simulation's files are not on the host's disk.
-        let disk = if has_hook() { None } else { self.generations.disk() };
-        Some((disk?, free))
+        Some((self.generations.disk()?, free))
     }
 
     /// The bytes of the tables that are in use.

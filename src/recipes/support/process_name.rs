@@ -1,6 +1,6 @@
 //! The name under which operators see a process that has not chosen one.
 
-use crate::fault::has_hook;
+use crate::fault::fixed_process_name;
 use bytes::Bytes;
 
 /// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
@@ -9,9 +9,8 @@ pub(crate) fn process_name() -> Bytes {
         // Cache the host name for speed. Use a thread-local, because a fork could leave a global half initialized.
         static HOST: String = host_name();
     }
-    if has_hook() {
-        // Use a fixed name, because a simulation with a given seed must run identically on every machine.
-        return "host:1".into();
+    if let Some(name) = fixed_process_name() {
+        return name.into();
     }
     let name = |host: &String| format!("{host}:{}", std::process::id());
     HOST.try_with(name).unwrap_or_else(|_| name(&host_name())).into()

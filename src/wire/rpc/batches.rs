@@ -16,6 +16,7 @@ use super::sender::{CallSender, Cancellation};
 use crate::api::member_leases::may_be_session;
 use crate::api::{Call, QUERIES_MAX, Request, Response};
 use crate::error::{Error, Reason};
+use crate::tuning::tuning;
 use crate::types::limits::{BATCH_MAX, CALL_TIMEOUT_MAX};
 use crate::types::{Consistency, KeyValue, OpResult, Revision, TxnOutcome};
 use crate::wire::batcher::{BatchLimits, BatchOutcome, BatchSender, Batcher};
@@ -26,11 +27,8 @@ use std::future::pending;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long queued reads and renewals wait for the call in flight before they are sent in a parallel call.
-const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
 /// If the keys and values in the response to a batch total fewer bytes than this, the callers share the buffer of the
 /// response. Otherwise small values are copied out of it.
 const SHARED_BYTES: usize = 64 * 1024;
@@ -84,7 +82,8 @@ impl BatchKind {
 
     fn limits(self) -> BatchLimits {
         // Reads and renewals are answered quickly, so allow one call in flight and queue new requests behind it.
-        let one_call = BatchLimits { calls: 1, slow: SLOW, slow_calls: 64, parts: BATCH_MAX };
+        let one_call =
+            BatchLimits { calls: 1, slow: tuning().batch_wait, slow_calls: 64, parts: BATCH_MAX };
         match self {
             Self::LocalRead | Self::QuorumRead => BatchLimits { parts: QUERIES_MAX, ..one_call },
             Self::Renewal
@@ -359,6 +358,7 @@ mod tests {
     use crate::api::Command;
     use crate::codec::layout::Layout;
     use crate::types::{Op, TxnOp};
+    use std::time::Duration;
 
     /// Splits a response with three values of these lengths. Returns for each value whether it still points into the
     /// buffer of the response.
@@ -404,10 +404,11 @@ mod tests {
         let parts: Vec<usize> = requests.iter().map(parts_of).collect();
         assert_eq!(merge(kind, requests), renewal(&[1, 2, 3]));
         let gone = || Err(Reason::LeaseNotFound { lease: lease(3) });
-        let renewed = vec![Ok(SLOW), Ok(SLOW), gone()];
+        let ttl = Duration::from_secs(3);
+        let renewed = vec![Ok(ttl), Ok(ttl), gone()];
         let answers = split_response(kind, Response::KeepAlive(renewed), &parts).unwrap();
-        assert!(matches!(&answers[0], Ok(Response::KeepAlive(it)) if it[..] == [Ok(SLOW)]));
-        assert!(matches!(&answers[1], Ok(Response::KeepAlive(it)) if it[..] == [Ok(SLOW), gone()]));
+        assert!(matches!(&answers[0], Ok(Response::KeepAlive(it)) if it[..] == [Ok(ttl)]));
+        assert!(matches!(&answers[1], Ok(Response::KeepAlive(it)) if it[..] == [Ok(ttl), gone()]));
     }
 
     /// A forwarded request can contain several writes of a remote client, and a follower may merge several such

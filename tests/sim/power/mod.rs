@@ -32,6 +32,7 @@ use crate::net::{Net, Weather};
 use crate::points::Points;
 use crate::run::{self, Run};
 use crate::system;
+use crate::tuning;
 use record::Recording;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -60,7 +61,6 @@ pub fn setup(seed: u64) -> Setup {
         step: millis(2),
         history: History::All,
         is_tight: false,
-        defragmentation_pause: None,
         is_takeover: false,
         has_users: false,
         has_closures: false,
@@ -89,6 +89,7 @@ pub fn one(seed: u64, images: u64) -> Report {
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
     let points = Points::new(dice.fork("points"), net.clone(), Book::default(), &root, &setup);
+    quorate::sim::install_tuning(tuning::of_seed(seed));
     quorate::sim::install_hook(points.clone());
     let recording = Recording::make(&setup, &root);
     let mut report = Report { violations: recording.violations.clone(), ..Report::default() };

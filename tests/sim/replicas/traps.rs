@@ -6,8 +6,8 @@
 use crate::book::Book;
 use crate::dice::{Delay, Dice};
 use crate::net::{HostId, Net};
-use crate::points::{ENDED, STALLED, enabled_bugs};
-use quorate::sim::{Bug, Hook, Point};
+use crate::points::{ENDED, PROCESS_NAME, STALLED, enabled_bugs};
+use quorate::sim::{Bug, FreeSpace, Hook, Point};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -100,14 +100,14 @@ impl Hook for Traps {
         }
     }
 
-    fn is_disk_full(&self, folder: &Path) -> bool {
+    fn free_space(&self, folder: &Path) -> FreeSpace {
         let state = self.state();
-        state.full.iter().any(|host| folder.starts_with(&state.folders[host]))
+        let is_full = state.full.iter().any(|host| folder.starts_with(&state.folders[host]));
+        if is_full { FreeSpace::Exhausted } else { FreeSpace::Unknown }
     }
 
-    /// Constant defragmentation would take much of the time of a run.
-    fn defragmentation_pause(&self) -> Option<Duration> {
-        Some(Duration::from_secs(3600))
+    fn process_name(&self) -> Option<&'static str> {
+        Some(PROCESS_NAME)
     }
 
     fn bug(&self, bug: Bug) -> bool {

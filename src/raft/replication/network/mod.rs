@@ -33,12 +33,13 @@ use crate::raft::config::Timing;
 use crate::raft::format::{AppendAnswer, VoteCall, position};
 use crate::raft::group_level::GroupLevel;
 use crate::raft::identity::Identity;
-use crate::raft::rate_limit::{CHUNK_BYTES, RateLimiter};
+use crate::raft::rate_limit::RateLimiter;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
 use crate::raft::{LogId, Peer, Types, Vote};
 use crate::telemetry::meters::names::{Count, Timed};
+use crate::tuning::tuning;
 use crate::util::backoff::random;
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
 use bytes::Bytes;
@@ -106,8 +107,6 @@ const TIMEOUT_FACTOR_MAX: u32 = 64;
 /// The timeout of a heartbeat. openraft sends the next one only after an answer or an error. If a
 /// connection breaks unnoticed, this leaves the leader one interval of its lease to connect again.
 const HEARTBEAT_TIMEOUT_INTERVALS: u32 = 3;
-/// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
-const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 /// The time limit for a call that carries one chunk.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for one `SNAPSHOT_END` call. The sender repeats the call until `INSTALL_LIMIT` has passed. If the
@@ -116,15 +115,6 @@ const INSTALL_TIMEOUT: Duration = CHUNK_TIMEOUT;
 /// The time limit for the validation and installation of a snapshot. Without it, a receiver that hangs would block the
 /// sender for ever.
 const INSTALL_LIMIT: Duration = Duration::from_secs(1800);
-
-/// The size of a snapshot chunk. It is small in a simulation, whose whole state would otherwise fit into one chunk.
-fn chunk_bytes() -> usize {
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
-        return 2 << 10;
-    }
-    CHUNK_BYTES
-}
 
 /// openraft's network factory: creates this member's connections to the other members.
 #[derive(Clone, Debug)]
@@ -431,7 +421,7 @@ impl PeerConnection {
                     // Drop the view before the pause, so that it blocks neither page reuse nor the
                     // purge of the log.
                     drop((sending, view));
-                    sleep(PAUSE).await;
+                    sleep(tuning().snapshot_retry_pause).await;
                 }
                 return Err(error);
             }
@@ -446,13 +436,13 @@ impl PeerConnection {
                     // Drop the view before the pause, so that LMDB can reuse its pages during the
                     // next attempt.
                     drop((sending, reader));
-                    sleep(PAUSE).await;
+                    sleep(tuning().snapshot_retry_pause).await;
                     return Err(reason.into());
                 }
                 // Reading can wait for the disk, and can skip many removed rows. Use a blocking
                 // thread, so that the read does not delay heartbeats.
                 let read = run_blocking(move || {
-                    let chunk = reader.next_chunk(chunk_bytes());
+                    let chunk = reader.next_chunk(tuning().snapshot_chunk_bytes);
                     (reader, chunk)
                 });
                 let chunk;

@@ -228,7 +228,7 @@ async fn a_snapshot_resumes_after_its_connection_broke() {
     let receiver = kit.receiver.lock().unwrap();
     assert!(receiver.bytes == expected);
     assert_eq!((receiver.begun, receiver.resumed), (1, 3), "the transfer did not begin again");
-    let chunks = expected.len().div_ceil(CHUNK_BYTES);
+    let chunks = expected.len().div_ceil(tuning().snapshot_chunk_bytes);
     assert_eq!(receiver.chunks, chunks + 2, "only chunks that had not arrived were sent again");
     assert!(!kit.connection.state().sending.is_any());
 }
@@ -363,7 +363,10 @@ async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succee
         let (sent, ()) = futures::future::join(send(&mut kit, of(view)), writing).await;
         let Err(error) = sent else { break };
         assert!(matches!(error.reason(), Reason::TransferTooSlow { .. }), "{error:?}");
-        assert!(begun.elapsed() >= PAUSE, "openraft begins the next one at once");
+        assert!(
+            begun.elapsed() >= tuning().snapshot_retry_pause,
+            "openraft begins the next one at once"
+        );
         assert!(!kit.connection.state().sending.is_any());
         given_up += 1;
     }

@@ -36,8 +36,8 @@
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the rows are copied, the member
-//!   aborts the defragmentation instead of delaying writes.
+//! - Recorded flushes take at most [`DefragmentTuning::tail_bytes`]. If the group writes faster than the rows are
+//!   copied, the member aborts the defragmentation instead of delaying writes.
 
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
@@ -50,8 +50,8 @@ use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader,
 use crate::raft::cadence::Cadence;
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
+use crate::tuning::{DefragmentTuning, tuning};
 use futures::future::BoxFuture;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -60,45 +60,16 @@ use tokio::time::{Instant, sleep};
 #[cfg(test)]
 mod tests;
 
-/// A file is defragmented if more than this percentage of it is free, and more than [`FREE_BYTES`].
-const FREE_PERCENT: u64 = 50;
-/// A file with at most this many free bytes is not defragmented, because that would cost more than it saves.
-const FREE_BYTES: u64 = 64 << 20;
-/// How many bytes of the copy are written and synced at once. The chunks are small because a sync of the Raft log,
-/// which every write needs, may have to wait for one chunk.
-const PIECE_BYTES: usize = 1 << 20;
-/// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
-const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is more than nothing");
-/// How many bytes of memory the recorded flushes may take in total. Beyond that, the defragmentation is aborted.
-const TAIL_BYTES: usize = 128 << 20;
-/// The space that a copy must leave on the disk for the log.
-const SPARE_BYTES: u64 = 512 << 20;
 /// How many chunks are copied between two checks of the disk space.
 const SPACE_CHECK_PIECES: usize = 64;
-/// How often the free space of the file is checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two defragmentations. It doubles, up to [`REST_MAX`], after each one that was aborted or
-/// that has saved little space.
-const REST: Duration = Duration::from_secs(300);
-/// The upper limit for the doubling pause between two defragmentations. The member should still try several times a
-/// day: a group that writes too fast for one now is probably quieter at another hour.
-const REST_MAX: Duration = Duration::from_secs(2 * 3600);
 /// The defragmentation is aborted if the copy has not caught up after this many passes over the recorded flushes. Each
 /// pass is shorter than the previous one, unless the flushes alone keep the disk busy.
 const ROUNDS: usize = 16;
 
-/// The thresholds, rates and pauses of defragmentation. The constants above describe the normal values.
+/// The tuning of defragmentation, and the limits of the machine, which unit tests replace.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DefragmentLimits {
-    free_percent: u64,
-    free_bytes: u64,
-    pub(super) piece_bytes: usize,
-    bytes_per_second: NonZeroU64,
-    pub(super) tail_bytes: usize,
-    spare_bytes: u64,
-    look_every: Duration,
-    rest: Duration,
-    rest_max: Duration,
+    pub(super) tuning: DefragmentTuning,
     /// The size of the copy's LMDB memory map; `None` for the same size as that of the tables.
     pub(super) map_bytes: Option<usize>,
     /// Returns the free bytes of the disk, if they are known.
@@ -106,71 +77,14 @@ pub(crate) struct DefragmentLimits {
 }
 
 impl DefragmentLimits {
-    pub(super) const NORMAL: Self = Self {
-        free_percent: FREE_PERCENT,
-        free_bytes: FREE_BYTES,
-        piece_bytes: PIECE_BYTES,
-        bytes_per_second: BYTES_PER_SECOND,
-        tail_bytes: TAIL_BYTES,
-        spare_bytes: SPARE_BYTES,
-        look_every: LOOK_EVERY,
-        rest: REST,
-        rest_max: REST_MAX,
-        map_bytes: None,
-        disk_left: Generations::free_bytes,
-    };
-
-    /// Small limits, because a simulated group is small and runs for seconds.
-    #[cfg(feature = "sim")]
-    const SIMULATED: Self = Self {
-        free_percent: 5,
-        free_bytes: 8 << 10,
-        piece_bytes: 4 << 10,
-        bytes_per_second: NonZeroU64::new(64 << 10).expect("it is more than nothing"),
-        tail_bytes: 512 << 10,
-        spare_bytes: 0,
-        look_every: Duration::from_millis(25),
-        rest: Duration::from_millis(50),
-        rest_max: Duration::from_millis(200),
-        map_bytes: None,
-        disk_left: Generations::free_bytes,
-    };
-
-    /// Limits for tests that kill processes every few seconds. Unlike a simulation, those tests use a real disk and
-    /// have more rows to copy.
-    #[cfg(feature = "sim")]
-    const EARLY: Self = Self {
-        piece_bytes: 64 << 10,
-        bytes_per_second: NonZeroU64::new(4 << 20).expect("it is more than nothing"),
-        tail_bytes: TAIL_BYTES,
-        rest: Duration::from_millis(500),
-        rest_max: Duration::from_secs(2),
-        ..Self::SIMULATED
-    };
-
-    fn here() -> Self {
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
-            let pause = crate::sim::hook().and_then(crate::sim::Hook::defragmentation_pause);
-            return pause.map_or(Self::SIMULATED, |rest| Self {
-                look_every: rest,
-                rest,
-                rest_max: rest,
-                ..Self::SIMULATED
-            });
-        } else if crate::sim::hook().is_some_and(crate::sim::Hook::shrinks_early) {
-            return Self::EARLY;
-        }
-        #[cfg(test)]
-        return Self { rest: Duration::from_millis(100), ..Self::NORMAL };
-        #[cfg(not(test))]
-        Self::NORMAL
+    const fn new(tuning: DefragmentTuning) -> Self {
+        Self { tuning, map_bytes: None, disk_left: Generations::free_bytes }
     }
 
     /// Whether a file should be defragmented, given its size (`bytes`) and its unused bytes (`free`).
     fn are_passed(&self, (bytes, free): (u64, u64)) -> bool {
-        free > self.free_bytes
-            && u128::from(free) * 100 > u128::from(bytes) * u128::from(self.free_percent)
+        free > self.tuning.free_bytes
+            && u128::from(free) * 100 > u128::from(bytes) * u128::from(self.tuning.free_percent)
     }
 }
 
@@ -298,10 +212,10 @@ pub(crate) fn defragment_when_needed(
     cadence: Cadence,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let limits = DefragmentLimits::here();
+        let limits = DefragmentLimits::new(tuning().defragmentation);
         let mut when = Schedule::new(&limits);
         loop {
-            cadence.next(limits.look_every).await;
+            cadence.next(limits.tuning.look_every).await;
             state.remove_older().await;
             let Ok(store) = state.check().and_then(|()| state.store()) else { return };
             let free = store.free();
@@ -335,7 +249,7 @@ pub(crate) fn defragment_when_needed(
 /// defragmentation at once: they apply the same writes, so their files need a defragmentation at the same time.
 #[derive(Debug)]
 struct Schedule {
-    limits: DefragmentLimits,
+    tuning: DefragmentTuning,
     rest: Duration,
     /// The earliest time of the next defragmentation: after the pause that follows the previous one, plus the random
     /// delay.
@@ -344,7 +258,7 @@ struct Schedule {
 
 impl Schedule {
     fn new(limits: &DefragmentLimits) -> Self {
-        Self { limits: *limits, rest: limits.rest, due: None }
+        Self { tuning: limits.tuning, rest: limits.tuning.rest, due: None }
     }
 
     /// Whether a defragmentation should begin now. `are_passed` tells whether the file has enough unused space to be
@@ -362,7 +276,7 @@ impl Schedule {
     /// Schedules the next defragmentation when one has ended. `is_made` is false if it was aborted or has saved little
     /// space; the pause then doubles.
     fn has_ended(&mut self, now: Instant, is_made: bool) {
-        let DefragmentLimits { rest, rest_max, .. } = self.limits;
+        let DefragmentTuning { rest, rest_max, .. } = self.tuning;
         self.rest = if is_made { rest } else { (self.rest * 2).min(rest_max) };
         self.due = Some(now + self.rest + random_part_of(self.rest));
     }
@@ -386,7 +300,7 @@ impl State {
     async fn remove_older_only(self: &Arc<Self>, limits: &DefragmentLimits) {
         while self.check().is_ok() {
             self.remove_older().await;
-            sleep(limits.look_every).await;
+            sleep(limits.tuning.look_every).await;
         }
     }
 
@@ -399,7 +313,7 @@ impl State {
         limits: &DefragmentLimits,
     ) -> Result<Defragmented, DefragmentError> {
         point(Point::DefragmentBegins);
-        let (view, _recording) = self.begin_recording(limits.tail_bytes).await?;
+        let (view, _recording) = self.begin_recording(limits.tuning.tail_bytes).await?;
         let source = view.store();
         let before = source.bytes().map_err(DefragmentError::Disk)?;
         let mut copy = Some(self.copy(view, &source, limits).await?);
@@ -460,7 +374,7 @@ impl State {
         source: &Store,
         limits: &DefragmentLimits,
     ) -> Result<Loaded, DefragmentError> {
-        let DefragmentLimits { piece_bytes, bytes_per_second, .. } = *limits;
+        let DefragmentTuning { piece_bytes, bytes_per_second, .. } = limits.tuning;
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
@@ -518,16 +432,16 @@ impl State {
         })
     }
 
-    /// Fails if writing `bytes` more would leave less disk space than `limits.spare_bytes`, the reserve for the log.
+    /// Fails if writing `bytes` more would leave less disk space than `limits.tuning.spare_bytes`, the reserve for the log.
     fn check_disk_space(
         &self,
         limits: &DefragmentLimits,
         bytes: u64,
     ) -> Result<(), DefragmentError> {
         // Add a quarter as a margin, because the new file also has free pages, and grows in steps.
-        let wanted = limits.spare_bytes.saturating_add(bytes).saturating_add(bytes / 4);
+        let wanted = limits.tuning.spare_bytes.saturating_add(bytes).saturating_add(bytes / 4);
         match (limits.disk_left)(&self.generations) {
-            Some(room) if room < wanted && limits.spare_bytes > 0 => {
+            Some(room) if room < wanted && limits.tuning.spare_bytes > 0 => {
                 Err(DefragmentError::NoDiskSpace)
             }
             _ => Ok(()),

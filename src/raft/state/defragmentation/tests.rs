@@ -10,10 +10,12 @@ use crate::raft::state::state_machine::copy;
 use crate::raft::state::tests::{
     damage, empty_state, entry_of, hold_applying, hold_flushing, op_entry,
 };
+use crate::tuning::Tuning;
 use crate::types::{Changes, Op, Revision, TxnOp};
 use bytes::Bytes;
 use futures::FutureExt;
 use std::future::poll_fn;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,19 +24,20 @@ use std::task::Poll;
 impl State {
     /// Simulates a defragmentation in progress until the guard is dropped.
     pub(crate) fn pretend_to_copy(self: &Arc<Self>) -> impl Sized + use<> {
-        RecordingGuard::begin(self, self.store().unwrap(), TAIL_BYTES)
+        RecordingGuard::begin(self, self.store().unwrap(), SHIPPED.tail_bytes)
     }
 }
 
 const LONG: Duration = Duration::from_secs(20);
+const SHIPPED: DefragmentTuning = Tuning::SHIPPED.defragmentation;
 
 /// Defragments files of any size, without a rate limit.
-const FAST: DefragmentLimits = DefragmentLimits {
+const FAST: DefragmentLimits = DefragmentLimits::new(DefragmentTuning {
     free_bytes: 0,
     piece_bytes: 64 << 10,
     bytes_per_second: NonZeroU64::new(1 << 40).unwrap(),
-    ..DefragmentLimits::NORMAL
-};
+    ..SHIPPED
+});
 
 /// Generates the log entry at an index. The entries put small and large values, delete keys, and compact the history.
 /// By entry 1999 they have removed most of the rows that they wrote.
@@ -180,7 +183,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
     for round in 0..3 {
         let from = 2000 + round * 300;
         state.flush().await.unwrap();
-        let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
+        let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
         let source = view.store();
         for part in 0..3 {
             apply_and_flush(&state, from + part * 50..from + part * 50 + 50).await;
@@ -208,7 +211,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
 #[tokio::test]
 async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tables() {
     let (folder, state) = with_free_pages().await;
-    let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
+    let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
     let blocked = hold_flushing(&state);
@@ -273,11 +276,10 @@ async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
 async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     let (folder, state) = with_free_pages().await;
     let (bytes, free) = state.store().unwrap().free().unwrap();
-    assert!(DefragmentLimits::NORMAL.spare_bytes > 0 && bytes > free);
+    assert!(SHIPPED.spare_bytes > 0 && bytes > free);
 
     // There is space for the log, but not for a copy as well.
-    let scarce =
-        DefragmentLimits { disk_left: |_| Some(DefragmentLimits::NORMAL.spare_bytes), ..FAST };
+    let scarce = DefragmentLimits { disk_left: |_| Some(SHIPPED.spare_bytes), ..FAST };
     let error = state.defragment(&scarce).await.unwrap_err();
     assert!(matches!(error, DefragmentError::NoDiskSpace), "{error}");
     assert_eq!(files(folder.path()), ["state-000001"]);
@@ -286,9 +288,13 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     let fills = |_: &Generations| {
         static CHECKS: AtomicUsize = AtomicUsize::new(0);
         let is_first = CHECKS.fetch_add(1, Ordering::SeqCst) == 0;
-        Some(if is_first { u64::MAX } else { DefragmentLimits::NORMAL.spare_bytes - 1 })
+        Some(if is_first { u64::MAX } else { SHIPPED.spare_bytes - 1 })
     };
-    let filled = DefragmentLimits { disk_left: fills, piece_bytes: 1 << 10, ..FAST };
+    let filled = DefragmentLimits {
+        disk_left: fills,
+        tuning: DefragmentTuning { piece_bytes: 1 << 10, ..FAST.tuning },
+        ..FAST
+    };
     let error = state.defragment(&filled).await.unwrap_err();
     assert!(matches!(error, DefragmentError::NoDiskSpace), "{error}");
     assert_eq!(files(folder.path()), ["state-000001"]);
@@ -298,7 +304,11 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     state.defragment(&DefragmentLimits { disk_left: |_| None, ..FAST }).await.unwrap();
     apply(&state, 2000..2100);
     state
-        .defragment(&DefragmentLimits { disk_left: |_| Some(0), spare_bytes: 0, ..FAST })
+        .defragment(&DefragmentLimits {
+            disk_left: |_| Some(0),
+            tuning: DefragmentTuning { spare_bytes: 0, ..FAST.tuning },
+            ..FAST
+        })
         .await
         .unwrap();
     check(folder.path(), state, 2100).await;
@@ -308,7 +318,7 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
 #[tokio::test]
 async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced() {
     let (folder, state) = with_free_pages().await;
-    let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
+    let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
     // Block each of the two threads in turn, so that the member fails after the flush thread has made the copy current,
@@ -351,7 +361,7 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     drop(draft);
 
     // A snapshot is installed between the copy and the replacement of the tables.
-    let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
+    let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
@@ -398,7 +408,10 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
 #[tokio::test]
 async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
     let (folder, state) = with_free_pages().await;
-    let coarse = DefragmentLimits { piece_bytes: 1 << 20, ..FAST };
+    let coarse = DefragmentLimits {
+        tuning: DefragmentTuning { piece_bytes: 1 << 20, ..FAST.tuning },
+        ..FAST
+    };
     let mut upto = 2000;
     for polls in 0.. {
         let mut defragmenting = Box::pin(state.defragment(&coarse));
@@ -429,7 +442,7 @@ async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
 #[tokio::test]
 async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation() {
     let (folder, state) = with_free_pages().await;
-    let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
+    let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
     state.abandon();
@@ -442,7 +455,7 @@ async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation()
 
 #[test]
 fn only_large_and_mostly_free_files_are_defragmented() {
-    let limits = DefragmentLimits::NORMAL;
+    let limits = DefragmentLimits::new(SHIPPED);
     assert!(!limits.are_passed((100 << 20, 60 << 20)));
     assert!(limits.are_passed((100 << 20, 65 << 20)));
     assert!(!limits.are_passed((200 << 20, 99 << 20)));
@@ -452,7 +465,7 @@ fn only_large_and_mostly_free_files_are_defragmented() {
 /// Simulates 100 members whose files need a defragmentation at the same time. Returns how many members have begun after
 /// a tenth of the longest random delay, and how many after the whole delay.
 fn begun(members: &mut [Schedule], now: Instant) -> (usize, usize) {
-    let rest = DefragmentLimits::NORMAL.rest;
+    let rest = SHIPPED.rest;
     let begun = |members: &mut [Schedule], now: Instant| {
         members.iter_mut().map(|when| usize::from(when.is_it(now, true))).sum::<usize>()
     };
@@ -463,13 +476,13 @@ fn begun(members: &mut [Schedule], now: Instant) -> (usize, usize) {
 
 #[test]
 fn members_that_need_defragmentation_together_begin_it_at_different_times() {
-    let limits = DefragmentLimits::NORMAL;
+    let limits = DefragmentLimits::new(SHIPPED);
     let mut members: Vec<Schedule> = (0..100).map(|_| Schedule::new(&limits)).collect();
     let mut now = Instant::now();
     for round in 0..3 {
         let (early, all) = begun(&mut members, now);
         assert!(early < 50 && all == 100, "round {round}: {early} of {all}");
-        now += limits.rest;
+        now += SHIPPED.rest;
         members.iter_mut().for_each(|when| when.has_ended(now, true));
         // Simulate a month in which no file needs a defragmentation.
         for _ in 0..30 {
@@ -481,23 +494,23 @@ fn members_that_need_defragmentation_together_begin_it_at_different_times() {
 
 #[test]
 fn the_pause_between_defragmentations_doubles_after_each_failure() {
-    let limits = DefragmentLimits::NORMAL;
+    let limits = DefragmentLimits::new(SHIPPED);
     let mut when = Schedule::new(&limits);
     let mut now = Instant::now();
-    let mut rest = limits.rest;
+    let mut rest = SHIPPED.rest;
     for _ in 0..20 {
         when.has_ended(now, false);
-        rest = (rest * 2).min(limits.rest_max);
+        rest = (rest * 2).min(SHIPPED.rest_max);
         // The pause must not be reset by a check that finds no need for a defragmentation.
         assert!(!when.is_it(now + rest / 2, false));
         assert!(!when.is_it(now + rest - Duration::from_millis(1), true));
         now += rest * 2;
         assert!(when.is_it(now, true));
     }
-    assert_eq!(rest, limits.rest_max);
+    assert_eq!(rest, SHIPPED.rest_max);
     when.has_ended(now, true);
-    assert!(!when.is_it(now + limits.rest - Duration::from_millis(1), true));
-    assert!(when.is_it(now + limits.rest * 2, true));
+    assert!(!when.is_it(now + SHIPPED.rest - Duration::from_millis(1), true));
+    assert!(when.is_it(now + SHIPPED.rest * 2, true));
 }
 
 /// The test deletes every second key, so that all pages are half empty but no page is free.

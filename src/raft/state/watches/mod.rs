@@ -27,12 +27,11 @@
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
-use crate::api::{
-    Cursor, CursorId, CursorUpdate, Position, RANGE_BYTES_MAX, WatchRequest, WatchResponse,
-};
+use crate::api::{Cursor, CursorId, CursorUpdate, Position, WatchRequest, WatchResponse};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{Events, View};
+use crate::tuning::tuning;
 use crate::types::{KeyRange, Revision, limits};
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
@@ -448,7 +447,7 @@ impl WatchStreams {
                 end: cursor.range.end.map(|end| Bytes::copy_from_slice(&end)),
             };
             let bytes = cursors.range_bytes + cursor.range.bytes();
-            if cursors.waiting.len() >= CURSORS_MAX || bytes > RANGE_BYTES_MAX {
+            if cursors.waiting.len() >= CURSORS_MAX || bytes > tuning().watch_range_bytes_max {
                 return Err(Reason::TooManyRequests.into());
             }
             cursors.remove(number, id, &mut ranges);

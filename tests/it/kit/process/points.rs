@@ -9,7 +9,8 @@
 //! depend on timing or on a power loss are only found reliably by the simulation.
 
 use super::member::say;
-use quorate::sim::{Bug, Hook, Point, install_hook};
+use quorate::sim::{Bug, DefragmentTuning, Hook, Point, Tuning, install_hook, install_tuning};
+use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,12 +26,25 @@ struct Armed {
 struct Points {
     armed: Mutex<Vec<Armed>>,
     bugs: Vec<Bug>,
-    shrinks_early: bool,
 }
 
-/// Arms the points of this process. With a hook, the library flushes at each check and has small
-/// caches and short times, unlike in production. So the member gets a hook only if it has points or
-/// bugs, or if `make stress ONLY=crash` has set `HOOK`.
+/// Defragments a file as soon as a few pages are free. A test lasts only seconds, and would never reach the shipped
+/// thresholds.
+const EARLY: DefragmentTuning = DefragmentTuning {
+    free_percent: 5,
+    free_bytes: 8 << 10,
+    piece_bytes: 64 << 10,
+    bytes_per_second: NonZeroU64::new(4 << 20).unwrap(),
+    spare_bytes: 0,
+    look_every: Duration::from_millis(25),
+    rest: Duration::from_millis(500),
+    rest_max: Duration::from_secs(2),
+    ..Tuning::SHIPPED.defragmentation
+};
+
+/// Arms the points of this process. To reach them, the member flushes at each check and has small
+/// caches and short times, unlike in production. So it gets a hook and that tuning only if it has
+/// points or bugs, or if `make stress ONLY=crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
     let is_set = |name| std::env::var_os(name).is_some();
     if words.is_empty() && !is_set("BUGS") && !is_set("HOOK") {
@@ -44,7 +58,12 @@ pub(super) fn arm(words: &str, shrinks_early: bool) {
     let bugs = std::env::var("BUGS").unwrap_or_default();
     let bugs = bugs.split(',').filter(|name| !name.is_empty());
     let bugs = bugs.map(|name| Bug::named(name).expect("a bug of that name")).collect();
-    install_hook(Points { armed: Mutex::new(armed.collect()), bugs, shrinks_early });
+    install_hook(Points { armed: Mutex::new(armed.collect()), bugs });
+    let mut tuning = Tuning::SHORT_RUNS;
+    if shrinks_early {
+        tuning.defragmentation = EARLY;
+    }
+    install_tuning(tuning);
 }
 
 impl Points {
@@ -72,9 +91,5 @@ impl Hook for Points {
 
     fn bug(&self, bug: Bug) -> bool {
         self.bugs.contains(&bug)
-    }
-
-    fn shrinks_early(&self) -> bool {
-        self.shrinks_early
     }
 }

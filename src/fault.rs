@@ -78,7 +78,7 @@ named! {
         FoundingReserved, FoundingChecked, FoundingStored, AutopilotSteps, RefoundingRetired,
         RestoreRenumbered,
         // A group with an anchor renews its permit, saves, and is closed or replaced.
-        PermitConfirmed, BackupStored, SaveRecorded, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
+        PermitConfirmed, SavedStateStored, SaveRecorded, ClaimPrepared, ClaimWritten, ClosingStored, ClosingRetired,
         // A tool replaces the data of an anchor.
         RecordBlocked,
     }
@@ -117,27 +117,27 @@ named! {
         // Replicas that found a group and replace its members.
         FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
-        SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
+        SplitBrainIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
         SilenceBeginsAnew, ShutdownGivesUpEarly, SessionsAreNotAwaited, LostGroupIsKept,
         FailedLookupRestartsWait,
         // The rules of an anchor.
         SwapKeepsNonce, RenewsOtherGroup, PermitCountsFromAnswer, LongerPermitIsForgotten,
-        ServesWithoutPermit, SessionOutlivesPermit, ClaimsEarly, ClaimsWithOlderCopy, AnyVoterClaims,
-        VoterClaimsOtherGroup, ClosesWithoutBackup, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
+        ServesWithoutPermit, SessionOutlivesPermit, ClaimsEarly, ClaimsWithOlderData, AnyVoterClaims,
+        VoterClaimsOtherGroup, ClosesWithoutSaving, ClaimRepeatsRevisions, ClaimEndsLiveSessions,
         BlankIsClaimedAtOnce, BlankNeedsNoPermit, SavedDoesNotWait, SavedInEarlierGroup,
-        JobStartIsNotSaved, WatchesAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
-        MovedCopyStaysHidden, StaleRecordIsTrusted, WatchOutlivesTimeline,
+        JobStartIsNotSaved, WaitsAreAdded, NotesOutliveNonce, ClaimsBesideLeader,
+        MovedDataStaysHidden, StaleRecordIsTrusted, WaitOutlivesTimeline,
         ResumesAfterFailover, ClaimsBesideOtherPrimary, OldPrimaryFounds, ResumesWithoutAsking,
         JointStepIsSkipped,
         // The leader's saves, and a command that replaces the data of an anchor.
-        BackupIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
+        SavedStateIsNotChecked, TooLargeIsOk, TakeoverDoesNotWait,
         // Writes that wait for the anchor, and its changes.
         WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,
-        ChangesAreDroppedFirst, BackupIsReadFirst, LaggingSaverDropsChanges, AppendFollowsAnySave,
+        ChangesAreDroppedFirst, SavedStateIsReadFirst, LaggingSaverDropsChanges, AppendFollowsAnySave,
         // Faults that last.
         LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.
-        ForeignCopyCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
+        ForeignDataCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
         RestoreIgnoresClock, TailKeepsRevisions,
         // A transaction as a closure.
         RangeMissesDeletes,

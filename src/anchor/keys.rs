@@ -12,7 +12,7 @@
 //! Invariant: a process replaces a saved state that it cannot open only if it has opened or sealed
 //! an earlier one. Otherwise one mistyped key would lock all other replicas out.
 
-use super::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition, StoredForm};
+use super::objects::{AnchorChange, AnchorError, DataPosition, SavedState, StoredForm};
 use super::sealing::Envelope;
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
@@ -129,13 +129,13 @@ impl AnchorKeys {
     /// `pause` after they have not opened it, because each attempt reads the whole object.
     pub(super) fn needs_check(
         &self,
-        has_backup: bool,
+        has_saved_state: bool,
         pause: Duration,
     ) -> Result<bool, AnchorError> {
         let mut state = self.state();
         let is_due = match state.check {
             _ if self.options.is_tool => false,
-            KeyCheck::Due => has_backup,
+            KeyCheck::Due => has_saved_state,
             KeyCheck::Done => false,
             KeyCheck::Failed(at) if at.elapsed() < pause => return Err(AnchorError::OtherSecret),
             KeyCheck::Failed(_) => true,
@@ -148,25 +148,25 @@ impl AnchorKeys {
     }
 
     /// A new table may refuse plain data, so a lost saved state is replaced by a sealed one.
-    pub(super) fn note_missing_backup(&self) {
+    pub(super) fn note_missing_saved_state(&self) {
         let mut state = self.state();
         if matches!(state.stored, StoredSeal::Plain) {
             state.stored = StoredSeal::Unknown;
         }
     }
 
-    fn label(&self, from: Option<CopyPosition>, to: CopyPosition) -> Vec<u8> {
+    fn label(&self, from: Option<DataPosition>, to: DataPosition) -> Vec<u8> {
         let mut label = Vec::new();
         self.name.write(&mut label);
         (from, to).write(&mut label);
         label
     }
 
-    pub(super) fn open_backup(
+    pub(super) fn open_saved_state(
         &self,
-        stored: AnchorBackup,
+        stored: SavedState,
         form: StoredForm,
-    ) -> Result<AnchorBackup, AnchorError> {
+    ) -> Result<SavedState, AnchorError> {
         if form == StoredForm::Plain {
             let mut state = self.state();
             // A group that has sealed its data does not follow a store that goes back in time.
@@ -185,18 +185,21 @@ impl AnchorKeys {
         let mut state = self.state();
         state.stored = StoredSeal::Sealed(envelope);
         state.check = KeyCheck::Done;
-        Ok(AnchorBackup { data, ..stored })
+        Ok(SavedState { data, ..stored })
     }
 
     /// The object for the store. Pass the second value to [`Self::note_written`] after the write.
-    pub(super) fn seal_backup(
+    pub(super) fn seal_saved_state(
         &self,
-        backup: &AnchorBackup,
+        saved_state: &SavedState,
         level: Level,
     ) -> Result<(Vec<u8>, NewSeal), AnchorError> {
         let secrets = self.secrets_for(level);
         if secrets.is_empty() {
-            return Ok((backup.encode(StoredForm::Plain), NewSeal { secrets, envelope: None }));
+            return Ok((
+                saved_state.encode(StoredForm::Plain),
+                NewSeal { secrets, envelope: None },
+            ));
         }
         let mut envelope = match &self.state().stored {
             // While the group changes its secret, the replicas may list one that the tool lacks.
@@ -204,8 +207,8 @@ impl AnchorKeys {
             _ => Envelope::new()?,
         };
         envelope.add(&secrets)?;
-        let data = envelope.seal(&self.label(None, backup.position), &backup.data)?;
-        let sealed = AnchorBackup { data, ..backup.clone() }.encode(StoredForm::Sealed);
+        let data = envelope.seal(&self.label(None, saved_state.position), &saved_state.data)?;
+        let sealed = SavedState { data, ..saved_state.clone() }.encode(StoredForm::Sealed);
         Ok((sealed, NewSeal { secrets, envelope: Some(envelope) }))
     }
 

@@ -69,12 +69,12 @@ impl Envelope {
         label: &[u8],
         secrets: &[SealingKey],
     ) -> Result<(Bytes, Self), AnchorError> {
-        let parts = SealedParts::of(sealed).ok_or(AnchorError::DamagedBackup)?;
+        let parts = SealedParts::of(sealed).ok_or(AnchorError::DamagedSavedState)?;
         let key = secrets.iter().find_map(|secret| parts.object_key(secret));
         let key = key.ok_or(AnchorError::OtherSecret)?;
         let mut data = parts.body.to_vec();
         let length = cipher::decrypt(&key, parts.nonce, label, &mut data);
-        data.truncate(length.ok_or(AnchorError::DamagedBackup)?);
+        data.truncate(length.ok_or(AnchorError::DamagedSavedState)?);
         Ok((data.into(), Self { key, salt: parts.salt, wrapped: parts.wrapped.to_vec() }))
     }
 }

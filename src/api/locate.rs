@@ -110,7 +110,7 @@ pub(crate) struct ReplicaPresence {
     /// For how long the replica has found no leader.
     pub(crate) leaderless_for: Duration,
     /// Whether another group of the same name has had a leader recently.
-    pub(crate) sees_two_groups: bool,
+    pub(crate) sees_split_brain: bool,
     /// Whether an operator has recently asked this replica to found the group again.
     pub(crate) is_told_to_refound: bool,
     pub(crate) details: ReplicaDetails,
@@ -326,7 +326,7 @@ layout!(struct GroupOrigin { id, revision });
 layout!(struct MemberPresence { id, leader, last_entry, voters, is_blank, has_failed });
 layout!(struct LastEntry { term, leader, index });
 layout!(struct ReplicaPresence {
-    options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
+    options, clock, restored, leaving_for, leaderless_for, sees_split_brain, is_told_to_refound,
 } without details);
 layout!(struct ReplicaDetails { host, longest_session, silent, deleted, anchor, is_protected, } without faults);
 layout!(struct ReplicaFaults { lacks_disk, lacks_store, crashed_ago });
@@ -448,7 +448,7 @@ mod tests {
                 restored: 17,
                 leaving_for: Some(millis(18)),
                 leaderless_for: millis(19),
-                sees_two_groups: false,
+                sees_split_brain: false,
                 is_told_to_refound: true,
                 details: ReplicaDetails::default(),
             }),

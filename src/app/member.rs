@@ -92,7 +92,7 @@ impl Participant for OwnReplica {
 
     fn saved_keys(&self) -> Option<SavedKeysReader> {
         let read = Box::new(self.0.saved_keys()?);
-        Some(SavedKeysReader { read, changes: self.0.newer_backups()? })
+        Some(SavedKeysReader { read, changes: self.0.newer_saved_states()? })
     }
 
     fn unreadiness(&self) -> Option<String> {

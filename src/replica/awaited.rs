@@ -53,17 +53,17 @@ pub(super) fn of_anchor(
 }
 
 pub(super) fn of_peers(seen: &Observed<'_>, machine: &ReplicaMachine, listen: &str) -> String {
-    let round = seen.round;
-    let in_group = round.nodes().filter(|node| node.group.is_some());
+    let probe = seen.probe;
+    let in_group = probe.nodes().filter(|node| node.group.is_some());
     if let Some(node) = in_group.max_by_key(|node| node.member.is_some()) {
-        let copies = node.group.and_then(|group| round.lost_majority(group));
+        let copies = node.group.and_then(|group| probe.lost_majority(group));
         let advice = copies.map_or(Problem::NoLeader, |copies| Problem::MajorityLost { copies });
         return format!("a leader of the group that {} belongs to: {advice}", node.address);
     }
     let list = &seen.list_name;
-    let is_listed = round.answers.contains_key(&seen.own.process);
-    let what = if !round.gaps.is_empty() {
-        let gaps = round.first_gaps();
+    let is_listed = probe.answers.contains_key(&seen.own.process);
+    let what = if !probe.gaps.is_empty() {
+        let gaps = probe.first_gaps();
         format!(
             "an answer from each replica in {list}, because any of them could have the group: {gaps}"
         )
@@ -71,7 +71,7 @@ pub(super) fn of_peers(seen: &Observed<'_>, machine: &ReplicaMachine, listen: &s
         format!("its own address to appear in {list}")
     } else {
         let expect = seen.options.expect;
-        format!("{expect} replicas that found a group: {list} lists {}", round.answers.len())
+        format!("{expect} replicas that found a group: {list} lists {}", probe.answers.len())
     };
     let listed = &machine.listed;
     let has_only_ipv6 = !listed.is_empty() && listed.iter().all(|address| address.starts_with('['));

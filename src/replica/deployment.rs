@@ -149,12 +149,12 @@ impl Deployment for Roster {
 
     fn alarms(&self, leads: bool) -> Vec<Alarm> {
         let anchor = self.anchor.as_deref();
-        let is_nearly_full = |anchor: &AnchorLink| anchor.troubles().backup.is_nearly_full;
+        let is_nearly_full = |anchor: &AnchorLink| anchor.troubles().saved_state.is_nearly_full;
         let conditions = [
-            (Alarm::TwoGroups, self.report().sees_two_groups),
+            (Alarm::TwoGroups, self.report().sees_split_brain),
             (Alarm::OptionsDiffer, leads && self.options_differ()),
             (Alarm::AnchorFails, anchor.is_some_and(AnchorLink::keeps_failing)),
-            (Alarm::NotSaved, leads && anchor.is_some_and(AnchorLink::lacks_backup)),
+            (Alarm::NotSaved, leads && anchor.is_some_and(AnchorLink::lacks_saved_state)),
             (Alarm::AnchorNearlyFull, leads && anchor.is_some_and(is_nearly_full)),
         ];
         let raised = conditions.into_iter().filter_map(|(alarm, holds)| holds.then_some(alarm));
@@ -166,7 +166,7 @@ impl Deployment for Roster {
         // Only the Raft leader reports these figures.
         let anchor = autopilot.as_ref().and(self.anchor.as_deref());
         // The status has no age for a missing save, and an age of 0 would hide that from alerts.
-        let save_age = anchor.and_then(|anchor| anchor.troubles().backup.age());
+        let save_age = anchor.and_then(|anchor| anchor.troubles().saved_state.age());
         let status = anchor.map(|anchor| anchor.status(context.identity.group));
         let status = status.as_ref();
         let usage = status.and_then(|status| status.usage.as_ref());

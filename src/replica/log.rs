@@ -60,7 +60,7 @@ impl ReplicaLog {
 
     pub(super) fn alarms(&mut self, seen: &Observed<'_>, is_cut_off: bool) {
         let group = &self.roster.name;
-        if self.logged.two_groups.is_due(self.roster.report().sees_two_groups) {
+        if self.logged.two_groups.is_due(self.roster.report().sees_split_brain) {
             tracing::error!(group, "{}", Alarm::TwoGroups);
         }
         let anchor = self.roster.anchor.as_ref();
@@ -69,7 +69,7 @@ impl ReplicaLog {
             tracing::error!(group, "{}", Alarm::StoresDiffer);
         }
         if self.logged.cut_off.is_due(is_cut_off) {
-            tracing::error!(group, calls = seen.round.first_gaps(), "{}", Problem::CutOff);
+            tracing::error!(group, calls = seen.probe.first_gaps(), "{}", Problem::CutOff);
         }
     }
 
@@ -103,8 +103,8 @@ impl ReplicaLog {
                 } else if what == Awaiting::LeadersWrite {
                     text += ". A leader answers, but this store does not show its latest write. If \
                              the store is a copy, this replica founds a separate group";
-                } else if !seen.round.unanswered.is_empty() {
-                    text += &format!(". The latest calls have failed: {}", seen.round.first_gaps());
+                } else if !seen.probe.unanswered.is_empty() {
+                    text += &format!(". The latest calls have failed: {}", seen.probe.first_gaps());
                 }
                 if seen.leaderless_for() >= seen.settled() && self.logged.waiting.is_due(true) {
                     tracing::info!("the replica waits for {text}");

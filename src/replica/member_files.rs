@@ -39,7 +39,7 @@ pub(crate) struct ReplicaFiles {
 
 /// Describes the data that was read from a stopped member.
 #[derive(Clone, Debug)]
-pub(crate) struct StoppedCopy {
+pub(crate) struct StoppedData {
     pub(crate) revision: u64,
     pub(crate) last_entry: LastEntry,
     /// There are two sets during joint consensus.
@@ -49,13 +49,13 @@ pub(crate) struct StoppedCopy {
 /// The saved state that the last replica leaves in its anchor.
 #[derive(Debug)]
 pub(crate) struct LastExcerpt {
-    pub(crate) copy: StoppedCopy,
+    pub(crate) copy: StoppedData,
     pub(crate) data: Bytes,
     pub(crate) level: Level,
     pub(crate) has_sessions: bool,
 }
 
-impl StoppedCopy {
+impl StoppedData {
     fn of(view: &View) -> Result<Self, Fault> {
         let voters = voters(view)?;
         Ok(Self { revision: view.revision().get(), last_entry: last_entry(view.applied()), voters })
@@ -107,7 +107,7 @@ impl ReplicaFiles {
         &self,
         tail: Tail,
         saved: Option<LastEntry>,
-    ) -> Result<StoppedCopy, Error> {
+    ) -> Result<StoppedData, Error> {
         let path = self.data.join(BACKUP);
         let file = lmdb::create_file(&path).map_err(lmdb::cannot("make", &path))?;
         let failure = RefCell::new(None);
@@ -115,7 +115,7 @@ impl ReplicaFiles {
             (&file).write_all(&chunk).map_err(|it| failure.replace(Some(it))).is_ok()
         };
         let copy = self.read(tail, saved, |view, origin| {
-            let copy = StoppedCopy::of(&view)?;
+            let copy = StoppedData::of(&view)?;
             send_backup(view, origin, CHUNK_BYTES, &write).map(|_| copy)
         });
         let synced = failure.into_inner().map_or_else(|| file.sync_all(), Err);
@@ -184,7 +184,7 @@ impl ReplicaFiles {
             let excerpt = if has_sessions { whole } else { view.excerpt(origin, options)? };
             let data = excerpt.bytes.ok_or_else(|| Fault::from_reason(Reason::TooLargeToSave))?;
             Ok(LastExcerpt {
-                copy: StoppedCopy::of(&view)?,
+                copy: StoppedData::of(&view)?,
                 data,
                 level: excerpt.level,
                 has_sessions,

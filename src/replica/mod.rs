@@ -26,7 +26,7 @@
 //! |---|---|
 //! | [`machine`] | decides when to found, join, serve and leave, without I/O and without a clock |
 //! | [`driver`] | the task that observes, asks the other replicas, and carries the steps out |
-//! | [`round`] | the answers to one probe of the other replicas, and what follows from them |
+//! | [`probe`] | the answers to one probe of the other replicas, and what follows from them |
 //! | [`renewal`] | the task that reads the anchor's record, and renews the permit |
 //! | [`deployment`] | the hooks of the replica's member, which lead to the next three |
 //! | [`autopilot`] | on the Raft leader: keeps the wanted voters and learners |
@@ -58,10 +58,10 @@ mod machine;
 mod member_files;
 mod options;
 mod peers;
+mod probe;
 mod protection;
 mod renewal;
 mod roster;
-mod round;
 mod saved_keys;
 mod saving;
 mod shared;
@@ -455,8 +455,8 @@ impl Replica {
         self.0.roster.own().earlier_process.is_some()
     }
 
-    pub(crate) fn newer_backups(&self) -> Option<watch::Receiver<()>> {
-        Some(self.0.roster.anchor.as_ref()?.newer_backups.subscribe())
+    pub(crate) fn newer_saved_states(&self) -> Option<watch::Receiver<()>> {
+        Some(self.0.roster.anchor.as_ref()?.newer_saved_states.subscribe())
     }
 
     /// A function that reads the keys in the saved state, if the replica has an anchor.

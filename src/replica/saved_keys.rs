@@ -31,19 +31,20 @@ pub(super) fn reader(anchor: Arc<AnchorLink>, client: Client) -> impl Fn() -> Sa
 /// Only tasks on the replica's runtime may call the store.
 async fn on_own_runtime(anchor: Arc<AnchorLink>, client: Client) -> Option<KeysAtRevision> {
     let (sender, answer) = oneshot::channel();
-    let _task = client.spawn(async move { _ = sender.send(complete_backup(&anchor).await) });
-    let Some(backup) = answer.await.ok()?? else { return Some(Arc::default()) };
-    client.run_blocking(move || keys_of_backup(&backup)).await.ok()?.ok().map(Arc::new)
+    let _task = client.spawn(async move { _ = sender.send(complete_saved_state(&anchor).await) });
+    let Some(saved_state) = answer.await.ok()?? else { return Some(Arc::default()) };
+    client.run_blocking(move || keys_of_backup(&saved_state)).await.ok()?.ok().map(Arc::new)
 }
 
 /// Returns `Some(None)` for a new service, and `None` if the saved state may lack saved writes.
-pub(super) async fn complete_backup(anchor: &AnchorLink) -> Option<Option<Bytes>> {
+pub(super) async fn complete_saved_state(anchor: &AnchorLink) -> Option<Option<Bytes>> {
     // A store that has never answered must not delay a read of the member's own data.
     anchor.rules().record()?;
     let (record, _) = anchor.fetch_record().await.ok()??;
-    let backup = anchor.read_backup().await.ok()?;
-    choose_source(&record, None, Ok(backup.as_ref().map(|backup| backup.position))).ok()?;
+    let saved_state = anchor.read_saved_state().await.ok()?;
+    choose_source(&record, None, Ok(saved_state.as_ref().map(|saved_state| saved_state.position)))
+        .ok()?;
     let is_new =
         record.group.is_none() && !anchor.is_adopting && anchor.rules().check_empty_start().is_ok();
-    (backup.is_some() || is_new).then(|| backup.map(|backup| backup.data))
+    (saved_state.is_some() || is_new).then(|| saved_state.map(|saved_state| saved_state.data))
 }

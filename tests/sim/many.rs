@@ -211,17 +211,17 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FailedLookupRestartsWait
         | Bug::InterruptedRefoundingIsEmpty
         | Bug::TailKeepsRevisions
-        | Bug::SecondGroupIsNotSought => "replicas",
+        | Bug::SplitBrainIsNotSought => "replicas",
         Bug::SwapKeepsNonce
         | Bug::RenewsOtherGroup
         | Bug::LongerPermitIsForgotten
         | Bug::ServesWithoutPermit
         | Bug::SessionOutlivesPermit
         | Bug::ClaimsEarly
-        | Bug::ClaimsWithOlderCopy
+        | Bug::ClaimsWithOlderData
         | Bug::AnyVoterClaims
         | Bug::VoterClaimsOtherGroup
-        | Bug::ClosesWithoutBackup
+        | Bug::ClosesWithoutSaving
         | Bug::ClaimRepeatsRevisions
         | Bug::ClaimEndsLiveSessions
         | Bug::BlankIsClaimedAtOnce
@@ -229,7 +229,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::SavedDoesNotWait
         | Bug::SavedInEarlierGroup
         | Bug::JointStepIsSkipped
-        | Bug::ForeignCopyCounts
+        | Bug::ForeignDataCounts
         | Bug::LaterGroupCounts
         | Bug::RevertedFolderCounts
         | Bug::OldNonceAdmits
@@ -238,24 +238,24 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::SaveIgnoresRecord
         | Bug::WholeSaveNeedsNoRecord
         | Bug::ChangesAreDroppedFirst
-        | Bug::BackupIsReadFirst
+        | Bug::SavedStateIsReadFirst
         | Bug::LaggingSaverDropsChanges
         | Bug::AppendFollowsAnySave
-        | Bug::MovedCopyStaysHidden
+        | Bug::MovedDataStaysHidden
         | Bug::JobStartIsNotSaved => "anchor",
-        Bug::BackupIsNotChecked
+        Bug::SavedStateIsNotChecked
         | Bug::TooLargeIsOk
         | Bug::QuotaIsIgnored
         | Bug::TakeoverDoesNotWait => "saves",
         Bug::PermitCountsFromAnswer
-        | Bug::WatchesAreAdded
+        | Bug::WaitsAreAdded
         | Bug::NotesOutliveNonce
         | Bug::ClaimsBesideLeader
         | Bug::LeaderWithoutStoreStays
         | Bug::StalledMemberStays
         | Bug::CrashingVotersStay => "lasting",
         Bug::StaleRecordIsTrusted
-        | Bug::WatchOutlivesTimeline
+        | Bug::WaitOutlivesTimeline
         | Bug::ResumesAfterFailover
         | Bug::ClaimsBesideOtherPrimary
         | Bug::ResumesWithoutAsking

@@ -66,7 +66,7 @@ const NOT_IN_CORE: &[&str] = &[
 /// The files that make the decisions of a replica, and names that they must not use.
 const DECIDES_FOR_REPLICA: &[&str] = &[
     "src/replica/machine/",
-    "src/replica/round.rs",
+    "src/replica/probe.rs",
     "src/anchor/rules/mod.rs",
     "src/anchor/joiners.rs",
 ];

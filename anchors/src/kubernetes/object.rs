@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 const RECORD_KEY: &str = "quorate-record";
-const BACKUP_KEY: &str = "quorate-backup";
+const SAVED_STATE_KEY: &str = "quorate-backup";
 const INTERRUPTION_KEY: &str = "quorate-interrupted";
 
 #[derive(Clone)]
@@ -70,7 +70,7 @@ impl Object {
         let json = &self.json;
         let (own, content) = match self.slot {
             AnchorSlot::Record => (&json["metadata"]["annotations"][RECORD_KEY], &json["spec"]),
-            AnchorSlot::Backup => (&json["data"][BACKUP_KEY], &json["data"]),
+            AnchorSlot::Backup => (&json["data"][SAVED_STATE_KEY], &json["data"]),
         };
         match own.as_str() {
             Some(text) if self.slot == AnchorSlot::Record => Ok(Some(text.into())),
@@ -86,7 +86,7 @@ impl Object {
 
     pub(super) fn with_bytes(mut self, bytes: &[u8]) -> io::Result<Self> {
         if self.slot == AnchorSlot::Backup {
-            self.json["data"][BACKUP_KEY] = BASE64_STANDARD.encode(bytes).into();
+            self.json["data"][SAVED_STATE_KEY] = BASE64_STANDARD.encode(bytes).into();
         } else {
             self.set_holder(&self.bytes()?.unwrap_or_default(), bytes);
             let text = str::from_utf8(bytes).map_err(io::Error::other)?;

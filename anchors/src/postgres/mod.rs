@@ -42,9 +42,9 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
 
 /// A whole save has to end within a sixth of the permit.
-const BACKUP_BYTES_MAX: usize = 8 << 20;
+const SAVED_STATE_BYTES_MAX: usize = 8 << 20;
 /// With less, the whole saves of a large state would cause most of the WAL.
-const CHANGES_BYTES_MAX: usize = BACKUP_BYTES_MAX;
+const CHANGES_BYTES_MAX: usize = SAVED_STATE_BYTES_MAX;
 /// The slot of a change is this, followed by its number.
 const CHANGE_PREFIX: &str = "change/";
 /// Returns one row, also if the object is missing. Its content is empty unless `$3` is true. An
@@ -326,7 +326,7 @@ impl Anchor for Postgres {
     }
 
     fn backup_bytes_max(&self) -> usize {
-        BACKUP_BYTES_MAX
+        SAVED_STATE_BYTES_MAX
     }
 
     fn timeline(&self, version: &str) -> Option<StoreTimeline> {

@@ -14,7 +14,7 @@ use super::AnchorLink;
 use crate::anchor::AnchorSlot;
 use crate::anchor::keys::AnchorKeys;
 use crate::anchor::objects::{
-    AnchorBackup, AnchorChange, AnchorError, AnchorRecord, CopyPosition, StoredForm,
+    AnchorChange, AnchorError, AnchorRecord, DataPosition, SavedState, StoredForm,
 };
 use crate::fault::{Bug, bug};
 use crate::mvcc::merge_changes;
@@ -32,9 +32,9 @@ const LOOKS_MAX: u32 = 25;
 
 /// A save that waits for its swap of the record.
 pub(crate) struct RecordedSave {
-    pub(crate) position: CopyPosition,
+    pub(crate) position: DataPosition,
     /// For an append: the position at which the change begins. `None` after a whole save.
-    pub(crate) after: Option<CopyPosition>,
+    pub(crate) after: Option<DataPosition>,
     /// The number and the bytes of the change. A whole save has 0, and no bytes.
     pub(crate) number: u32,
     pub(crate) change: Vec<u8>,
@@ -115,20 +115,22 @@ impl AnchorLink {
 
     /// The saved state with the changes that follow it. If the caller has read the record before,
     /// the result has all that this record counts as saved, unless the store has lost it.
-    pub(crate) fn read_backup(&self) -> BoxFuture<'_, Result<Option<AnchorBackup>, AnchorError>> {
+    pub(crate) fn read_saved_state(
+        &self,
+    ) -> BoxFuture<'_, Result<Option<SavedState>, AnchorError>> {
         Box::pin(async move {
             // In the other order, a whole save could drop the changes of the saved state that was
             // read.
             let mut early = None;
-            if bug(Bug::BackupIsReadFirst) {
-                early = Some(self.read_backup_alone().await?);
+            if bug(Bug::SavedStateIsReadFirst) {
+                early = Some(self.read_saved_state_alone().await?);
             }
             let changes = self.read_changes().await?;
-            let backup = match early {
-                Some(backup) => backup,
-                None => self.read_backup_alone().await?,
+            let saved_state = match early {
+                Some(saved_state) => saved_state,
+                None => self.read_saved_state_alone().await?,
             };
-            backup.map(|backup| merged(backup, changes, &self.keys)).transpose()
+            saved_state.map(|saved_state| merged(saved_state, changes, &self.keys)).transpose()
         })
     }
 
@@ -143,24 +145,24 @@ impl AnchorLink {
         let stored = self.call(self.store.read_changes()).await?;
         let decoded = stored.iter().map(|bytes| AnchorChange::decode(bytes));
         // The data then ends before a damaged change, and the record shows that it lacks writes.
-        decoded.filter(|change| *change != Err(AnchorError::DamagedBackup)).collect()
+        decoded.filter(|change| *change != Err(AnchorError::DamagedSavedState)).collect()
     }
 }
 
-/// Adds the `changes` that follow `backup` without a gap. The others are older, or of other groups.
+/// Adds the `changes` that follow `saved_state` without a gap. The others are older, or of other groups.
 fn merged(
-    backup: AnchorBackup,
+    saved_state: SavedState,
     mut changes: Vec<(AnchorChange, StoredForm)>,
     keys: &AnchorKeys,
-) -> Result<AnchorBackup, AnchorError> {
+) -> Result<SavedState, AnchorError> {
     sort_by_key(&mut changes, |(change, _)| change.from);
-    let mut position = backup.position;
+    let mut position = saved_state.position;
     let mut rows = Vec::new();
     for (change, form) in changes {
         // Only these are opened, because the others may be sealed for an earlier secret.
         if change.from.group == position.group && (change.from..change.to).contains(&position) {
             let change = match keys.open_change(change, form) {
-                Err(AnchorError::DamagedBackup) => continue,
+                Err(AnchorError::DamagedSavedState) => continue,
                 opened => opened?,
             };
             position = change.to;
@@ -168,15 +170,15 @@ fn merged(
         }
     }
     if rows.is_empty() {
-        return Ok(backup);
+        return Ok(saved_state);
     }
     // All checksums were right, so an error means that a newer version has written them.
-    let data = merge_changes(&backup.data, &rows).map_err(|fault| {
+    let data = merge_changes(&saved_state.data, &rows).map_err(|fault| {
         AnchorError::Refused(format!(
             "this version of quorate cannot read the anchor's changes: {}. Run the version that \
              has written them",
             fault.reason()
         ))
     })?;
-    Ok(AnchorBackup { position, data, ..backup })
+    Ok(SavedState { position, data, ..saved_state })
 }

@@ -4,14 +4,14 @@
 //! Invariant: only tasks on the replica's runtime call the store. An adapter can tie its
 //! connections to a runtime, and the runtime of a member ends with that member.
 
-mod backups;
 mod changes;
+mod saved_state;
 
-pub(crate) use backups::FoundBackup;
 pub(crate) use changes::{CHANGE_BYTES_MIN, RecordedSave};
+pub(crate) use saved_state::FoundSavedState;
 
 use super::keys::{AnchorKeys, KeyOptions};
-use super::objects::{AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordPhase};
+use super::objects::{AnchorError, AnchorRecord, DataPosition, PERIODS, RecordPhase};
 use super::rules::{AnchorRules, RecordSwap};
 use super::step_limit::limit_steps;
 use super::store::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
@@ -60,18 +60,18 @@ pub(crate) struct AnchorLink {
     pub(crate) saving: watch::Sender<SaveProgress>,
     /// The highest position for which a client has waited. It is not part of `saving`, because
     /// each waiting request would wake all others.
-    pub(crate) wanted: watch::Sender<Option<CopyPosition>>,
+    pub(crate) wanted: watch::Sender<Option<DataPosition>>,
     /// Notified when the record should be read, or renewed, at once.
     pub(crate) prompted: Notify,
     /// Notified when no group serves this replica, and the saved state may have newer data than it.
-    pub(crate) newer_backups: watch::Sender<()>,
+    pub(crate) newer_saved_states: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct AnchorTroubles {
     /// The latest error with the record, and since when each attempt has failed.
     pub(crate) record: Option<AnchorFailure>,
-    pub(crate) backup: BackupReport,
+    pub(crate) saved_state: SavedStateReport,
     /// The address of a leader of this name that has no anchor, and so needs no permit.
     pub(crate) unanchored_leader: Option<String>,
     /// The record's nonce when this replica last handed the leadership over.
@@ -86,7 +86,7 @@ pub(crate) struct AnchorFailure {
 
 /// What the leader knows about the saved state. It is empty on other replicas.
 #[derive(Debug, Default)]
-pub(crate) struct BackupReport {
+pub(crate) struct SavedStateReport {
     /// Whether the store had a saved state of this leader at the latest write or check.
     pub(crate) is_in_store: bool,
     /// When the store has last had all data apart from sessions, or else when the leadership began.
@@ -97,7 +97,7 @@ pub(crate) struct BackupReport {
     pub(crate) is_nearly_full: bool,
 }
 
-impl BackupReport {
+impl SavedStateReport {
     /// Returns whether the anchor is nearly full.
     pub(crate) fn note_usage(&mut self, usage: AnchorUsage) -> bool {
         let percent = NEARLY_FULL_PERCENT[usize::from(self.is_nearly_full)];
@@ -118,7 +118,7 @@ impl BackupReport {
 impl AnchorTroubles {
     pub(crate) fn error(&self) -> Option<String> {
         let of_record = self.record.as_ref().map(|failure| failure.error.to_string());
-        of_record.or_else(|| self.backup.error().cloned())
+        of_record.or_else(|| self.saved_state.error().cloned())
     }
 }
 
@@ -126,9 +126,9 @@ impl AnchorTroubles {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SaveProgress {
     /// The position up to which the anchor has all changes outside sessions.
-    pub(crate) saved: Option<CopyPosition>,
+    pub(crate) saved: Option<DataPosition>,
     /// Set if the latest save has found the state too large: the position of that state.
-    pub(crate) too_large: Option<CopyPosition>,
+    pub(crate) too_large: Option<DataPosition>,
     /// Whether the store has failed in the latest save.
     pub(crate) is_failing: bool,
     /// Counts the signs that the store has lost data. A save that such a sign overtakes is void.
@@ -154,7 +154,7 @@ impl AnchorLink {
             period,
             answer_time: Mutex::default(),
             opened: Instant::now(),
-            newer_backups: watch::Sender::new(()),
+            newer_saved_states: watch::Sender::new(()),
             bytes_max: store.backup_bytes_max().max(1),
             changes_bytes_max: store.changes_bytes_max(),
             step_limit: None,
@@ -243,27 +243,27 @@ impl AnchorLink {
         let lost = self.rules().record().and_then(|record| record.lost);
         let permit_left = self.permit_left(group);
         let troubles = self.troubles();
-        let backup = &troubles.backup;
+        let saved_state = &troubles.saved_state;
         AnchorStatus {
             permit: self.permit,
             permit_left,
-            backup_age: if backup.is_in_store { backup.age() } else { None },
+            backup_age: if saved_state.is_in_store { saved_state.age() } else { None },
             lost,
             error: troubles.error(),
-            usage: backup.usage.clone(),
+            usage: saved_state.usage.clone(),
             location: None,
         }
     }
 
     /// Whether this leader has failed to save, or has not seen a current saved state for too long.
     /// The last period of the permit is left for the monitor to raise the alarm.
-    pub(crate) fn lacks_backup(&self) -> bool {
-        let report = &self.troubles().backup;
+    pub(crate) fn lacks_saved_state(&self) -> bool {
+        let report = &self.troubles().saved_state;
         report.error().is_some() || report.age() > Some(self.short_permit() - self.period())
     }
 
     /// Confirms no save until the saver has written the whole state again.
-    pub(crate) fn doubt_backup(&self) {
+    pub(crate) fn doubt_saved_state(&self) {
         self.saving.send_modify(|now| {
             now.saved = None;
             now.doubts += 1;
@@ -276,9 +276,9 @@ impl AnchorLink {
             return error;
         }
         let record = self.store.object_name(AnchorSlot::Record);
-        let backup = self.store.object_name(AnchorSlot::Backup);
+        let saved_state = self.store.object_name(AnchorSlot::Backup);
         AnchorError::Refused(format!(
-            "{error}. The record is {record}, and the saved state is {backup}: see \
+            "{error}. The record is {record}, and the saved state is {saved_state}: see \
              `quorate anchor show`"
         ))
     }
@@ -290,7 +290,7 @@ impl AnchorLink {
             self.answer_time.lock().ignore_poison().is_some_and(|time| time < self.period / 5);
         let has_permit = self.rules().has_any_permit(Instant::now());
         let troubles = self.troubles();
-        let only_saves_fail = troubles.record.is_none() && troubles.backup.error().is_some();
+        let only_saves_fail = troubles.record.is_none() && troubles.saved_state.error().is_some();
         let is_short = was_quick && has_permit && !only_saves_fail;
         self.step_limit.unwrap_or(if is_short { self.period } else { self.permit / PERIODS })
     }
@@ -374,15 +374,15 @@ impl AnchorLink {
             };
             // A store that has lost a write of the record may have lost the saved state too.
             if record.phase == RecordPhase::Blank || record.saved < saved {
-                self.doubt_backup();
+                self.doubt_saved_state();
             }
             if updates == self.updates.load(Ordering::SeqCst) {
                 self.updates.fetch_add(1, Ordering::SeqCst);
                 self.rules().note_record(Instant::now(), record, Some(version));
             }
-            if self.rules().needs_backup(Instant::now()) {
+            if self.rules().needs_saved_state(Instant::now()) {
                 // A claim reads the saved state again, and reports a failure.
-                _ = self.read_backup_alone().await;
+                _ = self.read_saved_state_alone().await;
             }
             Ok(())
         })
@@ -445,7 +445,7 @@ impl AnchorLink {
     }
 
     /// Rule 6. Returns `false` if the swap has to be tried again.
-    pub(crate) async fn try_closing(&self, position: CopyPosition) -> Result<bool, AnchorError> {
+    pub(crate) async fn try_closing(&self, position: DataPosition) -> Result<bool, AnchorError> {
         self.read_record().await?;
         // Closing would allow a claim at once, beside a later group that the record has lost.
         if self.rules().forbids_resuming(Instant::now(), position.group.id) {

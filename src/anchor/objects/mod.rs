@@ -34,7 +34,7 @@ const NOTES_BYTES_MAX: usize = 128;
 /// Each address of a dead replica slows the probes of the others down.
 const WAITING_MAX: usize = 7;
 const RECORD_FORMAT: u8 = 1;
-const BACKUP_MAGIC: &[u8; 4] = b"QANC";
+const SAVED_STATE_MAGIC: &[u8; 4] = b"QANC";
 const CHANGE_MAGIC: &[u8; 4] = b"QCHG";
 /// The magic bytes with which an anchor's encrypted saved state and its encrypted changes begin.
 pub const SEALED_PREFIXES: [&[u8; 5]; 2] = [b"QANC\x02", b"QCHG\x02"];
@@ -53,7 +53,7 @@ pub(crate) enum AnchorError {
     Away(String),
     /// Only an operator can remove the cause.
     Refused(String),
-    DamagedBackup,
+    DamagedSavedState,
     DamagedRecord,
     /// The data is intact, and none of this process's secrets opens it.
     OtherSecret,
@@ -75,7 +75,7 @@ pub(crate) struct AnchorRecord {
     /// The addresses of the members.
     pub(crate) members: Vec<String>,
     /// Data at this position, or at a later one, has all saved writes.
-    pub(crate) saved: Option<CopyPosition>,
+    pub(crate) saved: Option<DataPosition>,
     pub(crate) lost: Option<LostWrites>,
     #[serde(skip)]
     pub(crate) notes: RecordNotes,
@@ -130,7 +130,7 @@ pub(crate) struct RecordedGroup {
 
 /// The last log entry in a member's data or in a saved state. Newer data has the greater position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct CopyPosition {
+pub(crate) struct DataPosition {
     pub(crate) group: RecordedGroup,
     term: u64,
     leader: u64,
@@ -138,24 +138,24 @@ pub(crate) struct CopyPosition {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AnchorBackup {
+pub(crate) struct SavedState {
     pub(crate) name: String,
-    pub(crate) position: CopyPosition,
+    pub(crate) position: DataPosition,
     pub(crate) data: Bytes,
 }
 
 /// The rows outside sessions that have changed between two positions in the log of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AnchorChange {
-    pub(crate) from: CopyPosition,
-    pub(crate) to: CopyPosition,
+    pub(crate) from: DataPosition,
+    pub(crate) to: DataPosition,
     pub(crate) rows: Bytes,
 }
 
 layout!(struct AnchorChange { from, to, rows });
 layout!(struct RecordedGroup { first_revision, id });
-layout!(struct CopyPosition { group, term, leader, index });
-layout!(struct AnchorBackup { name, position, data });
+layout!(struct DataPosition { group, term, leader, index });
+layout!(struct SavedState { name, position, data });
 
 #[derive(Deserialize)]
 struct FormatOnly {
@@ -323,16 +323,16 @@ impl AnchorRecord {
     }
 }
 
-impl AnchorBackup {
+impl SavedState {
     pub(super) fn encode(&self, form: StoredForm) -> Vec<u8> {
-        frame(BACKUP_MAGIC, form, self)
+        frame(SAVED_STATE_MAGIC, form, self)
     }
 
     /// Fails unless the saved state is intact, and belongs to the group `name`.
     pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<(Self, StoredForm), AnchorError> {
-        let (backup, form) = unframe::<Self>(BACKUP_MAGIC, bytes)?;
-        check_name("saved state", &backup.name, name)?;
-        Ok((backup, form))
+        let (saved_state, form) = unframe::<Self>(SAVED_STATE_MAGIC, bytes)?;
+        check_name("saved state", &saved_state.name, name)?;
+        Ok((saved_state, form))
     }
 }
 
@@ -355,16 +355,16 @@ fn frame(magic: &[u8; 4], form: StoredForm, object: &impl Layout) -> Vec<u8> {
 }
 
 fn unframe<T: Layout>(magic: &[u8; 4], bytes: &[u8]) -> Result<(T, StoredForm), AnchorError> {
-    let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedBackup)?;
+    let (checked, checksum) = bytes.split_last_chunk().ok_or(AnchorError::DamagedSavedState)?;
     let is_intact = crc32c::crc32c(checked).to_be_bytes() == *checksum;
     let (true, Some([format, body @ ..])) = (is_intact, checked.strip_prefix(magic)) else {
-        return Err(AnchorError::DamagedBackup);
+        return Err(AnchorError::DamagedSavedState);
     };
     check_format("saved state", (*format).into(), StoredForm::Sealed as u8)?;
     let is_sealed = *format == StoredForm::Sealed as u8;
     let object = T::from_bytes(Bytes::copy_from_slice(body));
     let form = if is_sealed { StoredForm::Sealed } else { StoredForm::Plain };
-    Ok((object.map_err(|_| AnchorError::DamagedBackup)?, form))
+    Ok((object.map_err(|_| AnchorError::DamagedSavedState)?, form))
 }
 
 fn check_format(object: &str, format: u64, newest: u8) -> Result<(), AnchorError> {
@@ -407,7 +407,7 @@ impl From<RecordedGroup> for GroupOrigin {
     }
 }
 
-impl CopyPosition {
+impl DataPosition {
     pub(crate) fn new(group: GroupOrigin, LastEntry { term, leader, index }: LastEntry) -> Self {
         Self { group: group.into(), term, leader, index }
     }
@@ -428,7 +428,7 @@ impl fmt::Display for AnchorError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Away(text) | Self::Refused(text) => f.write_str(text),
-            Self::DamagedBackup => f.write_str(
+            Self::DamagedSavedState => f.write_str(
                 "the anchor's saved state is damaged: start a replica that still has its \
                  directory, or restore a file with `quorate restore FILE --into-anchor`, or give \
                  up all data with `quorate anchor accept-loss`",

@@ -18,15 +18,15 @@ fn sealed() -> String {
 fn both_objects_keep_their_bytes_and_no_damage_changes_their_meaning() {
     let record = AnchorRecord::decode(sealed().as_bytes(), "billing").unwrap();
     assert_eq!(record.encode(), sealed().as_bytes());
-    let backup =
-        AnchorBackup { name: "b".into(), position: record.saved.unwrap(), data: "d".into() };
+    let saved_state =
+        SavedState { name: "b".into(), position: record.saved.unwrap(), data: "d".into() };
     let position = [2, 0, 3, 6, 7, 8].map(u64::to_be_bytes).concat();
-    let bytes = backup.encode(StoredForm::Plain);
+    let bytes = saved_state.encode(StoredForm::Plain);
     assert_eq!(
         bytes[..bytes.len() - 4],
         [b"QANC\x01\0\0\0\x01b", &position[..], b"\0\0\0\x01d"].concat()
     );
-    assert_eq!(AnchorBackup::decode(&bytes, "b"), Ok((backup, StoredForm::Plain)));
+    assert_eq!(SavedState::decode(&bytes, "b"), Ok((saved_state, StoredForm::Plain)));
 
     let damaged = |bytes: Vec<u8>| {
         (0..bytes.len()).flat_map(move |at| {
@@ -39,7 +39,8 @@ fn both_objects_keep_their_bytes_and_no_damage_changes_their_meaning() {
     let decoded = |it: Vec<u8>| AnchorRecord::decode(&it, "billing").ok();
     assert!(damaged(record.encode()).filter_map(decoded).all(|it| it == record));
     assert!(
-        damaged(bytes).all(|it| AnchorBackup::decode(&it, "b") == Err(AnchorError::DamagedBackup))
+        damaged(bytes)
+            .all(|it| SavedState::decode(&it, "b") == Err(AnchorError::DamagedSavedState))
     );
 }
 
@@ -63,7 +64,7 @@ fn notes_leave_the_sealed_record_unchanged_and_damaged_notes_are_ignored() {
 
 #[test]
 fn a_change_keeps_its_byte_encoding_and_any_damage_is_noticed() {
-    let at = |index| CopyPosition {
+    let at = |index| DataPosition {
         group: RecordedGroup { first_revision: 1, id: 2 },
         term: 3,
         leader: 4,
@@ -81,7 +82,7 @@ fn a_change_keeps_its_byte_encoding_and_any_damage_is_noticed() {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
-        assert_eq!(AnchorChange::decode(&damaged), Err(AnchorError::DamagedBackup));
+        assert_eq!(AnchorChange::decode(&damaged), Err(AnchorError::DamagedSavedState));
     }
 }
 

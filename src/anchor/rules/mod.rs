@@ -77,7 +77,7 @@ pub(crate) use sources::{choose_source, lease_deadlines, tail};
 
 use super::joiners::{Joiners, NONCES_KEPT};
 use super::objects::{
-    AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
+    AnchorRecord, DataPosition, PERIODS, RecordNotes, RecordPhase, RecordedGroup,
 };
 use crate::api::founding::EarlierRevisions;
 use crate::api::locate::GroupOrigin;
@@ -139,7 +139,7 @@ pub(crate) enum MissingData {
 
 /// Whether a member's data counts under rule 10.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CopyOrigin {
+pub(crate) enum DataOrigin {
     /// The replica has not read enough of the anchor.
     Unknown,
     Counts,
@@ -159,7 +159,7 @@ pub(crate) struct SeenRecord {
     /// How long the replica has waited for the permit of this nonce to expire: the sum of the times
     /// between two successful reads. An outage of the store does not count, or replicas would
     /// replace a healthy group when the store returns.
-    watched: Duration,
+    waited: Duration,
     /// When the replica has last reached a member with newer data than its own, or enough voters
     /// for the old group to resume. Either should go first.
     outranked: Option<Instant>,
@@ -167,7 +167,7 @@ pub(crate) struct SeenRecord {
     surpassed: Option<Instant>,
     /// Set if the replica has read the saved state since this record: the group of that state, if
     /// there is one.
-    backup: Option<Option<RecordedGroup>>,
+    saved_state: Option<Option<RecordedGroup>>,
     /// Whether the replica has learned of a later timeline than the one of this read.
     is_superseded: bool,
     /// Whether it has heard of a permit from another timeline.
@@ -195,8 +195,8 @@ pub(crate) enum ClaimReason {
 /// The data with which a successor begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimSource {
-    OwnCopy,
-    Backup,
+    OwnData,
+    SavedState,
     Empty,
 }
 
@@ -206,7 +206,7 @@ pub(crate) struct Claimant {
     pub(crate) reason: ClaimReason,
     pub(crate) address: String,
     /// `None` if its source is empty or a restored folder.
-    pub(crate) copy: Option<ClaimedCopy>,
+    pub(crate) data: Option<ClaimedData>,
     /// Set if its source is a restored folder.
     pub(crate) restored: Option<EarlierRevisions>,
     /// The wall clock, in microseconds since 1970.
@@ -216,7 +216,7 @@ pub(crate) struct Claimant {
 
 /// The earlier data with which a successor begins.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClaimedCopy {
+pub(crate) struct ClaimedData {
     pub(crate) group: RecordedGroup,
     pub(crate) revision: u64,
 }
@@ -229,17 +229,17 @@ impl SeenRecord {
 
     /// Whether a working leader would have renewed the record by now.
     pub(crate) fn is_unrenewed(&self) -> bool {
-        self.watched > self.record.period() * 11 / 10
+        self.waited > self.record.period() * 11 / 10
     }
 
     /// The longest wait that notes can pass on: 25 s of a permit of 30 s. A replica that has just
     /// started spends the rest looking for members with newer data.
-    fn shared_watch_max(&self) -> Duration {
+    fn shared_wait_max(&self) -> Duration {
         self.record.permit().saturating_sub(self.record.period())
     }
 
-    fn noted_watch(&self) -> Duration {
-        Duration::from_millis(self.record.notes.watched_ms.into()).min(self.shared_watch_max())
+    fn noted_wait(&self) -> Duration {
+        Duration::from_millis(self.record.notes.watched_ms.into()).min(self.shared_wait_max())
     }
 
     /// The write that changes only the notes. It gives no permit, so the wait of rule 4 goes on.
@@ -256,11 +256,11 @@ impl SeenRecord {
 
     /// Takes the longer of this replica's wait and the noted one. They may overlap: if two replicas
     /// have both waited for the same 16 s, the sum of 32 s would allow a claim during the permit.
-    fn take_noted_watch(&mut self) {
-        if bug(Bug::WatchesAreAdded) {
-            self.watched += self.noted_watch();
+    fn take_noted_wait(&mut self) {
+        if bug(Bug::WaitsAreAdded) {
+            self.waited += self.noted_wait();
         }
-        self.watched = self.watched.max(self.noted_watch());
+        self.waited = self.waited.max(self.noted_wait());
     }
 }
 
@@ -311,7 +311,7 @@ impl AnchorRules {
             .is_some_and(|(old, new)| old.system == new.system && old.number > new.number);
         // After a failover an old nonce can come back, although a claim has replaced it meanwhile.
         let mut is_same_timeline = before == record.read_on;
-        if bug(Bug::WatchOutlivesTimeline) {
+        if bug(Bug::WaitOutlivesTimeline) {
             is_same_timeline = true;
         }
         let is_same =
@@ -320,12 +320,12 @@ impl AnchorRules {
             if same.version.is_some() {
                 // One gap counts for at most a third of the permit. If all processes were paused,
                 // as when their host is suspended, the leader gets time to renew first.
-                same.watched += (now - same.answered).min(self.permit / PERIODS * 2);
+                same.waited += (now - same.answered).min(self.permit / PERIODS * 2);
             }
             let has_new_notes = same.record.notes != record.notes;
             *same = SeenRecord { record, version, answered: now, ..*same };
             if has_new_notes && !self.is_adopting {
-                same.take_noted_watch();
+                same.take_noted_wait();
             }
             return;
         }
@@ -336,15 +336,15 @@ impl AnchorRules {
             version,
             answered: now,
             since: now,
-            watched: Duration::ZERO,
+            waited: Duration::ZERO,
             outranked: None,
             surpassed: None,
-            backup: None,
+            saved_state: None,
             is_superseded: false,
             has_rival: false,
         });
         if !self.is_adopting {
-            new.take_noted_watch();
+            new.take_noted_wait();
         }
         if goes_back {
             self.note_later_timeline();
@@ -353,15 +353,15 @@ impl AnchorRules {
 
     /// The write that notes how long this replica has waited, once in each period. A replica that
     /// restarts after 20 s then goes on from the note, and does not begin the wait again.
-    pub(crate) fn watch_to_note(&self) -> Option<RecordSwap> {
+    pub(crate) fn wait_to_note(&self) -> Option<RecordSwap> {
         let old = self.current()?;
         // The next reader would ignore the note.
         if old.record.is_stale() {
             return None;
         }
-        let next = (old.noted_watch() + self.period).min(old.shared_watch_max());
-        let watched_ms = old.watched.as_millis().try_into().ok()?;
-        let is_due = old.is_unrenewed() && old.noted_watch() < next && next <= old.watched;
+        let next = (old.noted_wait() + self.period).min(old.shared_wait_max());
+        let watched_ms = old.waited.as_millis().try_into().ok()?;
+        let is_due = old.is_unrenewed() && old.noted_wait() < next && next <= old.waited;
         (!self.is_adopting && is_due)
             .then(|| old.with_notes(RecordNotes { watched_ms, ..old.record.notes }))
     }
@@ -377,14 +377,15 @@ impl AnchorRules {
     }
 
     /// Whether only the saved state can show to which group the anchor's data belongs.
-    pub(super) fn needs_backup(&self, now: Instant) -> bool {
-        let is_unknown = |seen: &SeenRecord| seen.record.saved.is_none() && seen.backup.is_none();
+    pub(super) fn needs_saved_state(&self, now: Instant) -> bool {
+        let is_unknown =
+            |seen: &SeenRecord| seen.record.saved.is_none() && seen.saved_state.is_none();
         !self.has_any_permit(now) && self.current().is_some_and(is_unknown)
     }
 
-    pub(crate) fn note_backup(&mut self, group: Option<RecordedGroup>) {
+    pub(crate) fn note_saved_state(&mut self, group: Option<RecordedGroup>) {
         if let Some(seen) = &mut self.seen {
-            seen.backup = Some(group);
+            seen.saved_state = Some(group);
         }
     }
 
@@ -395,17 +396,17 @@ impl AnchorRules {
     /// explains why the record lacks it: this replica has held that group's permit, the record is
     /// stale, or the replica is adopting the anchor, so that its peers may have founded the group
     /// without any store.
-    pub(crate) fn origin(&self, group: RecordedGroup) -> CopyOrigin {
-        let Some(SeenRecord { record, backup, .. }) = &self.seen else {
-            return CopyOrigin::Unknown;
+    pub(crate) fn origin(&self, group: RecordedGroup) -> DataOrigin {
+        let Some(SeenRecord { record, saved_state, .. }) = &self.seen else {
+            return DataOrigin::Unknown;
         };
-        if bug(Bug::ForeignCopyCounts) {
-            return CopyOrigin::Counts;
+        if bug(Bug::ForeignDataCounts) {
+            return DataOrigin::Counts;
         }
-        let saved = match record.saved.map(|saved| Some(saved.group)).or(*backup) {
-            _ if record.names(group.id) => return CopyOrigin::Counts,
-            None => return CopyOrigin::Unknown,
-            Some(None) => return CopyOrigin::Counts,
+        let saved = match record.saved.map(|saved| Some(saved.group)).or(*saved_state) {
+            _ if record.names(group.id) => return DataOrigin::Counts,
+            None => return DataOrigin::Unknown,
+            Some(None) => return DataOrigin::Counts,
             Some(Some(saved)) => saved,
         };
         let is_related = family_of(group.id) == family_of(saved.id)
@@ -419,9 +420,9 @@ impl AnchorRules {
             has_proof = true;
         }
         if is_related && (!is_later || has_proof) {
-            CopyOrigin::Counts
+            DataOrigin::Counts
         } else {
-            CopyOrigin::Foreign
+            DataOrigin::Foreign
         }
     }
 
@@ -439,16 +440,16 @@ impl AnchorRules {
         }
     }
 
-    pub(crate) fn note_newer_copy(&mut self, now: Instant) {
+    pub(crate) fn note_newer_data(&mut self, now: Instant) {
         if let Some(seen) = &mut self.seen {
             seen.outranked = Some(now);
         }
     }
 
     /// Begins the wait of rule 4 again.
-    pub(crate) fn restart_watch(&mut self) {
+    pub(crate) fn restart_wait(&mut self) {
         if let Some(seen) = &mut self.seen {
-            seen.watched = Duration::ZERO;
+            seen.waited = Duration::ZERO;
         }
     }
 
@@ -554,9 +555,9 @@ impl AnchorRules {
         let old = self.current()?;
         let has_permit = !self.permit_left(now, group.id).is_zero();
         let may_replace = match self.origin(group) {
-            CopyOrigin::Counts => has_permit || self.is_adopting,
-            CopyOrigin::Unknown => has_permit,
-            CopyOrigin::Foreign => false,
+            DataOrigin::Counts => has_permit || self.is_adopting,
+            DataOrigin::Unknown => has_permit,
+            DataOrigin::Foreign => false,
         };
         if self.missing_data.is_some() || self.forbids_resuming(now, group.id) {
             return None;
@@ -581,13 +582,13 @@ impl AnchorRules {
     pub(crate) fn closing(
         &self,
         now: Instant,
-        position: CopyPosition,
+        position: DataPosition,
         nonce: u64,
     ) -> Option<RecordSwap> {
         let old = self.current().filter(|old| old.record.names(position.group.id))?;
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Closed);
         swap.record.waiting = std::mem::take(&mut swap.record.members);
-        if bug(Bug::ClosesWithoutBackup) {
+        if bug(Bug::ClosesWithoutSaving) {
             return Some(swap);
         }
         swap.record.saved = Some(position);
@@ -597,15 +598,15 @@ impl AnchorRules {
     /// Whether the record has not changed for so long that the replica has to look for members with
     /// newer data.
     pub(crate) fn is_overdue(&self) -> bool {
-        let Some(SeenRecord { record, watched, .. }) = &self.seen else { return false };
-        *watched >= record.period() * (PERIODS / 2) || record.notes.is_wait_ended
+        let Some(SeenRecord { record, waited, .. }) = &self.seen else { return false };
+        *waited >= record.period() * (PERIODS / 2) || record.notes.is_wait_ended
     }
 
     /// How long rule 4 still makes the replica wait. By default the whole wait is 31.5 s. It is
     /// 60 s while a replica with newer data answers, so that this other replica claims first. The
     /// extra wait is limited, because that replica may be unable to reach the store.
     pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
-        let SeenRecord { record, watched, outranked, .. } = self.current()?;
+        let SeenRecord { record, waited, outranked, .. } = self.current()?;
         let is_ended = record.notes.is_wait_ended;
         let period = record.period();
         // Under rule 14, the replicas still need a moment to find the newest data.
@@ -622,7 +623,7 @@ impl AnchorRules {
         if bug(Bug::ClaimsEarly) {
             wait = permit / 2;
         }
-        let left = wait.saturating_sub(*watched);
+        let left = wait.saturating_sub(*waited);
         if is_ended {
             return Some(left);
         }
@@ -639,7 +640,7 @@ impl AnchorRules {
         clock: u64,
         random: u128,
     ) -> RecordSwap {
-        let named = old.record.group.or(old.backup.flatten());
+        let named = old.record.group.or(old.saved_state.flatten());
         let last = old.record.revision.max(named.map_or(0, |named| named.first_revision));
         let first_revision = EarlierRevisions::default().and_up_to(last).first_revision(clock);
         let id = successor_id(named, random);
@@ -650,8 +651,8 @@ impl AnchorRules {
 
     /// Rule 7: the write that names a successor. It gives no permit.
     pub(crate) fn claim(&self, now: Instant, old: &SeenRecord, claimant: Claimant) -> RecordSwap {
-        let Claimant { reason, address, copy, restored, clock, random } = claimant;
-        let kept = copy.map_or(0, |copy| copy.revision);
+        let Claimant { reason, address, data, restored, clock, random } = claimant;
+        let kept = data.map_or(0, |data| data.revision);
         let has_waited = reason == ClaimReason::Expired;
         // The old group may have gone on writing during its last permit, at less than one revision
         // per microsecond. If the record has revision 1,000 and a permit of 30 s, the new group
@@ -663,7 +664,7 @@ impl AnchorRules {
         if bug(Bug::ClaimRepeatsRevisions) {
             first_revision = old.record.revision.max(kept) + 2;
         }
-        let predecessor = old.record.group.or(copy.map(|copy| copy.group));
+        let predecessor = old.record.group.or(data.map(|data| data.group));
         let id = successor_id(predecessor, random);
         let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
         let record = &mut swap.record;

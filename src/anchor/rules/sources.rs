@@ -1,7 +1,7 @@
 //! The data with which a successor may begin.
 
 use super::{AnchorRules, ClaimReason, ClaimSource};
-use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::objects::{AnchorError, AnchorRecord, DataPosition};
 use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::fault::{Bug, bug};
 
@@ -25,7 +25,7 @@ impl AnchorRules {
 
     /// Whether the anchor has no saved state, and no group renews the record and could write one.
     pub(crate) fn is_left_empty(&self) -> bool {
-        self.current().is_some_and(|seen| seen.backup == Some(None) && seen.is_unrenewed())
+        self.current().is_some_and(|seen| seen.saved_state == Some(None) && seen.is_unrenewed())
     }
 }
 
@@ -33,30 +33,30 @@ impl AnchorRules {
 /// be read after `record`. Fails if both lack a saved write.
 pub(crate) fn choose_source(
     record: &AnchorRecord,
-    own: Option<CopyPosition>,
-    backup: Result<Option<CopyPosition>, AnchorError>,
+    own: Option<DataPosition>,
+    saved_state: Result<Option<DataPosition>, AnchorError>,
 ) -> Result<ClaimSource, AnchorError> {
-    if bug(Bug::ClaimsWithOlderCopy) {
+    if bug(Bug::ClaimsWithOlderData) {
         // Any data of the claimant wins, however old.
         if own.is_some() {
-            return Ok(ClaimSource::OwnCopy);
+            return Ok(ClaimSource::OwnData);
         }
     }
     let has_saved_writes = record.saved.is_some() && own >= record.saved;
-    let backup = match backup {
-        Err(AnchorError::DamagedBackup) if has_saved_writes => None,
-        backup => backup?,
+    let saved_state = match saved_state {
+        Err(AnchorError::DamagedSavedState) if has_saved_writes => None,
+        saved_state => saved_state?,
     };
-    if own.max(backup) < record.saved {
+    if own.max(saved_state) < record.saved {
         let text = "the anchor's saved state is missing, or lacks saved writes: put it back, \
                     start a replica that still has its directory, or go on without those writes \
                     with `quorate anchor accept-loss`. After a shutdown, a replica's directory \
                     retired-<time> may have them: see \"Data is missing\" in the manual";
         return Err(AnchorError::Refused(text.to_owned()));
     }
-    Ok(match backup {
-        _ if own > backup => ClaimSource::OwnCopy,
-        Some(_) => ClaimSource::Backup,
+    Ok(match saved_state {
+        _ if own > saved_state => ClaimSource::OwnData,
+        Some(_) => ClaimSource::SavedState,
         None => ClaimSource::Empty,
     })
 }
@@ -69,7 +69,7 @@ pub(crate) fn choose_source(
 /// committed entries. If the claimant knows of commits up to 90, its log ends at 100 and 95 is
 /// saved, it keeps the entries up to 95. [`choose_source`] refuses data that lacks the saved
 /// position.
-pub(crate) fn tail(reason: ClaimReason, saved: Option<CopyPosition>, group: u128) -> Tail {
+pub(crate) fn tail(reason: ClaimReason, saved: Option<DataPosition>, group: u128) -> Tail {
     match reason {
         ClaimReason::Expired => Tail::DropAfter(saved.and_then(|saved| saved.entry_of(group))),
         ClaimReason::NeededVoter | ClaimReason::Closed => Tail::Keep,

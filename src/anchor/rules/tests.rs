@@ -8,12 +8,12 @@ use crate::api::member_leases::MemberLeases;
 const SECOND: Duration = Duration::from_secs(1);
 const GROUP: GroupOrigin = GroupOrigin { id: 7 << 64 | 9, revision: 100 };
 
-struct Watcher {
+struct Waiter {
     rules: AnchorRules,
     now: Instant,
 }
 
-impl Watcher {
+impl Waiter {
     fn new() -> Self {
         Self {
             rules: AnchorRules::new("billing".into(), SECOND * 30, SECOND * 5, false),
@@ -35,39 +35,39 @@ impl Watcher {
 
 #[test]
 fn an_outage_of_the_store_does_not_count_as_waiting_for_the_permit_to_expire() {
-    let mut watcher = Watcher::new();
-    watcher.read(11);
-    watcher.rules.note_failed_read();
-    watcher.now += SECOND * 600;
-    assert_eq!(watcher.read(22), None);
-    assert_eq!(watcher.read(1), Some(ClaimReason::Expired));
+    let mut waiter = Waiter::new();
+    waiter.read(11);
+    waiter.rules.note_failed_read();
+    waiter.now += SECOND * 600;
+    assert_eq!(waiter.read(22), None);
+    assert_eq!(waiter.read(1), Some(ClaimReason::Expired));
 }
 
 #[test]
 fn a_replica_with_newer_data_goes_first_for_at_most_another_permit() {
-    let mut watcher = Watcher::new();
+    let mut waiter = Waiter::new();
     for _ in 0..60 {
-        assert_eq!(watcher.read(1), None);
-        watcher.rules.note_newer_copy(watcher.now);
+        assert_eq!(waiter.read(1), None);
+        waiter.rules.note_newer_data(waiter.now);
     }
-    assert_eq!(watcher.read(1), Some(ClaimReason::Expired));
+    assert_eq!(waiter.read(1), Some(ClaimReason::Expired));
 }
 
 #[test]
 fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions() {
-    let mut watcher = Watcher::new();
-    watcher.read(1);
+    let mut waiter = Waiter::new();
+    waiter.read(1);
     let claim = |reason| {
-        let copy = Some(ClaimedCopy { group: GROUP.into(), revision: 600 });
+        let data = Some(ClaimedData { group: GROUP.into(), revision: 600 });
         let claimant = Claimant {
             reason,
             address: "a:1".into(),
-            copy,
+            data,
             restored: None,
             clock: 0,
             random: 5 << 64,
         };
-        watcher.rules.claim(watcher.now, watcher.rules.current().unwrap(), claimant).record
+        waiter.rules.claim(waiter.now, waiter.rules.current().unwrap(), claimant).record
     };
     let waited = claim(ClaimReason::Expired);
     assert_eq!(waited.lost, Some(LostWrites { after: 600.into(), before: 30_000_501.into() }));
@@ -80,21 +80,21 @@ fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions(
 
 #[test]
 fn a_missing_or_damaged_saved_state_is_replaced_only_by_data_with_all_saved_writes() {
-    let at = |index| Some(CopyPosition::new(GROUP, LastEntry { term: 1, leader: 1, index }));
+    let at = |index| Some(DataPosition::new(GROUP, LastEntry { term: 1, leader: 1, index }));
     let record = AnchorRecord { saved: at(5), ..Default::default() };
-    for backup in [Ok(None), Ok(at(4)), Err(AnchorError::DamagedBackup)] {
-        assert!(choose_source(&record, at(4), backup.clone()).is_err());
-        assert_eq!(choose_source(&record, at(5), backup), Ok(ClaimSource::OwnCopy));
+    for saved_state in [Ok(None), Ok(at(4)), Err(AnchorError::DamagedSavedState)] {
+        assert!(choose_source(&record, at(4), saved_state.clone()).is_err());
+        assert_eq!(choose_source(&record, at(5), saved_state), Ok(ClaimSource::OwnData));
     }
     assert!(
-        choose_source(&AnchorRecord::default(), None, Err(AnchorError::DamagedBackup)).is_err()
+        choose_source(&AnchorRecord::default(), None, Err(AnchorError::DamagedSavedState)).is_err()
     );
 }
 
 #[test]
 fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
     let entry = |index| LastEntry { term: 1, leader: 1, index };
-    let at = |index| Some(CopyPosition::new(GROUP, entry(index)));
+    let at = |index| Some(DataPosition::new(GROUP, entry(index)));
     assert!(tail(ClaimReason::Expired, at(5), GROUP.id).takes(entry(5)));
     for saved in [None, at(4)] {
         assert!(!tail(ClaimReason::Expired, saved, GROUP.id).takes(entry(5)));
@@ -104,47 +104,47 @@ fn after_an_expiry_only_a_save_proves_an_entry_to_be_committed() {
 
 #[test]
 fn a_group_that_adopts_an_anchor_overwrites_only_the_record_of_an_earlier_group() {
-    let mut watcher = Watcher::new();
-    watcher.read(1);
-    watcher.rules.note_backup(None);
+    let mut waiter = Waiter::new();
+    waiter.read(1);
+    waiter.rules.note_saved_state(None);
     let mut may_renew = |first_revision, is_adopting| {
-        watcher.rules.is_adopting = is_adopting;
+        waiter.rules.is_adopting = is_adopting;
         let group = RecordedGroup { first_revision, id: 1 };
-        watcher.rules.renewal(watcher.now, group, 1).is_some()
+        waiter.rules.renewal(waiter.now, group, 1).is_some()
     };
     assert!(may_renew(200, true) && !may_renew(200, false) && !may_renew(50, true));
 }
 
 #[test]
 fn a_group_that_adopts_an_anchor_does_not_overwrite_the_data_of_another_one() {
-    let mut watcher = Watcher::new();
-    watcher.rules.is_adopting = true;
-    watcher.read(1);
-    let may_renew = |watcher: &Watcher, id| {
+    let mut waiter = Waiter::new();
+    waiter.rules.is_adopting = true;
+    waiter.read(1);
+    let may_renew = |waiter: &Waiter, id| {
         let group = RecordedGroup { first_revision: 200, id };
-        watcher.rules.renewal(watcher.now, group, 1).is_some()
+        waiter.rules.renewal(waiter.now, group, 1).is_some()
     };
-    assert!(!may_renew(&watcher, 1), "the saved state is not read yet");
-    watcher.rules.note_backup(Some(GROUP.into()));
-    assert!(!may_renew(&watcher, 1));
-    assert!(may_renew(&watcher, GROUP.successor_id(3)));
+    assert!(!may_renew(&waiter, 1), "the saved state is not read yet");
+    waiter.rules.note_saved_state(Some(GROUP.into()));
+    assert!(!may_renew(&waiter, 1));
+    assert!(may_renew(&waiter, GROUP.successor_id(3)));
 }
 
 #[test]
 fn a_successor_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
-    let mut watcher = Watcher::new();
-    watcher.read(1);
-    watcher.rules.note_backup(Some(GROUP.into()));
+    let mut waiter = Waiter::new();
+    waiter.read(1);
+    waiter.rules.note_saved_state(Some(GROUP.into()));
     let later =
         RecordedGroup { first_revision: 200, id: successor_id(Some(GROUP.into()), 3 << 64) };
-    assert_eq!(watcher.rules.origin(later), CopyOrigin::Foreign);
-    watcher.rules.note_permit(later.id, watcher.now);
-    assert_eq!(watcher.rules.origin(later), CopyOrigin::Counts);
+    assert_eq!(waiter.rules.origin(later), DataOrigin::Foreign);
+    waiter.rules.note_permit(later.id, waiter.now);
+    assert_eq!(waiter.rules.origin(later), DataOrigin::Counts);
 }
 
 #[test]
 fn a_joiner_is_told_only_the_nonces_that_the_leader_has_written_since_its_request() {
-    let Watcher { mut rules, now } = Watcher::new();
+    let Waiter { mut rules, now } = Waiter::new();
     let record = |nonce| AnchorRecord { nonce, ..Default::default() };
     rules.note_record(now, record(1), None);
     assert_eq!(rules.nonces_for_joiner(now, 77), None);
@@ -172,7 +172,7 @@ fn a_stale_record_keeps_its_stamp_in_a_note_and_loses_its_shortcuts() {
     let read = |bytes: &[u8], on| AnchorRecord::decode(bytes, "").unwrap().on_timeline(on);
     assert_eq!(read(&closed.encode(), timeline(1)).addresses().count(), 0);
 
-    let Watcher { mut rules, now } = Watcher::new();
+    let Waiter { mut rules, now } = Waiter::new();
     rules.note_record(now, read(&closed.encode(), timeline(2)), Some("v".into()));
     let seen = rules.current().unwrap();
     assert_eq!(Vec::from_iter(seen.record.addresses()), ["a:1"]);

@@ -85,7 +85,7 @@ impl AnchorRules {
 
     /// Whether only the replicas on another primary keep this one from a claim.
     pub(crate) fn has_two_primaries(&self, now: Instant) -> bool {
-        let has_expired = |seen: &SeenRecord| seen.watched > seen.record.permit();
+        let has_expired = |seen: &SeenRecord| seen.waited > seen.record.permit();
         self.current().is_some_and(has_expired) && self.held_back_for(now) > self.period * 2
     }
 

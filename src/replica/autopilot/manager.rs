@@ -201,7 +201,7 @@ pub(crate) fn answer_locate<'a>(
         if let Some((report, nonces)) = report.zip(nonces) {
             report.nonces = nonces;
         }
-        roster.look_for_two_groups(&locate.caller);
+        roster.look_for_split_brain(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {
             located.instruction = match is_same_service {
                 true => instruct(context, roster, &locate.caller),

@@ -12,7 +12,7 @@ use crate::raft::folders::retire::Disposal;
 use crate::replica::machine::observed::RolloutState;
 use crate::replica::machine::readiness::{self, DataSize, MemberReadiness};
 use crate::replica::machine::steps::{Departure, Following};
-use crate::replica::round::{Answer, Round};
+use crate::replica::probe::{Answer, Probe};
 use crate::types::{Consistency, TxnOp};
 use crate::wire::Service;
 use crate::wire::limits::OPENING_TIME;
@@ -101,7 +101,7 @@ impl ReplicaDriver {
         })
     }
 
-    pub(super) async fn serve_if_caught_up(&mut self, round: &Round) {
+    pub(super) async fn serve_if_caught_up(&mut self, probe: &Probe) {
         let Some(member) = self.member() else {
             let RelayRoute::Remote(members) = self.shared.route.borrow().clone() else { return };
             // After a failure, the earlier result holds until the next probe.
@@ -109,10 +109,10 @@ impl ReplicaDriver {
             return;
         };
         let problems = member.health().problems;
-        match self.consult(round, |_, seen, rules| readiness::of_member(seen, rules, &problems)) {
+        match self.consult(probe, |_, seen, rules| readiness::of_member(seen, rules, &problems)) {
             MemberReadiness::Unusable => return,
             MemberReadiness::LacksStore => {
-                self.log.lacks_store(&self.observe(round), &self.machine)
+                self.log.lacks_store(&self.observe(probe), &self.machine)
             }
             MemberReadiness::Ready => {
                 if let Err(error) = self.check_size(Service::new(Gateway::new(member))).await {

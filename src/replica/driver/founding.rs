@@ -28,7 +28,7 @@
 
 use super::{ReplicaDriver, now};
 use crate::anchor::link::{AnchorFailure, AnchorLink};
-use crate::anchor::objects::{AnchorError, AnchorRecord, CopyPosition};
+use crate::anchor::objects::{AnchorError, AnchorRecord, DataPosition};
 use crate::anchor::rules::{ClaimReason, Claimant, lease_deadlines};
 use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
@@ -44,7 +44,7 @@ use crate::raft::run_blocking;
 use crate::replica::machine::folder::is_foreign;
 use crate::replica::machine::founding::{FirstState, LogRead};
 use crate::replica::machine::steps::{Claim, FoundingReason};
-use crate::replica::round::Round;
+use crate::replica::probe::Probe;
 use crate::types::{Alarm, GroupEvent};
 use crate::util::backoff::random;
 use crate::util::vec_map::VecMap;
@@ -52,9 +52,9 @@ use futures::FutureExt;
 
 impl ReplicaDriver {
     /// Tries to found a group. The replica goes on as before if another one comes first.
-    pub(super) async fn try_founding(&mut self, why: FoundingReason, round: &Round) -> Result<()> {
+    pub(super) async fn try_founding(&mut self, why: FoundingReason, probe: &Probe) -> Result<()> {
         match why {
-            FoundingReason::NoGroup => match self.reserve(round).await {
+            FoundingReason::NoGroup => match self.reserve(probe).await {
                 Some(reserved) => self.found_first(&reserved).await,
                 None => Ok(()),
             },
@@ -103,10 +103,10 @@ impl ReplicaDriver {
             FirstState::Empty => {
                 (Base::empty_at(first), run_blocking(move || files.set_aside()).await??)
             }
-            FirstState::OwnCopy(last) => {
+            FirstState::OwnData(last) => {
                 run_blocking(move || files.replace(last, first, deadlines)).await??
             }
-            FirstState::AnchorBackup(last, data) => {
+            FirstState::SavedState(last, data) => {
                 let restore =
                     move || files.stage(&data).and_then(|()| files.replace(last, first, deadlines));
                 run_blocking(restore).await??
@@ -139,13 +139,13 @@ impl ReplicaDriver {
         self.start_member(Entrance::Found(record)).await
     }
 
-    /// Reserves the replicas of `round`, and returns their answers after that. Returns `None` if
+    /// Reserves the replicas of `probe`, and returns their answers after that. Returns `None` if
     /// another attempt or replica interferes.
-    async fn reserve(&mut self, round: &Round) -> Option<Round> {
+    async fn reserve(&mut self, probe: &Probe) -> Option<Probe> {
         let own = self.presence();
         let mut reserved = VecMap::new();
         let mut requests = Vec::new();
-        for (process, answer) in &round.answers {
+        for (process, answer) in &probe.answers {
             let old = answer.located.callee.incarnation;
             let mut new = random_incarnation();
             if bug(Bug::FoundsWithoutReservation) {
@@ -155,30 +155,30 @@ impl ReplicaDriver {
             let request = Locate { caller: own.clone(), reserve: Some((old, new)) };
             requests.push((answer.address.clone(), request));
         }
-        let is_reserved = |round: &Round| {
-            let incarnations = round.nodes().map(|node| (node.process, node.incarnation));
-            round.gaps.is_empty() && round.has_no_group() && incarnations.eq(reserved.clone())
+        let is_reserved = |probe: &Probe| {
+            let incarnations = probe.nodes().map(|node| (node.process, node.incarnation));
+            probe.gaps.is_empty() && probe.has_no_group() && incarnations.eq(reserved.clone())
         };
-        let round = Round::new(&own.name, self.locator.ask(requests, &mut |_| false).await, None);
+        let probe = Probe::new(&own.name, self.locator.ask(requests, &mut |_| false).await, None);
         point(Point::FoundingReserved);
-        if !is_reserved(&round) {
+        if !is_reserved(&probe) {
             return None;
         }
         if bug(Bug::FoundsWithoutRecheck) {
-            return Some(round);
+            return Some(probe);
         }
         // The first list may be seconds old, and lack replicas that have founded a group since.
         Some(self.search().boxed().await).filter(is_reserved)
     }
 
-    /// Founds a group with the reserved replicas of `round`.
-    async fn found_first(&mut self, round: &Round) -> Result<()> {
+    /// Founds a group with the reserved replicas of `probe`.
+    async fn found_first(&mut self, probe: &Probe) -> Result<()> {
         point(Point::FoundingChecked);
         // Only this replica has the restored state, so the others join and get a snapshot.
         let count = if self.restored.is_some() { 1 } else { self.roster.options.voters as usize };
         let founders: Vec<_> =
-            round.founders(self.roster.process, count).into_iter().map(founder).collect();
-        let revision = self.restored.unwrap_or_default().first_revision(round.clock());
+            probe.founders(self.roster.process, count).into_iter().map(founder).collect();
+        let revision = self.restored.unwrap_or_default().first_revision(probe.clock());
         let group = GroupOrigin { id: random_u128(), revision };
         if !self.roster.commit_to(group, founders[0].incarnation) {
             return Ok(());
@@ -191,10 +191,10 @@ impl ReplicaDriver {
     /// recognize the successor by its id, and join it.
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         self.set_route(RelayRoute::None);
-        let copy = self.read_log(LogRead { tail, saved: None }).await?;
+        let data = self.read_log(LogRead { tail, saved: None }).await?;
         let group = GroupOrigin { id: old.successor_id(random()), revision };
         self.machine.note_refounding(old);
-        self.found(group, FirstState::OwnCopy(copy.revision), LeaseDeadlines::Restart, None)
+        self.found(group, FirstState::OwnData(data.revision), LeaseDeadlines::Restart, None)
             .boxed()
             .await?;
         let event = GroupEvent::Refounded { group: group.id };
@@ -248,30 +248,30 @@ impl ReplicaDriver {
         mut claim: Claim,
     ) -> Result<Option<(AnchorRecord, FirstState)>, AnchorError> {
         let own = self.presence();
-        let mut backup = Ok(None);
+        let mut saved_state = Ok(None);
         if claim.reason == ClaimReason::NeededVoter {
             anchor.read_record().await?;
             if !claim.take_newer_record(&anchor.rules()) {
                 return Ok(None);
             }
         } else {
-            backup = anchor.read_backup().await;
+            saved_state = anchor.read_saved_state().await;
         }
         // A member that still has a leader would stop slowly, to hand over and to end its calls.
         self.roster.set_leaderless(true);
         // The saved state may have just shown that the member's data is foreign. The next probe
         // sets it aside.
-        if CopyPosition::of(&own).is_some() && is_foreign(&own, &anchor.rules()) {
+        if DataPosition::of(&own).is_some() && is_foreign(&own, &anchor.rules()) {
             return Ok(None);
         }
         let mut stopped = None;
-        if let Some(read) = claim.log_read(&own, &backup)? {
+        if let Some(read) = claim.log_read(&own, &saved_state)? {
             match self.read_log(read).await {
-                Ok(copy) => stopped = Some(copy),
+                Ok(data) => stopped = Some(data),
                 Err(error) => self.log.cannot_found("a group from its own data", &error),
             }
         }
-        let chosen = claim.first_state(&own, stopped.as_ref(), backup, self.restored)?;
+        let chosen = claim.first_state(&own, stopped.as_ref(), saved_state, self.restored)?;
         if chosen.state == FirstState::Empty {
             anchor.rules().check_empty_start()?;
         }
@@ -279,15 +279,14 @@ impl ReplicaDriver {
         let claimant = Claimant {
             reason: claim.reason,
             address: own.address,
-            copy: chosen.copy,
+            data: chosen.data,
             restored: chosen.restored,
             clock: wall_clock(),
             random: random_u128(),
         };
         let swap = anchor.rules().claim(now(), &claim.old, claimant);
         // A store that refuses writes has also kept the leader from renewing its permit.
-        let is_won =
-            anchor.swap_record(&swap).await.inspect_err(|_| anchor.rules().restart_watch());
+        let is_won = anchor.swap_record(&swap).await.inspect_err(|_| anchor.rules().restart_wait());
         Ok(is_won?.then_some((swap.record, chosen.state)))
     }
 }

@@ -7,7 +7,7 @@
 
 use super::{ReplicaDriver, now};
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorBackup, AnchorError, CopyPosition};
+use crate::anchor::objects::{AnchorError, DataPosition, SavedState};
 use crate::api::founding::is_needed;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
@@ -16,10 +16,10 @@ use crate::member::context::MemberContext;
 use crate::raft::folders::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::autopilot::manager::{has_vote, is_last};
-use crate::replica::machine::asking::URGENT_ROUNDS;
+use crate::replica::machine::asking::URGENT_PROBES;
 use crate::replica::machine::leaving::{self, LeavingMember, LeavingStep};
 use crate::replica::member_files::LastExcerpt;
-use crate::replica::round::Round;
+use crate::replica::probe::Probe;
 use crate::replica::saving::excerpts::ExcerptOptions;
 use futures::{FutureExt, select_biased};
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ impl ReplicaDriver {
     pub(super) async fn leave(&mut self) -> Result<()> {
         let Some(member) = self.member() else {
             let fault = self.shared.disk_fault.borrow().clone();
-            return leaving::without_member(&self.observe(&Round::default()), fault.as_ref());
+            return leaving::without_member(&self.observe(&Probe::default()), fault.as_ref());
         };
         if bug(Bug::LeavesWithoutRemoval) {
             return Ok(());
@@ -74,8 +74,8 @@ impl ReplicaDriver {
                 }
             }
             let mut leadership = member.leader.changes();
-            let round = select_biased! {
-                round = self.ask().boxed().fuse() => round,
+            let probe = select_biased! {
+                probe = self.ask().boxed().fuse() => probe,
                 _ = leadership.changed().fuse() => continue,
             };
             let knows_leader = member.known_leader().is_some();
@@ -86,7 +86,7 @@ impl ReplicaDriver {
                 is_last: is_last(member) && !self.roster.awaits_member(),
                 reaches_store: self.anchor().is_some_and(|link| link.troubles().error().is_none()),
             };
-            let step = self.consult(&round, |_, seen, rules| leaving::next(seen, rules, state));
+            let step = self.consult(&probe, |_, seen, rules| leaving::next(seen, rules, state));
             match (step, &anchor) {
                 (LeavingStep::Stop, _) => return true,
                 (LeavingStep::StopWithVote, _) | (LeavingStep::Close, None) => return false,
@@ -102,7 +102,7 @@ impl ReplicaDriver {
                     }
                     _ = timeout(heartbeat, leadership.changed()).await;
                 }
-                (LeavingStep::AwaitRemoval, _) => sleep(heartbeat / URGENT_ROUNDS).await,
+                (LeavingStep::AwaitRemoval, _) => sleep(heartbeat / URGENT_PROBES).await,
             }
         }
         true
@@ -126,9 +126,9 @@ impl ReplicaDriver {
         if !is_needed(member.identity.node, &copy.voters) {
             return Err(Reason::MembersAreChanging.into());
         }
-        let position = CopyPosition::new(group, copy.last_entry);
-        let backup = anchor.backup_at(position, data);
-        store_last_backup(anchor, &backup, level).await?;
+        let position = DataPosition::new(group, copy.last_entry);
+        let saved_state = anchor.saved_state_at(position, data);
+        store_last_saved_state(anchor, &saved_state, level).await?;
         point(Point::ClosingStored);
         // The record stays open, so that a successor waits until those sessions have ended.
         if !has_sessions {
@@ -157,11 +157,15 @@ async fn pause_after(anchor: &AnchorLink, error: AnchorError) -> Result<()> {
 }
 
 /// Stores the saved state of a group that closes. Tries again during an outage of the store.
-async fn store_last_backup(anchor: &AnchorLink, backup: &AnchorBackup, level: Level) -> Result<()> {
-    if bug(Bug::ClosesWithoutBackup) {
+async fn store_last_saved_state(
+    anchor: &AnchorLink,
+    saved_state: &SavedState,
+    level: Level,
+) -> Result<()> {
+    if bug(Bug::ClosesWithoutSaving) {
         return Ok(());
     }
-    while let Err(error) = anchor.store_backup(backup, level, true).await {
+    while let Err(error) = anchor.store_saved_state(saved_state, level, true).await {
         pause_after(anchor, error).await?;
     }
     Ok(())

@@ -7,7 +7,7 @@
 //! | [`following`] | joins a group, or connects to it |
 //! | [`founding`] | founds a group, and claims the anchor's record for it |
 //! | [`own_member`] | starts and stops the member, and moves its files |
-//! | [`without_copy`] | goes on without a member after a fault of the disk |
+//! | [`disk_fault`] | goes on without a member after a fault of the disk |
 //! | [`other_voter`] | wakes the driver when the other one of two voters falls silent |
 //! | [`leaving`] | shuts the replica down, and closes the anchor's record |
 //!
@@ -15,12 +15,12 @@
 //! waits, and reads the monotonic clock in [`now`].
 
 mod asking;
+mod disk_fault;
 mod following;
 mod founding;
 mod leaving;
 mod other_voter;
 mod own_member;
-mod without_copy;
 
 use super::folder_note::NoteWriter;
 use super::locate_port::LocatePort;
@@ -30,8 +30,8 @@ use super::machine::observed::{Observed, RolloutState, ServedBy};
 use super::machine::readiness::PortChecks;
 use super::machine::steps::{Conclusion, ReplicaStep};
 use super::peers::Peers;
-use super::round::Round;
-use super::saved_keys::complete_backup;
+use super::probe::Probe;
+use super::saved_keys::complete_saved_state;
 use super::shared::ReplicaShared;
 use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::AnchorError;
@@ -149,16 +149,16 @@ impl ReplicaDriver {
                     () = &mut silence => {}
                 }
             };
-            let round = select_biased! {
-                round = self.ask().boxed().fuse() => round,
+            let probe = select_biased! {
+                probe = self.ask().boxed().fuse() => probe,
                 () = interruption().fuse() => {
                     interruptions += 1;
                     continue;
                 }
             };
             interruptions = 0;
-            self.after_round(&round).boxed().await?;
-            let pause = self.consult(&round, |machine, seen, rules| machine.pause(seen, rules));
+            self.after_probe(&probe).boxed().await?;
+            let pause = self.consult(&probe, |machine, seen, rules| machine.pause(seen, rules));
             select_biased! {
                 () = interruption().fuse() => {}
                 () = self.roster.prompted.notified().fuse() => {}
@@ -172,10 +172,10 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    async fn after_round(&mut self, round: &Round) -> Result<()> {
+    async fn after_probe(&mut self, probe: &Probe) -> Result<()> {
         self.check_member().await?;
-        let steps = self.decide(round);
-        let taken = self.take_all(steps, round).await;
+        let steps = self.decide(probe);
+        let taken = self.take_all(steps, probe).await;
         self.outlast_disk_fault(taken).await?;
         if let Some(member) = self.member()
             && self.anchor().is_some()
@@ -186,15 +186,15 @@ impl ReplicaDriver {
         self.remember_saved_data();
         // Without a list, a replica gets a group whatever the old processes do.
         if self.options.has_list() {
-            let are_needed = PortChecks::are_needed(&self.observe(round));
-            let ports = if are_needed { Some(self.port_states(round).await) } else { None };
-            let steps = self.machine.ports.next(&self.observe(round), ports.as_ref());
-            self.take_all(steps, round).await?;
+            let are_needed = PortChecks::are_needed(&self.observe(probe));
+            let ports = if are_needed { Some(self.port_states(probe).await) } else { None };
+            let steps = self.machine.ports.next(&self.observe(probe), ports.as_ref());
+            self.take_all(steps, probe).await?;
         }
         Ok(())
     }
 
-    fn observe<'a>(&self, round: &'a Round) -> Observed<'a> {
+    fn observe<'a>(&self, probe: &'a Probe) -> Observed<'a> {
         let served_by = match *self.shared.route.borrow() {
             RelayRoute::Member(_) => Some(ServedBy::OwnMember),
             RelayRoute::Remote(_) => Some(ServedBy::RemoteMembers),
@@ -205,7 +205,7 @@ impl ReplicaDriver {
         Observed {
             now: now(),
             asked: self.asked,
-            round,
+            probe,
             options: self.roster.options.clone(),
             has_list: self.options.has_list(),
             list_name: self.peers.source(),
@@ -236,17 +236,17 @@ impl ReplicaDriver {
     /// Puts a `question` to the state machine, with the present state and the anchor's rules.
     fn consult<T>(
         &self,
-        round: &Round,
+        probe: &Probe,
         question: impl FnOnce(&ReplicaMachine, &Observed<'_>, Option<&AnchorRules>) -> T,
     ) -> T {
-        let seen = self.observe(round);
+        let seen = self.observe(probe);
         question(&self.machine, &seen, self.anchor().map(AnchorLink::rules).as_deref())
     }
 
     /// Records what the probe shows, and returns the steps that follow.
-    fn decide(&mut self, round: &Round) -> Vec<ReplicaStep> {
+    fn decide(&mut self, probe: &Probe) -> Vec<ReplicaStep> {
         let group = self.group();
-        for node in round.nodes() {
+        for node in probe.nodes() {
             self.roster.compare_timelines(node);
             // A member has the policy itself, which can be newer than the reports of others.
             if self.node.is_none() {
@@ -254,13 +254,13 @@ impl ReplicaDriver {
             }
             // Without a list, another group can only be at an address that has passed to it.
             if self.options.has_list() || node.group == group {
-                self.roster.look_for_two_groups(node);
+                self.roster.look_for_split_brain(node);
             }
         }
-        let seen = self.observe(round);
+        let seen = self.observe(probe);
         let anchor = self.roster.anchor.as_deref();
         if let Some(anchor) = anchor {
-            let leader = round.unanchored_leader().map(|leader| leader.address.clone());
+            let leader = probe.unanchored_leader().map(|leader| leader.address.clone());
             anchor.troubles().unanchored_leader = leader;
         }
         let steps = self.machine.next(&seen, anchor.map(AnchorLink::rules).as_deref_mut());
@@ -269,26 +269,26 @@ impl ReplicaDriver {
         steps
     }
 
-    async fn take_all(&mut self, steps: Vec<ReplicaStep>, round: &Round) -> Result<()> {
+    async fn take_all(&mut self, steps: Vec<ReplicaStep>, probe: &Probe) -> Result<()> {
         for step in steps {
-            self.take(step, round).boxed().await?;
+            self.take(step, probe).boxed().await?;
         }
         Ok(())
     }
 
-    async fn take(&mut self, step: ReplicaStep, round: &Round) -> Result<()> {
+    async fn take(&mut self, step: ReplicaStep, probe: &Probe) -> Result<()> {
         let anchor = self.roster.anchor.clone();
         match (step, anchor) {
-            (ReplicaStep::Found(reason), _) => self.try_founding(reason, round).boxed().await?,
+            (ReplicaStep::Found(reason), _) => self.try_founding(reason, probe).boxed().await?,
             (ReplicaStep::Enter(group), _) => self.enter(group).await?,
             (ReplicaStep::Follow(leader, following), _) => self.follow(&leader, following).await?,
             (ReplicaStep::LeaveGroup(why), _) => self.leave_group(why).boxed().await?,
             (ReplicaStep::ServeWithoutLeader, _) => self.serve_by_member(),
-            (ReplicaStep::ServeIfCaughtUp, _) => self.serve_if_caught_up(round).await,
+            (ReplicaStep::ServeIfCaughtUp, _) => self.serve_if_caught_up(probe).await,
             (ReplicaStep::SetRollout(state), _) => self.shared.set_rollout(state),
-            (ReplicaStep::GiveUpCopy(why), _) => self.give_up_bad_disk(why).await,
+            (ReplicaStep::GiveUpDisk(why), _) => self.give_up_bad_disk(why).await,
             (ReplicaStep::Wait(awaiting), _) => {
-                self.log.waits(awaiting, &self.observe(round), &self.machine);
+                self.log.waits(awaiting, &self.observe(probe), &self.machine);
             }
             (ReplicaStep::RenewPatience, _) => self.shared.patience_renewed.send_replace(()),
             (ReplicaStep::Report(conclusion), _) => self.report(conclusion),
@@ -296,14 +296,16 @@ impl ReplicaDriver {
             // The remaining steps use the anchor.
             (_, None) => {}
             (ReplicaStep::ReadRecord, Some(anchor)) => anchor.prompted.notify_one(),
-            (ReplicaStep::FollowBackup, Some(anchor)) => anchor.newer_backups.send_replace(()),
+            (ReplicaStep::FollowSavedState, Some(anchor)) => {
+                anchor.newer_saved_states.send_replace(())
+            }
             (ReplicaStep::WriteNotes(swap), Some(anchor)) => {
                 if let Err(error) = anchor.write_notes(&swap).await {
                     self.check_start(&anchor.explain(error))?;
                 }
             }
             (ReplicaStep::ReleaseIfSaved, Some(anchor)) => {
-                if complete_backup(&anchor).boxed().await.is_some() {
+                if complete_saved_state(&anchor).boxed().await.is_some() {
                     self.shared.set_rollout(RolloutState::Released);
                 }
             }
@@ -328,7 +330,7 @@ impl ReplicaDriver {
 
     /// Fails if the store's `error` has to end the start.
     fn check_start(&self, error: &AnchorError) -> Result<()> {
-        self.observe(&Round::default()).start_error(error).map_or(Ok(()), Err)
+        self.observe(&Probe::default()).start_error(error).map_or(Ok(()), Err)
     }
 
     fn set_cut_off(&self, is_cut_off: bool) {

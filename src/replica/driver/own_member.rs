@@ -14,7 +14,7 @@ use crate::replica::locate_port::LocatePort;
 use crate::replica::machine::folder::RETIRED_MAX;
 use crate::replica::machine::founding::LogRead;
 use crate::replica::machine::steps::Departure;
-use crate::replica::member_files::{self, ReplicaFiles, StoppedCopy};
+use crate::replica::member_files::{self, ReplicaFiles, StoppedData};
 use crate::replica::roster::Roster;
 use crate::types::GroupEvent;
 use std::path::PathBuf;
@@ -247,7 +247,7 @@ impl ReplicaDriver {
                 self.shared.events.push(GroupEvent::Refounded { group: new.id });
             }
             Departure::Replaced(_, record) => self.log.replaced(record),
-            Departure::Lost(_) => self.roster.set_two_groups(false),
+            Departure::Lost(_) => self.roster.set_split_brain(false),
             _ => {}
         }
         self.set_group(next)?;
@@ -256,7 +256,7 @@ impl ReplicaDriver {
     }
 
     /// Stops the member, and stages its data for a new group.
-    pub(super) async fn read_log(&mut self, read: LogRead) -> Result<StoppedCopy> {
+    pub(super) async fn read_log(&mut self, read: LogRead) -> Result<StoppedData> {
         let files = self.files();
         self.stop_member().await?;
         run_blocking(move || files.stage_member(read.tail, read.saved)).await?

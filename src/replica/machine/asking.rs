@@ -13,20 +13,20 @@ use crate::api::locate::Presence;
 use crate::fault::{Bug, bug};
 use crate::member::addresses::locator::Asked;
 use crate::replica::peers::Listed;
+use crate::replica::probe::Probe;
 use crate::replica::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
-use crate::replica::round::Round;
 use crate::util::erased::sort_by_key;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A replica that leaves, or whose member catches up, asks the leader this often in a heartbeat.
-pub(crate) const URGENT_ROUNDS: u32 = 8;
+pub(crate) const URGENT_PROBES: u32 = 8;
 /// A replica that is no member searches so rarely that it sends this many requests in a heartbeat.
 const REQUESTS_PER_HEARTBEAT: usize = 5;
 
 /// The parts of a probe, in their order. The probe ends with the first part that finds a leader.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct RoundPlan {
+pub(crate) struct ProbePlan {
     pub(crate) reads_record: bool,
     pub(crate) leader: Option<String>,
     pub(crate) asks_members: bool,
@@ -65,7 +65,7 @@ impl ReplicaMachine {
         } else if is_leaderless {
             self.search_pause(seen)
         } else if catches_up && !self.doubts_group(seen, rules) {
-            heartbeat / URGENT_ROUNDS
+            heartbeat / URGENT_PROBES
         } else if !seen.has_started {
             heartbeat
         } else {
@@ -77,28 +77,28 @@ impl ReplicaMachine {
         seen.heartbeats(self.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32)
     }
 
-    pub(crate) fn plan_round(&self, seen: &Observed<'_>, rules: Option<&AnchorRules>) -> RoundPlan {
+    pub(crate) fn plan_probe(&self, seen: &Observed<'_>, rules: Option<&AnchorRules>) -> ProbePlan {
         let own = &seen.own;
-        let search = RoundPlan { searches: true, ..RoundPlan::default() };
+        let search = ProbePlan { searches: true, ..ProbePlan::default() };
         if misses_other_voter(seen) {
             // A claim needs a record that was read, and a leader has only written it.
-            return RoundPlan { reads_record: seen.state.leaderless_since.is_none(), ..search };
+            return ProbePlan { reads_record: seen.state.leaderless_since.is_none(), ..search };
         }
         if self.seeks_address(seen) || self.doubts_group(seen, rules) || self.disk.is_suspect(seen)
         {
             return search;
         }
         if own.leads() {
-            if bug(Bug::SecondGroupIsNotSought) {
-                return RoundPlan::default();
+            if bug(Bug::SplitBrainIsNotSought) {
+                return ProbePlan::default();
             }
             // A leader searches now and then, to notice split brain.
             let every = seen.heartbeats(SEARCH_HEARTBEATS);
             let searches = self.searched.is_none_or(|at| seen.now - at >= every);
-            return RoundPlan { searches, ..search };
+            return ProbePlan { searches, ..search };
         }
         let leader = own.leader().map(|(_, address)| address).or(self.leader.as_ref()).cloned();
-        RoundPlan { leader, asks_members: own.member.is_none() && own.group.is_some(), ..search }
+        ProbePlan { leader, asks_members: own.member.is_none() && own.group.is_some(), ..search }
     }
 
     /// Whether a client replica can stop asking the members after the answer of `node`.
@@ -110,7 +110,7 @@ impl ReplicaMachine {
     /// Whether a client replica that has asked the members in vain since `began` now searches.
     pub(crate) fn is_search_due(&self, seen: &Observed<'_>, began: Instant) -> bool {
         let is_member = |node: &Presence| node.member.is_some() && is_of_group(&seen.own, node);
-        let since = if seen.round.nodes().any(is_member) { Some(began) } else { self.searched };
+        let since = if seen.probe.nodes().any(is_member) { Some(began) } else { self.searched };
         since.is_none_or(|at| seen.now - at >= self.search_pause(seen))
     }
 
@@ -187,7 +187,7 @@ impl Search {
         !self.own.leads() && shows_leader(&self.own, self.known_leader.as_ref(), node)
     }
 
-    pub(crate) fn round(&self, mut asked: Vec<Asked>) -> Round {
+    pub(crate) fn probe(&self, mut asked: Vec<Asked>) -> Probe {
         let own = &self.own;
         let has_asked_all = asked.len() == self.addresses.len();
         // An unlisted address counts only if another member still answers there.
@@ -200,7 +200,7 @@ impl Search {
         });
         let early_end = (!has_asked_all).then(|| "the leader was not reached yet".to_owned());
         let gap = self.lookup_failure.clone().or(early_end);
-        Round { has_asked_all, ..Round::new(&own.name, asked, gap) }
+        Probe { has_asked_all, ..Probe::new(&own.name, asked, gap) }
     }
 }
 

@@ -24,12 +24,12 @@
 use super::observed::{Observed, ServedBy, has_permit, is_named, leads_with_same_store};
 use super::phases::LostGroup;
 use super::steps::{Awaiting, Departure, ReplicaStep};
-use crate::anchor::rules::{AnchorRules, CopyOrigin, MissingData};
+use crate::anchor::rules::{AnchorRules, DataOrigin, MissingData};
 use crate::api::locate::{GroupOrigin, Instruction, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::folders::retire::Disposal;
-use crate::replica::round::Round;
+use crate::replica::probe::Probe;
 
 /// How many folders that are set aside a replica with an anchor keeps. Each successor adds one.
 pub(crate) const RETIRED_MAX: usize = 3;
@@ -56,7 +56,7 @@ impl Departure {
 }
 
 pub(super) fn for_successor(seen: &Observed<'_>) -> Option<Departure> {
-    seen.round.successor_of(seen.own.group?).map(Departure::Refounded)
+    seen.probe.successor_of(seen.own.group?).map(Departure::Refounded)
 }
 
 /// The folder may have been cloned with the store, so the replica has to join like a new one.
@@ -67,7 +67,7 @@ pub(super) fn was_removed_earlier(seen: &Observed<'_>) -> bool {
 
 /// Whether the data of `node` is not that of the anchor, by rule 10.
 pub(crate) fn is_foreign(node: &Presence, rules: &AnchorRules) -> bool {
-    node.group.is_some_and(|group| rules.origin(group.into()) == CopyOrigin::Foreign)
+    node.group.is_some_and(|group| rules.origin(group.into()) == DataOrigin::Foreign)
 }
 
 pub(super) fn has_foreign_folder(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
@@ -92,16 +92,16 @@ fn replacement(seen: &Observed<'_>, rules: &AnchorRules) -> Option<Departure> {
         return None;
     }
     let serves = |node: &&Presence| leads_with_same_store(record, node) && has_permit(record, node);
-    let new = seen.round.nodes().find(serves)?.group?;
+    let new = seen.probe.nodes().find(serves)?.group?;
     Some(Departure::Replaced(new, Box::new(record.clone())))
 }
 
 /// Whether giving up a failed founding helps. Otherwise the other founders may still return.
 pub(super) fn is_unfounded(lost: &LostGroup, seen: &Observed<'_>) -> bool {
-    let round = seen.round;
-    let has_leader = round.nodes().any(|node| node.leader().is_some());
-    let are_blank = round.nodes().all(|node| node.group.is_none() || node.is_blank());
-    let has_other = round.nodes().any(|node| node.leads() && !node.is_in(lost.group.id));
+    let probe = seen.probe;
+    let has_leader = probe.nodes().any(|node| node.leader().is_some());
+    let are_blank = probe.nodes().all(|node| node.group.is_none() || node.is_blank());
+    let has_other = probe.nodes().any(|node| node.leads() && !node.is_in(lost.group.id));
     seen.own.is_blank() && (has_other || (lost.is_list_settled(seen) && are_blank && !has_leader))
 }
 
@@ -112,10 +112,10 @@ pub(super) fn is_superseded(lost: &LostGroup, seen: &Observed<'_>, copies: u32) 
         // to join it. The replicas of the two groups must not change places.
         let is_predecessor = copies > 0 && node.group.is_some_and(|its| lost.group.replaces(its));
         // The second group that `node` sees may be the lost one, with members that are hidden here.
-        let sees_two_groups = node.replica.as_ref().is_some_and(|report| report.sees_two_groups);
-        node.leads() && !is_predecessor && !sees_two_groups
+        let sees_split_brain = node.replica.as_ref().is_some_and(|report| report.sees_split_brain);
+        node.leads() && !is_predecessor && !sees_split_brain
     };
-    lost.answers.are_settled(seen) && seen.round.nodes().any(may_join)
+    lost.answers.are_settled(seen) && seen.probe.nodes().any(may_join)
 }
 
 /// When no member with data is left, the replica forgets its group, so that a new one can be
@@ -123,7 +123,7 @@ pub(super) fn is_superseded(lost: &LostGroup, seen: &Observed<'_>, copies: u32) 
 pub(super) fn without_copies(
     lost: &LostGroup,
     seen: &Observed<'_>,
-    known: &Round,
+    known: &Probe,
 ) -> Option<ReplicaStep> {
     let may_folders_return = seen.is_folder_durable && seen.has_started;
     if !lost.is_list_settled(seen) || may_folders_return {

@@ -5,7 +5,7 @@ use super::steps::{Awaiting, Conclusion, Departure, Following, ReplicaStep};
 use super::{ReplicaMachine, folder, founding, readiness};
 use crate::api::locate::{Instruction, Presence};
 use crate::error::Reason;
-use crate::replica::round::Answer;
+use crate::replica::probe::Answer;
 
 /// The step of a replica for which the probe has a new group: a successor, or a founding.
 pub(super) fn change_group(seen: &Observed<'_>) -> Option<ReplicaStep> {
@@ -39,14 +39,14 @@ impl ReplicaMachine {
     fn note_addresses(&mut self, seen: &Observed<'_>) {
         let is_ours = |node: &Presence| is_of_group(&seen.own, node);
         let leader = seen.leader();
-        let named = seen.round.nodes().filter(|node| is_ours(node)).find_map(Presence::leader);
+        let named = seen.probe.nodes().filter(|node| is_ours(node)).find_map(Presence::leader);
         let named = named.map(|(_, address)| address);
         self.leader = leader.map(|leader| &leader.address).or(named).cloned();
         let names_members = |answer: &&Answer| {
             !answer.located.members.is_empty() && is_ours(&answer.located.callee)
         };
         if let Some(Answer { located, .. }) =
-            leader.or(seen.round.answers.values().find(names_members))
+            leader.or(seen.probe.answers.values().find(names_members))
         {
             self.members = located.members.iter().map(|(_, address)| address.clone()).collect();
         }
@@ -60,7 +60,7 @@ impl ReplicaMachine {
             if report.is_some_and(|report| report.options.heartbeat != seen.options.heartbeat) {
                 return vec![ReplicaStep::Fail(Reason::TimingDiffers.into())];
             }
-            if report.is_some_and(|report| report.sees_two_groups) {
+            if report.is_some_and(|report| report.sees_split_brain) {
                 let wait = ReplicaStep::Wait(Awaiting::OneGroup);
                 return vec![ReplicaStep::Report(Conclusion::Leader(None)), wait];
             }

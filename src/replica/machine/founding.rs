@@ -48,17 +48,17 @@ use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
 use super::phases::{LostGroup, Seeking};
 use super::steps::{Claim, FoundingReason, ReplicaStep};
 use crate::anchor::link::AnchorFailure;
-use crate::anchor::objects::{AnchorBackup, AnchorError, AnchorRecord, CopyPosition, RecordPhase};
+use crate::anchor::objects::{AnchorError, AnchorRecord, DataPosition, RecordPhase, SavedState};
 use crate::anchor::rules::{
-    AnchorRules, ClaimReason, ClaimSource, ClaimedCopy, choose_source, tail,
+    AnchorRules, ClaimReason, ClaimSource, ClaimedData, choose_source, tail,
 };
 use crate::api::founding::{EarlierRevisions, Tail, first_revision, is_needed};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::identity::BootstrapRecord;
-use crate::replica::member_files::StoppedCopy;
-use crate::replica::round::Round;
+use crate::replica::member_files::StoppedData;
+use crate::replica::probe::Probe;
 use crate::replica::saving::excerpts::verified;
 use bytes::Bytes;
 
@@ -73,41 +73,41 @@ pub(super) fn version_error(seen: &Observed<'_>) -> Option<Error> {
     if seen.has_started || seen.has_been_ready || seen.leaderless_for() < seen.settled() {
         return None;
     }
-    if seen.round.nodes().any(Presence::leads) {
+    if seen.probe.nodes().any(Presence::leads) {
         return None;
     }
-    seen.round.other_version.clone()
+    seen.probe.other_version.clone()
 }
 
 /// The first founder founds a group when the same replicas have answered for 25 heartbeats: all
 /// that are listed, at least `expect`, and none with a group.
 pub(super) fn first_group(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep> {
-    let round = seen.round;
+    let probe = seen.probe;
     if seeking.foreign_since.is_some_and(|since| seen.now - since >= seen.settled()) {
-        let detail = format!("{}: correct the name of the peers, or group_name", round.gaps[0]);
+        let detail = format!("{}: correct the name of the peers, or group_name", probe.gaps[0]);
         return Some(ReplicaStep::Fail(Reason::FoundersDiffer { detail }.into()));
     }
-    if !seeking.answers.are_settled(seen) || !round.has_no_group() {
+    if !seeking.answers.are_settled(seen) || !probe.has_no_group() {
         return await_survivors(seeking, seen);
     }
-    if let Err(error) = round.check_options(&seen.options) {
+    if let Err(error) = probe.check_options(&seen.options) {
         return Some(ReplicaStep::Fail(error));
     }
-    let founds = seen.are_enough_listed() && round.first_founder() == Some(seen.own.process);
+    let founds = seen.are_enough_listed() && probe.first_founder() == Some(seen.own.process);
     founds.then_some(ReplicaStep::Found(FoundingReason::NoGroup))
 }
 
 /// Keeps the start from timing out while the replicas of a lost group wait for its sessions.
 /// Each slow restart of this process would begin that wait anew.
 fn await_survivors(seeking: &Seeking, seen: &Observed<'_>) -> Option<ReplicaStep> {
-    let round = seen.round;
+    let probe = seen.probe;
     let since = seeking.answers.since()?;
-    let group = round.nodes().find_map(|node| node.group)?;
+    let group = probe.nodes().find_map(|node| node.group)?;
     // While a member with data is left, the replicas wait for an operator, and not for sessions.
-    if round.lost_majority(group)? > 0 {
+    if probe.lost_majority(group)? > 0 {
         return None;
     }
-    let is_waiting = seen.now - since < round.session_wait(group);
+    let is_waiting = seen.now - since < probe.session_wait(group);
     (seen.are_enough_listed() && is_waiting).then_some(ReplicaStep::RenewPatience)
 }
 
@@ -116,7 +116,7 @@ pub(super) fn as_named(seen: &Observed<'_>) -> Option<FoundingReason> {
     if seen.own.group.is_some() || seen.has_no_copy() {
         return None;
     }
-    let answers = seen.round.answers.values();
+    let answers = seen.probe.answers.values();
     let encoded = answers.filter_map(|answer| answer.located.founding.as_deref());
     let mut records = encoded.filter_map(BootstrapRecord::decode);
     let record = records.find(|record| record.id_by_incarnation(seen.own.incarnation).is_some())?;
@@ -127,7 +127,7 @@ pub(super) fn as_named(seen: &Observed<'_>) -> Option<FoundingReason> {
 pub(super) struct MajorityLoss<'a> {
     pub(super) lost: &'a LostGroup,
     /// The answers, with this replica's own state.
-    pub(super) known: Round,
+    pub(super) known: Probe,
     pub(super) is_survivor: bool,
 }
 
@@ -135,9 +135,9 @@ pub(super) struct MajorityLoss<'a> {
 pub(super) fn copies_without_majority(
     lost: &LostGroup,
     seen: &Observed<'_>,
-    known: &Round,
+    known: &Probe,
 ) -> Option<u32> {
-    if seen.round.nodes().any(|node| node.is_in(lost.group.id) && node.leader().is_some()) {
+    if seen.probe.nodes().any(|node| node.is_in(lost.group.id) && node.leader().is_some()) {
         return None;
     }
     known.lost_majority(lost.group)
@@ -158,11 +158,11 @@ impl MajorityLoss<'_> {
 
     /// The first revision of a successor, or why none can be founded and what an operator can do.
     pub(super) fn successors_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
-        if let Some(error) = &seen.round.other_version {
+        if let Some(error) = &seen.probe.other_version {
             return Err(error.to_string());
         }
         let list = &seen.list_name;
-        if let Some((_, leader)) = seen.round.nodes().find_map(Presence::leader) {
+        if let Some((_, leader)) = seen.probe.nodes().find_map(Presence::leader) {
             return Err(format!(
                 "another group of this name has a leader at {leader}. This replica joins that \
                  group when {list} lists this replica, and only replicas that answer. To go on \
@@ -182,9 +182,9 @@ impl MajorityLoss<'_> {
 
 /// Whether replicas without the anchor may be serving, which they do without a permit.
 fn may_serve_without_permit(seen: &Observed<'_>) -> bool {
-    let round = seen.round;
-    let is_list_whole = round.complete(seen.own.process).is_some() && seen.are_enough_listed();
-    let has_unanchored = round.nodes().any(|node| node.member.is_some() && node.anchor().is_none());
+    let probe = seen.probe;
+    let is_list_whole = probe.complete(seen.own.process).is_some() && seen.are_enough_listed();
+    let has_unanchored = probe.nodes().any(|node| node.member.is_some() && node.anchor().is_none());
     has_unanchored || (seen.has_list && !is_list_whole)
 }
 
@@ -193,20 +193,20 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     let Some(record) = rules.record() else { return };
     let record_group = record.group.map(GroupOrigin::from);
     let leads = seen.own.leads() && is_named(record, seen.own.group);
-    let usable = CopyPosition::of(&seen.own).max(record.saved);
-    let is_newer = |node: &Presence| CopyPosition::of(node) > usable && !is_foreign(node, rules);
+    let usable = DataPosition::of(&seen.own).max(record.saved);
+    let is_newer = |node: &Presence| DataPosition::of(node) > usable && !is_foreign(node, rules);
     // If a leader keeps its permit while this record expires, its group uses another store.
-    if seen.round.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
-        rules.note_newer_copy(seen.now);
+    if seen.probe.nodes().any(is_newer) && seen.leader_to_join(Some(record)).is_none() {
+        rules.note_newer_data(seen.now);
     }
     // Give the old group time to resume. It has every committed write, while a recovered group has
     // only those that its founder knows to be committed.
     let may_resume = record_group.is_some_and(|group| !rules.forbids_resuming(seen.now, group.id));
     if may_resume && is_about_to_elect(seen, record_group) {
-        rules.note_newer_copy(seen.now);
+        rules.note_newer_data(seen.now);
     }
     if may_serve_without_permit(seen) || (leads && may_resume && rules.missing_data.is_none()) {
-        rules.restart_watch();
+        rules.restart_wait();
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) fn claim(
         return None;
     }
     // That process may be the other voter, or have newer data than this replica can see.
-    if seen.round.other_version.is_some() {
+    if seen.probe.other_version.is_some() {
         return None;
     }
     if failure.is_some_and(|failure| seen.now - failure.at < rules.period()) {
@@ -239,14 +239,14 @@ pub(super) fn claim(
     }
     let has_expired = rules.wait_left(seen.now)?.is_zero();
     // If the member's files cannot be read, only rule 4 can use the saved state instead.
-    let needs_backup = failure.is_some() && has_expired;
+    let needs_saved_state = failure.is_some() && has_expired;
     // Rule 16: after a failover, the store may not know of a newer group that is still running. So
     // the shortcuts of rules 5 and 6 could cause split brain, and the replica waits for one full
     // permit.
     let may_hurry = !old.is_doubtful();
     let reason = if may_hurry && old.record.phase == RecordPhase::Closed {
         ClaimReason::Closed
-    } else if may_hurry && is_only_voter_left(seen, &old.record) && !needs_backup {
+    } else if may_hurry && is_only_voter_left(seen, &old.record) && !needs_saved_state {
         ClaimReason::NeededVoter
     } else if has_expired {
         ClaimReason::Expired
@@ -286,8 +286,8 @@ fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
 pub(crate) enum FirstState {
     Empty,
     /// The data of the replica's stopped member.
-    OwnCopy(u64),
-    AnchorBackup(u64, Bytes),
+    OwnData(u64),
+    SavedState(u64, Bytes),
     /// An operator has restored a backup into the folder.
     Restored,
 }
@@ -296,8 +296,8 @@ impl FirstState {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Empty => "no data",
-            Self::OwnCopy(_) => "its own data",
-            Self::AnchorBackup(..) => "the anchor's saved state",
+            Self::OwnData(_) => "its own data",
+            Self::SavedState(..) => "the anchor's saved state",
             Self::Restored => "the restored directory",
         }
     }
@@ -317,7 +317,7 @@ pub(crate) struct LogRead {
 }
 
 /// The anchor's saved state, as read after the record.
-type BackupRead = Result<Option<AnchorBackup>, AnchorError>;
+type SavedStateRead = Result<Option<SavedState>, AnchorError>;
 
 /// The choice of a claimant's data. The driver calls these functions in their order.
 impl Claim {
@@ -333,10 +333,10 @@ impl Claim {
     pub(crate) fn log_read(
         &self,
         own: &Presence,
-        backup: &BackupRead,
+        saved_state: &SavedStateRead,
     ) -> Result<Option<LogRead>, AnchorError> {
-        let source = self.source(CopyPosition::of(own), backup)?;
-        let (ClaimSource::OwnCopy, Some(group)) = (source, own.group) else { return Ok(None) };
+        let source = self.source(DataPosition::of(own), saved_state)?;
+        let (ClaimSource::OwnData, Some(group)) = (source, own.group) else { return Ok(None) };
         let saved = self.compared_record().and_then(|record| record.saved_in(group.id));
         Ok(Some(LogRead { tail: tail(self.reason, self.old.record.saved, group.id), saved }))
     }
@@ -346,46 +346,52 @@ impl Claim {
     pub(crate) fn first_state(
         &self,
         own: &Presence,
-        stopped: Option<&StoppedCopy>,
-        backup: BackupRead,
+        stopped: Option<&StoppedData>,
+        saved_state: SavedStateRead,
         restored: Option<EarlierRevisions>,
     ) -> Result<ChosenData, AnchorError> {
-        let has_every_write = |copy: &StoppedCopy| {
-            let is_current = self.compared_record().is_none_or(|old| copy.revision >= old.revision);
-            is_current && own.member_id().is_some_and(|id| is_needed(id, &copy.voters))
+        let has_every_write = |data: &StoppedData| {
+            let is_current = self.compared_record().is_none_or(|old| data.revision >= old.revision);
+            is_current && own.member_id().is_some_and(|id| is_needed(id, &data.voters))
         };
         if self.reason == ClaimReason::NeededVoter && !stopped.is_some_and(has_every_write) {
             let text =
                 "the replica's data is unreadable, or may lack writes: it waits for a permit";
             return Err(AnchorError::Away(text.to_owned()));
         }
-        let own_copy = own.group.zip(stopped);
-        let position = own_copy.map(|(group, copy)| CopyPosition::new(group, copy.last_entry));
-        let (group, revision, state) = match (self.source(position, &backup)?, own_copy, backup) {
-            (ClaimSource::OwnCopy, Some((group, copy)), _) => {
-                (group.into(), copy.revision, FirstState::OwnCopy(copy.revision))
-            }
-            (ClaimSource::Backup, _, Ok(Some(backup))) => {
-                let revision = verified(&backup.data)?.revision.get();
-                (backup.position.group, revision, FirstState::AnchorBackup(revision, backup.data))
-            }
-            _ => {
-                let state = FirstState::of_folder(restored.is_some());
-                return Ok(ChosenData { state, copy: None, restored });
-            }
-        };
-        Ok(ChosenData { state, copy: Some(ClaimedCopy { group, revision }), restored: None })
+        let own_data = own.group.zip(stopped);
+        let position = own_data.map(|(group, data)| DataPosition::new(group, data.last_entry));
+        let (group, revision, state) =
+            match (self.source(position, &saved_state)?, own_data, saved_state) {
+                (ClaimSource::OwnData, Some((group, data)), _) => {
+                    (group.into(), data.revision, FirstState::OwnData(data.revision))
+                }
+                (ClaimSource::SavedState, _, Ok(Some(saved_state))) => {
+                    let revision = verified(&saved_state.data)?.revision.get();
+                    (
+                        saved_state.position.group,
+                        revision,
+                        FirstState::SavedState(revision, saved_state.data),
+                    )
+                }
+                _ => {
+                    let state = FirstState::of_folder(restored.is_some());
+                    return Ok(ChosenData { state, data: None, restored });
+                }
+            };
+        Ok(ChosenData { state, data: Some(ClaimedData { group, revision }), restored: None })
     }
 
     fn source(
         &self,
-        own: Option<CopyPosition>,
-        backup: &BackupRead,
+        own: Option<DataPosition>,
+        saved_state: &SavedStateRead,
     ) -> Result<ClaimSource, AnchorError> {
         if self.reason == ClaimReason::NeededVoter {
-            return Ok(ClaimSource::OwnCopy);
+            return Ok(ClaimSource::OwnData);
         }
-        let position = backup.clone().map(|found| found.map(|backup| backup.position));
+        let position =
+            saved_state.clone().map(|found| found.map(|saved_state| saved_state.position));
         choose_source(&self.old.record, own, position)
     }
 
@@ -401,7 +407,7 @@ impl Claim {
         if bug(Bug::VoterClaimsOtherGroup) {
             return None;
         }
-        if bug(Bug::ClaimsWithOlderCopy) {
+        if bug(Bug::ClaimsWithOlderData) {
             return None;
         }
         if bug(Bug::JointStepIsSkipped) {
@@ -415,6 +421,6 @@ impl Claim {
 #[derive(Debug)]
 pub(crate) struct ChosenData {
     pub(crate) state: FirstState,
-    pub(crate) copy: Option<ClaimedCopy>,
+    pub(crate) data: Option<ClaimedData>,
     pub(crate) restored: Option<EarlierRevisions>,
 }

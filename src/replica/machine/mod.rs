@@ -80,7 +80,7 @@ impl ReplicaMachine {
         rules: Option<&mut AnchorRules>,
     ) -> Vec<ReplicaStep> {
         note_condition(&mut self.disk.full_since, seen.leads_with_full_disk, seen.now);
-        self.knows_unanchored_leader = seen.round.unanchored_leader().is_some();
+        self.knows_unanchored_leader = seen.probe.unanchored_leader().is_some();
         if let Some(error) = founding::version_error(seen) {
             return vec![ReplicaStep::Fail(error)];
         }

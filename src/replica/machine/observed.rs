@@ -5,8 +5,8 @@ use crate::api::founding::is_needed;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
+use crate::replica::probe::{Answer, Probe};
 use crate::replica::roster::OwnState;
-use crate::replica::round::{Answer, Round};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ pub(crate) struct Observed<'a> {
     pub(crate) now: Instant,
     /// When the latest probe has begun.
     pub(crate) asked: Instant,
-    pub(crate) round: &'a Round,
+    pub(crate) probe: &'a Probe,
     pub(crate) options: ReplicaOptions,
     /// Whether the replica has a list of peers. With an anchor, it is then adopting that anchor.
     pub(crate) has_list: bool,
@@ -99,7 +99,7 @@ impl Observed<'_> {
         if bug(Bug::FoundsWithTooFew) {
             return true;
         }
-        self.round.answers.len() >= self.options.expect as usize
+        self.probe.answers.len() >= self.options.expect as usize
     }
 
     /// Ends a start whose `error` needs an operator, and so halts its rollout.
@@ -112,17 +112,17 @@ impl Observed<'_> {
 
     /// The other processes that have answered.
     pub(super) fn others(&self) -> impl Iterator<Item = &Presence> + Clone {
-        self.round.nodes().filter(|node| node.process != self.own.process)
+        self.probe.nodes().filter(|node| node.process != self.own.process)
     }
 
     /// The answer of this replica's leader.
     pub(super) fn leader(&self) -> Option<&Answer> {
-        self.round.answers.values().find(|answer| is_leader_for(&self.own, &answer.located.callee))
+        self.probe.answers.values().find(|answer| is_leader_for(&self.own, &answer.located.callee))
     }
 
     /// The answers of the probe, and this replica's own state, also if it is not listed.
-    pub(super) fn with_own(&self) -> Round {
-        let mut known = Round { answers: self.round.answers.clone(), ..Round::default() };
+    pub(super) fn with_own(&self) -> Probe {
+        let mut known = Probe { answers: self.probe.answers.clone(), ..Probe::default() };
         known.answers.get_or_default(self.own.process).located.callee = self.own.clone();
         known
     }
@@ -132,7 +132,7 @@ impl Observed<'_> {
     /// hand-over its empty probe would look like a dead voter.
     pub(super) fn lacks_other_voter(&self) -> bool {
         let (Some(member), Some(group)) = (&self.own.member, self.own.group) else { return false };
-        self.round.has_asked_all
+        self.probe.has_asked_all
             && !self.others().any(|node| is_leader_for(&self.own, node))
             && is_needed(member.id, &member.voters)
             && self.with_own().lost_majority(group).is_some()
@@ -141,7 +141,7 @@ impl Observed<'_> {
     /// The serving leader of the record's group, if this replica has yet to read a write of it.
     pub(super) fn leader_to_join(&self, record: Option<&AnchorRecord>) -> Option<&Presence> {
         let record = record?;
-        let mut strangers = self.round.nodes().filter(|node| node.group != self.own.group);
+        let mut strangers = self.probe.nodes().filter(|node| node.group != self.own.group);
         strangers.find(|node| has_permit(record, node) && !leads_with_same_store(record, node))
     }
 }

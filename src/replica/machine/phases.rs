@@ -4,12 +4,12 @@
 //! [`founding`](super::founding), [`folder`](super::folder) and [`readiness`](super::readiness).
 
 use super::observed::Observed;
-use crate::anchor::objects::{CopyPosition, RecordPhase};
+use crate::anchor::objects::{DataPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, SeenRecord};
 use crate::api::locate::GroupOrigin;
 use crate::fault::{Bug, bug};
+use crate::replica::probe::{Probe, Survivor};
 use crate::replica::roster::REMEMBERED_HEARTBEATS;
-use crate::replica::round::{Round, Survivor};
 use crate::util::vec_map::VecMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(super) struct StableAnswers(Option<Timed<BTreeSet<u64>>>);
 
 impl StableAnswers {
     pub(super) fn note(&mut self, seen: &Observed<'_>) {
-        let processes = seen.round.complete(seen.own.process);
+        let processes = seen.probe.complete(seen.own.process);
         if processes.as_ref() != self.0.as_ref().map(|before| &before.value) {
             self.0 = processes.map(|value| Timed { value, at: seen.now });
         }
@@ -91,9 +91,9 @@ pub(super) struct Seeking {
 
 impl Seeking {
     pub(super) fn note(&mut self, seen: &Observed<'_>) {
-        let round = seen.round;
+        let probe = seen.probe;
         self.answers.note(seen);
-        let are_foreign = round.foreign > 0 && round.foreign == round.gaps.len();
+        let are_foreign = probe.foreign > 0 && probe.foreign == probe.gaps.len();
         note_condition(
             &mut self.foreign_since,
             are_foreign && seen.others().count() == 0,
@@ -136,22 +136,22 @@ impl LostGroup {
     /// - The lookup of the list has failed. The replica then asks the former members in place of
     ///   the list, and those never answer.
     pub(super) fn note_loss(&mut self, seen: &Observed<'_>) {
-        let Observed { round, now, .. } = *seen;
+        let Observed { probe, now, .. } = *seen;
         if bug(Bug::FailedLookupRestartsWait) {
             self.loss_seen = None;
         }
-        if !round.lacks_list {
+        if !probe.lacks_list {
             self.loss_seen = Some(now);
         } else if self.loss_seen.is_some_and(|at| now - at < RESTART) {
             return;
         }
         self.without_member.retain(|_, at| self.lost_since.is_some() && now - *at < RESTART);
         let may_hide_voter = |address| !self.without_member.contains_key(address);
-        if self.lost_since.is_none() || round.unanswered.iter().any(may_hide_voter) {
+        if self.lost_since.is_none() || probe.unanswered.iter().any(may_hide_voter) {
             self.lost_since = self.answers.since();
         }
-        self.without_member.retain(|address, _| round.unanswered.contains(address));
-        for answer in round.answers.values() {
+        self.without_member.retain(|address, _| probe.unanswered.contains(address));
+        for answer in probe.answers.values() {
             if answer.located.callee.member.is_none() {
                 self.without_member.insert(answer.address.clone(), now);
             }
@@ -159,7 +159,7 @@ impl LostGroup {
     }
 
     /// How long sessions of the lost group may still run. `known` includes this replica.
-    pub(super) fn sessions_left(&self, now: Instant, known: &Round) -> Duration {
+    pub(super) fn sessions_left(&self, now: Instant, known: &Probe) -> Duration {
         if bug(Bug::SessionsAreNotAwaited) {
             return Duration::ZERO;
         }
@@ -170,7 +170,7 @@ impl LostGroup {
     /// Returns whether this replica has the most recent log, also compared with replicas that have
     /// stopped answering a short time ago. The survivor closes its port while it refounds, and
     /// another replica must not refound meanwhile.
-    pub(super) fn note_survivor(&mut self, seen: &Observed<'_>, known: &Round) -> bool {
+    pub(super) fn note_survivor(&mut self, seen: &Observed<'_>, known: &Probe) -> bool {
         if bug(Bug::SurvivorIsForgotten) {
             self.best_survivor = None;
         }
@@ -193,7 +193,7 @@ pub(super) struct Unserved {
     /// Whether the record has missed a renewal, and no leader answers.
     pub(super) is_abandoned: bool,
     /// The position of the saved state from which the service has last read its configurations.
-    pub(super) followed: Option<CopyPosition>,
+    pub(super) followed: Option<DataPosition>,
     /// The earliest times for the next steps that call the store.
     pub(super) next_following: Instant,
     pub(super) next_notes: Instant,
@@ -223,7 +223,7 @@ impl Unserved {
         // Earlier renewals do not count, because joining a new group takes a moment.
         self.is_renewed = self.serving_since.is_some_and(|at| read.since > at + rules.period() / 2);
         // A probe ends early if a member names a new leader, as it does during a rollout.
-        let is_proven = self.is_cut_off || seen.round.has_asked_all;
+        let is_proven = self.is_cut_off || seen.probe.has_asked_all;
         self.is_cut_off = self.is_renewed && !hears_leader && is_proven;
         self.is_abandoned = read.is_unrenewed() && !hears_leader;
     }

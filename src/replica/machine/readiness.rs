@@ -34,8 +34,8 @@ use super::observed::RolloutState::{Holds, Joined, Released};
 use super::observed::{Observed, ServedBy};
 use super::phases::{Unserved, note_condition, take_turn};
 use super::steps::{Conclusion, ReplicaStep};
-use crate::anchor::objects::{CopyPosition, RecordPhase};
-use crate::anchor::rules::{AnchorRules, CopyOrigin};
+use crate::anchor::objects::{DataPosition, RecordPhase};
+use crate::anchor::rules::{AnchorRules, DataOrigin};
 use crate::api::locate::{Instruction, Presence};
 use crate::types::{AnchorStatus, AnchorUsage, Problem};
 use crate::util::vec_map::VecMap;
@@ -57,19 +57,19 @@ pub(super) fn is_awaiting_vote(seen: &Observed<'_>, instruction: Option<Instruct
 /// Whether the application may read from the member of a replica with an anchor. It would otherwise
 /// open its configurations from a foreign or outdated folder. In an outage, no check is possible.
 pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
-    let cannot_check = seen.record_error.is_some() || seen.round.unanchored_leader().is_some();
+    let cannot_check = seen.record_error.is_some() || seen.probe.unanchored_leader().is_some();
     if seen.own.member.is_none() || seen.has_joined() || cannot_check {
         return true;
     }
     let (Some(record), Some(group)) = (rules.record(), seen.own.group) else { return false };
     if record.phase == RecordPhase::Blank {
-        let counts = rules.origin(group.into()) == CopyOrigin::Counts;
+        let counts = rules.origin(group.into()) == DataOrigin::Counts;
         return counts && !has_foreign_folder(seen, rules);
     }
     let has_saved_writes = match seen.own.leader() {
         // A leader compares its log with the record before it takes a permit.
         Some(_) => !rules.permit_left(seen.now, group.id).is_zero(),
-        None => CopyPosition::of(&seen.own) >= record.saved,
+        None => DataPosition::of(&seen.own) >= record.saved,
     };
     record.names(group.id) && has_saved_writes
 }
@@ -117,12 +117,12 @@ pub(super) fn by_record(
 ) -> Option<ReplicaStep> {
     let holds = seen.rollout == Holds;
     if rules.current().is_none() {
-        let has_only_copy = rules.record().is_none() && seen.served_by.is_some();
-        let releases = holds && seen.knows_store && has_only_copy;
+        let has_only_own_data = rules.record().is_none() && seen.served_by.is_some();
+        let releases = holds && seen.knows_store && has_only_own_data;
         return releases.then_some(ReplicaStep::SetRollout(Released));
     }
     // The rollout would delete a process whose group this replica cannot see.
-    if unserved.is_abandoned && seen.round.other_version.is_none() {
+    if unserved.is_abandoned && seen.probe.other_version.is_none() {
         // If the saved state lacks saved writes, the rollout could delete the last folder that has
         // them.
         let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
@@ -146,11 +146,11 @@ fn may_release(seen: &Observed<'_>) -> bool {
 
 /// Whether `accept_data_loss` could end the wait of a replica that has no leader.
 pub(crate) fn needs_consent(seen: &Observed<'_>) -> bool {
-    let round = seen.round;
+    let probe = seen.probe;
     // A process of another version runs, and may have the group.
     let shows_member =
-        seen.others().any(|node| node.member.is_some()) || round.other_version.is_some();
-    seen.has_list && !may_release(seen) && !shows_member && !round.unanswered.is_empty()
+        seen.others().any(|node| node.member.is_some()) || probe.other_version.is_some();
+    seen.has_list && !may_release(seen) && !shows_member && !probe.unanswered.is_empty()
 }
 
 /// What the leader's report on the anchor means for a replica that joins.
@@ -199,15 +199,15 @@ impl PortChecks {
     /// Whether the driver has to connect to the addresses that have not answered: the lookup has
     /// succeeded, and no answer shows a member or a foreign node that this replica has to wait for.
     pub(crate) fn are_needed(seen: &Observed<'_>) -> bool {
-        let round = seen.round;
+        let probe = seen.probe;
         // A member that has restarted belongs to its group already, also without a majority.
         let has_lost_majority = seen.own.member.is_some() && seen.state.lost_majority.is_some();
         let is_awaited = |node: &Presence| {
             node.member.is_some() && !(has_lost_majority && node.group == seen.own.group)
         };
-        let are_gaps_silent = round.gaps.len() == round.unanswered.len();
+        let are_gaps_silent = probe.gaps.len() == probe.unanswered.len();
         let is_open = !seen.has_joined() && may_release(seen);
-        is_open && are_gaps_silent && !round.nodes().any(is_awaited)
+        is_open && are_gaps_silent && !probe.nodes().any(is_awaited)
     }
 
     /// The steps after a probe. `ports` has the result of each connection, if they were needed.
@@ -216,7 +216,7 @@ impl PortChecks {
         seen: &Observed<'_>,
         ports: Option<&VecMap<String, PortState>>,
     ) -> Vec<ReplicaStep> {
-        let round = seen.round;
+        let probe = seen.probe;
         let is_released = seen.rollout == Released;
         self.refused.retain(|_, at| is_released && seen.now - *at < DELETED_FOR);
         let deleted = ports.map(|ports| self.note_ports(seen.now, ports));
@@ -230,11 +230,11 @@ impl PortChecks {
             ports.is_some_and(|ports| ports.iter().all(is_empty))
         };
         // A list that lacks this replica, or is too short for a founding, may lack members too.
-        let is_list_whole = round.answers.contains_key(&seen.own.process)
-            && round.answers.len() + round.unanswered.len() >= seen.options.expect as usize;
+        let is_list_whole = probe.answers.contains_key(&seen.own.process)
+            && probe.answers.len() + probe.unanswered.len() >= seen.options.expect as usize;
         let proof = deleted.filter(|deleted| is_list_whole && explains(deleted));
-        let mut reported = round.reports().filter_map(|report| report.details.deleted.as_ref());
-        let shown = if round.nodes().any(|node| node.leader().is_some()) {
+        let mut reported = probe.reports().filter_map(|report| report.details.deleted.as_ref());
+        let shown = if probe.nodes().any(|node| node.leader().is_some()) {
             Holds
         } else if proof.is_some() || reported.any(explains) {
             Released
@@ -248,10 +248,10 @@ impl PortChecks {
         }
         // No group can be founded until the rollout has replaced each old process. So whenever more
         // replicas answer than before, the start gets its whole patience again.
-        if is_released && round.answers.len() > self.replicas_max {
+        if is_released && probe.answers.len() > self.replicas_max {
             steps.push(ReplicaStep::RenewPatience);
         }
-        self.replicas_max = self.replicas_max.max(round.answers.len());
+        self.replicas_max = self.replicas_max.max(probe.answers.len());
         note_condition(&mut self.contradicted_since, shown != seen.rollout, seen.now);
         if self.contradicted_since.take_if(|since| seen.now - *since >= seen.settled()).is_some() {
             steps.push(ReplicaStep::SetRollout(shown));

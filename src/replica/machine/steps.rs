@@ -7,7 +7,7 @@ use crate::api::founding::Tail;
 use crate::api::locate::{GroupOrigin, ReplicaDetails};
 use crate::error::Error;
 use crate::raft::identity::BootstrapRecord;
-use crate::replica::round::Answer;
+use crate::replica::probe::Answer;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(crate) enum ReplicaStep {
     /// Lets a rollout go on without a group, if the anchor's saved state has all saved writes.
     ReleaseIfSaved,
     /// Makes the service read its configurations from the anchor's saved state.
-    FollowBackup,
+    FollowSavedState,
     /// Stops the member, and goes on as a client. The text says what is wrong with the disk.
-    GiveUpCopy(&'static str),
+    GiveUpDisk(&'static str),
     Wait(Awaiting),
     /// Gives the start its whole `patience` again.
     RenewPatience,

@@ -11,12 +11,12 @@ use super::phases::{ReplicaPhase, Unserved, take_turn};
 use super::steps::{Awaiting, Conclusion, Departure, FoundingReason, ReplicaStep};
 use super::{ReplicaMachine, folder, founding, readiness};
 use crate::anchor::objects::{
-    AnchorError, AnchorRecord, CopyPosition, PERIODS, RecordNotes, RecordPhase,
+    AnchorError, AnchorRecord, DataPosition, PERIODS, RecordNotes, RecordPhase,
 };
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
 use crate::fault::{Bug, bug};
-use crate::replica::round::{Answer, Round};
+use crate::replica::probe::{Answer, Probe};
 
 impl ReplicaMachine {
     pub(super) fn next_with_anchor(
@@ -28,14 +28,14 @@ impl ReplicaMachine {
             return vec![ReplicaStep::Fail(error)];
         }
         if let Some(why) = self.disk.reason_to_stop(seen, rules) {
-            return vec![ReplicaStep::GiveUpCopy(why)];
+            return vec![ReplicaStep::GiveUpDisk(why)];
         }
         if let Some(departure) = folder::for_record(seen, rules) {
             return vec![ReplicaStep::LeaveGroup(departure)];
         }
         let is_foreign = folder::has_foreign_folder(seen, rules);
         let trusted = trusted_answers(seen, rules.record());
-        let trusted = Observed { round: &trusted, ..seen.clone() };
+        let trusted = Observed { probe: &trusted, ..seen.clone() };
         take_leaders_permit(&trusted, rules);
         founding::delay_claim(seen, rules);
         match founding::claim(seen, rules, &self.listed, self.claim_failure.as_ref()) {
@@ -125,22 +125,22 @@ fn while_unserved(
     let hears_leader = has_leader || seen.others().any(leads);
     unserved.note(seen, rules, hears_leader);
     let mut steps = Vec::new();
-    let has_new_backup = !has_leader && record.saved != unserved.followed;
-    if has_new_backup && take_turn(&mut unserved.next_following, seen.now, period / 2) {
+    let has_new_saved_state = !has_leader && record.saved != unserved.followed;
+    if has_new_saved_state && take_turn(&mut unserved.next_following, seen.now, period / 2) {
         unserved.followed = record.saved;
-        steps.push(ReplicaStep::FollowBackup);
+        steps.push(ReplicaStep::FollowSavedState);
     }
     let rollout = readiness::by_record(unserved, seen, rules);
     // A group that renews the record would drop the address with each of its writes.
     let may_be_stopped = !hears_leader && (unserved.is_abandoned || !unserved.is_renewed);
     if may_be_stopped
-        && is_copy_hidden(seen, record, rules)
+        && is_data_hidden(seen, record, rules)
         && let Some(swap) = read.with_waiting(&seen.own.address)
         && take_turn(&mut unserved.next_address, seen.now, period / 5)
     {
         steps.push(ReplicaStep::WriteNotes(swap.into()));
     } else if unserved.is_abandoned {
-        if let Some(swap) = rules.watch_to_note()
+        if let Some(swap) = rules.wait_to_note()
             && take_turn(&mut unserved.next_notes, seen.now, period / 2)
         {
             steps.push(ReplicaStep::WriteNotes(swap.into()));
@@ -158,17 +158,17 @@ fn while_unserved(
 }
 
 /// Rule 15: whether the record leads neither to this replica, nor to one whose data is as new.
-fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
-    if bug(Bug::MovedCopyStaysHidden) {
+fn is_data_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
+    if bug(Bug::MovedDataStaysHidden) {
         return false;
     }
-    let Some(own) = CopyPosition::of(&seen.own) else { return false };
+    let Some(own) = DataPosition::of(&seen.own) else { return false };
     let is_recorded = |address: &String| record.addresses().any(|known| known == address);
     if seen.own.address.is_empty() || is_recorded(&seen.own.address) {
         return false;
     }
     // A probe ends early if an answer leads to a leader. A closed group has no unsaved writes.
-    if !seen.round.has_asked_all || record.phase == RecordPhase::Closed {
+    if !seen.probe.has_asked_all || record.phase == RecordPhase::Closed {
         return false;
     }
     // A recorded replica whose data is as new stands in for this one. It has learned this replica's
@@ -176,10 +176,10 @@ fn is_copy_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRule
     // group of any size.
     let stands_in = |answer: &Answer| {
         let node = &answer.located.callee;
-        let is_as_new = CopyPosition::of(node) >= Some(own) && !folder::is_foreign(node, rules);
+        let is_as_new = DataPosition::of(node) >= Some(own) && !folder::is_foreign(node, rules);
         is_as_new && node.process != seen.own.process && is_recorded(&answer.address)
     };
-    !seen.round.answers.values().any(stands_in)
+    !seen.probe.answers.values().any(stands_in)
 }
 
 /// What is wrong with the store, or with the settings of this replica.
@@ -191,9 +191,9 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
              a second one: set both the peers and the anchor for one rolling update"
         )));
     }
-    let adopter = seen.round.unanchored_leader().unwrap_or(&seen.own);
+    let adopter = seen.probe.unanchored_leader().unwrap_or(&seen.own);
     let serves = |node: &Presence| rules.record().is_some_and(|record| has_permit(record, node));
-    if seen.has_list && folder::is_foreign(adopter, rules) && !seen.round.nodes().any(serves) {
+    if seen.has_list && folder::is_foreign(adopter, rules) && !seen.probe.nodes().any(serves) {
         return Some(AnchorError::Refused(format!(
             "the anchor has the data of another group than the one at {}, and that group may \
              still run: choose an unused anchor to keep the data of the peers, or stop all \
@@ -217,7 +217,7 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
 
 /// The answers that the replica may follow: those of its own group, or of the recorded group if it
 /// has none yet. An adopting replica also follows peers without an anchor.
-fn trusted_answers(seen: &Observed<'_>, record: Option<&AnchorRecord>) -> Round {
+fn trusted_answers(seen: &Observed<'_>, record: Option<&AnchorRecord>) -> Probe {
     let is_trusted = |node: &Presence| match (seen.own.group, record) {
         (Some(group), _) if node.is_in(group.id) => true,
         (_, Some(_)) if seen.has_list && node.anchor().is_none() => true,
@@ -225,16 +225,16 @@ fn trusted_answers(seen: &Observed<'_>, record: Option<&AnchorRecord>) -> Round 
         (None, Some(record)) => is_named(record, node.group),
         _ => false,
     };
-    let mut answers = seen.round.answers.clone();
+    let mut answers = seen.probe.answers.clone();
     answers.retain(|_, answer| is_trusted(&answer.located.callee));
-    Round { answers, ..Round::default() }
+    Probe { answers, ..Probe::default() }
 }
 
 /// A permit belongs to the group, so a replica takes over the rest of its leader's. It counts from
 /// before its own request, so that it never ends later here: if the probe began at second 10 and
 /// the leader reports 25 s, it ends at second 35, however late that answer arrives.
 fn take_leaders_permit(trusted: &Observed<'_>, rules: &mut AnchorRules) {
-    for leader in trusted.round.nodes().filter(|node| node.leads() && !trusted.own.leads()) {
+    for leader in trusted.probe.nodes().filter(|node| node.leads() && !trusted.own.leads()) {
         if let (Some(group), Some(report)) = (leader.group, leader.anchor()) {
             rules.note_permit(group.id, trusted.asked + report.permit_left.min(rules.permit()));
             rules.note_leaders_permit(trusted.now, report.permit_left);

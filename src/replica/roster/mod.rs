@@ -205,7 +205,7 @@ impl Roster {
             restored: own.restored,
             leaving_for,
             leaderless_for: own.leaderless_since.map_or(Duration::ZERO, |since| since.elapsed()),
-            sees_two_groups: is_recent(own.saw_two_groups),
+            sees_split_brain: is_recent(own.saw_split_brain),
             is_told_to_refound: is_recent(own.told_to_refound),
             details: ReplicaDetails {
                 host: self.host.clone(),
@@ -291,11 +291,11 @@ impl Roster {
 
     /// Notes whether `other` belongs to a second working group of this name. The leader of this replica's own group may
     /// report that too, because only the leader asks all listed replicas.
-    pub(crate) fn look_for_two_groups(&self, other: &Presence) {
+    pub(crate) fn look_for_split_brain(&self, other: &Presence) {
         let (Some(group), Some(its)) = (self.own().group, other.group) else { return };
         let is_second = match its.id == group.id {
             true => {
-                let reports_it = other.replica.as_ref().is_some_and(|it| it.sees_two_groups);
+                let reports_it = other.replica.as_ref().is_some_and(|it| it.sees_split_brain);
                 reports_it && other.leads() && other.process != self.process
             }
             // The anchor lets only one of the two serve.
@@ -305,7 +305,7 @@ impl Roster {
             }
         };
         if is_second {
-            self.set_two_groups(true);
+            self.set_split_brain(true);
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct OwnState {
     pub(crate) lost_majority: Option<LostMajority>,
     /// When an operator has asked to found the present group again.
     pub(crate) told_to_refound: Option<Instant>,
-    pub(crate) saw_two_groups: Option<Instant>,
+    pub(crate) saw_split_brain: Option<Instant>,
     /// Since when the member has asked the leader to remove it.
     pub(crate) leaving_since: Option<Instant>,
     /// Set when the service has stopped its work. See [`is_draining`](super::is_draining).

@@ -76,8 +76,8 @@ impl Roster {
         Some(lost)
     }
 
-    pub(crate) fn set_two_groups(&self, sees_two: bool) {
-        self.own().saw_two_groups = sees_two.then(Instant::now);
+    pub(crate) fn set_split_brain(&self, sees_two: bool) {
+        self.own().saw_split_brain = sees_two.then(Instant::now);
     }
 
     pub(crate) fn set_longest_session(&self, time_to_live: Duration) {

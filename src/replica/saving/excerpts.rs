@@ -1,6 +1,6 @@
 //! Makes and checks the data of an anchor's saved state, which has the format of a backup.
 
-use crate::anchor::objects::{AnchorError, CopyPosition};
+use crate::anchor::objects::{AnchorError, DataPosition};
 use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault};
@@ -54,13 +54,13 @@ impl LocalMember {
         })
     }
 
-    pub(in crate::replica) fn position_of(&self, entry: LogPosition) -> CopyPosition {
-        CopyPosition::new(self.origin(), last_entry(Some(entry)))
+    pub(in crate::replica) fn position_of(&self, entry: LogPosition) -> DataPosition {
+        DataPosition::new(self.origin(), last_entry(Some(entry)))
     }
 
     /// On the leader: the position that a save has to reach to have all changes outside sessions.
     /// `None` if each save of this leadership has them.
-    pub(in crate::replica) fn needed_position(&self) -> Option<CopyPosition> {
+    pub(in crate::replica) fn needed_position(&self) -> Option<DataPosition> {
         self.state.journal.needed().map(|entry| self.position_of(entry))
     }
 

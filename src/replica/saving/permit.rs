@@ -8,7 +8,7 @@
 
 use super::AnchoredGateway;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::CopyPosition;
+use crate::anchor::objects::DataPosition;
 use crate::api::{Applied, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
@@ -109,7 +109,7 @@ impl AnchoredGateway<'_> {
     /// On the leader: waits until a save of this leadership has reached `wanted`.
     pub(super) async fn await_save(
         &self,
-        wanted: Option<CopyPosition>,
+        wanted: Option<DataPosition>,
         deadline: Instant,
         ends_at_failure: bool,
     ) -> Result<(), NoSave> {
@@ -121,7 +121,7 @@ impl AnchoredGateway<'_> {
         // The replica may have founded a successor meanwhile, whose saves prove nothing.
         let group = self.context.identity.group;
         let covers =
-            |at: Option<CopyPosition>| at >= wanted && at.is_some_and(|at| at.group.id == group);
+            |at: Option<DataPosition>| at >= wanted && at.is_some_and(|at| at.group.id == group);
         let mut progress = self.anchor.saving.subscribe();
         let mut leadership = self.context.leader.changes();
         let mut waits_ended = self.context.waits_ended.subscribe();
@@ -233,7 +233,7 @@ pub(super) fn cause_of_failure(anchor: &AnchorLink) -> String {
     let troubles = anchor.troubles();
     let slow = "the anchor's store has not answered in time: check it, or use a longer timeout";
     troubles
-        .backup
+        .saved_state
         .write_error
         .clone()
         .or_else(|| troubles.error())

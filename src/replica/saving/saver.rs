@@ -16,8 +16,10 @@
 //! changed.
 
 use crate::anchor::SwapOutcome;
-use crate::anchor::link::{AnchorLink, CHANGE_BYTES_MIN, FoundBackup, RecordedSave, SaveProgress};
-use crate::anchor::objects::{AnchorBackup, AnchorChange, AnchorError, CopyPosition};
+use crate::anchor::link::{
+    AnchorLink, CHANGE_BYTES_MIN, FoundSavedState, RecordedSave, SaveProgress,
+};
+use crate::anchor::objects::{AnchorChange, AnchorError, DataPosition, SavedState};
 use crate::api::level::Level;
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::LoggedCondition;
@@ -40,7 +42,7 @@ struct Saver<'a> {
     leader: &'a MemberContext,
     logged: &'a mut SaverConditions,
     /// The position of the latest saved state of this leadership.
-    written: Option<CopyPosition>,
+    written: Option<DataPosition>,
     verified: Option<VerifiedVersion>,
     /// `None` if the next save has to be a whole one.
     appended: Option<AppendedChanges>,
@@ -55,7 +57,7 @@ struct Saver<'a> {
 #[derive(Clone, Copy)]
 struct AppendedChanges {
     /// The position and the number of the last one.
-    position: CopyPosition,
+    position: DataPosition,
     number: u32,
     bytes: usize,
     since: Instant,
@@ -64,7 +66,7 @@ struct AppendedChanges {
 /// A version of the stored object that the task has written, or has read and found good.
 struct VerifiedVersion {
     version: String,
-    position: CopyPosition,
+    position: DataPosition,
     /// When the task has last read a saved state.
     read_at: Instant,
 }
@@ -72,7 +74,7 @@ struct VerifiedVersion {
 enum SaveFailure {
     /// The member has lost its majority, so the leadership is about to end.
     NoQuorum,
-    TooLarge(CopyPosition, AnchorUsage),
+    TooLarge(DataPosition, AnchorUsage),
     Other(String),
 }
 
@@ -104,7 +106,7 @@ impl Drop for Saver<'_> {
         // Without the journal, a request takes any save for enough. So this comes first.
         self.anchor.saving.send_replace(SaveProgress::default());
         self.leader.state.journal.end();
-        self.anchor.troubles().backup = Default::default();
+        self.anchor.troubles().saved_state = Default::default();
     }
 }
 
@@ -115,7 +117,7 @@ impl<'a> Saver<'a> {
         logged: &'a mut SaverConditions,
     ) -> Self {
         let now = Instant::now();
-        anchor.troubles().backup.current_at = Some(now);
+        anchor.troubles().saved_state.current_at = Some(now);
         anchor.wanted.send_replace(None);
         leader.state.journal.begin(Box::new(leader.sessions()), anchor.changes_bytes_max);
         Self {
@@ -156,7 +158,7 @@ impl<'a> Saver<'a> {
         }
     }
 
-    fn is_due(&self, progress: SaveProgress, wanted: Option<CopyPosition>) -> bool {
+    fn is_due(&self, progress: SaveProgress, wanted: Option<DataPosition>) -> bool {
         let Some(examined) = progress.too_large.or(progress.saved) else { return true };
         // A request of the replica's previous member may still wait.
         if progress.is_failing
@@ -190,7 +192,7 @@ impl<'a> Saver<'a> {
             Err(SaveFailure::Other(error)) => Some(error.clone()),
         };
         self.log(error.as_ref());
-        self.anchor.troubles().backup.write_error = error;
+        self.anchor.troubles().saved_state.write_error = error;
         self.anchor.saving.send_modify(|progress| {
             progress.is_failing = matches!(outcome, Err(SaveFailure::Other(_)));
             progress.too_large = None;
@@ -247,7 +249,7 @@ impl<'a> Saver<'a> {
         &mut self,
         save: &RecordedSave,
         appended: Option<AppendedChanges>,
-    ) -> Result<CopyPosition, SaveFailure> {
+    ) -> Result<DataPosition, SaveFailure> {
         let may_append =
             self.anchor.record_save(save).await.map_err(|error| self.failure(error))?;
         point(Point::SaveRecorded);
@@ -259,10 +261,10 @@ impl<'a> Saver<'a> {
         SaveFailure::Other(self.anchor.explain(error).to_string())
     }
 
-    async fn save_whole_state(&mut self, is_failing: bool) -> Result<CopyPosition, SaveFailure> {
+    async fn save_whole_state(&mut self, is_failing: bool) -> Result<DataPosition, SaveFailure> {
         // During an outage, each attempt would otherwise read the whole state in vain.
         if is_failing {
-            self.anchor.backup_version().await.map_err(|error| self.failure(error))?;
+            self.anchor.saved_state_version().await.map_err(|error| self.failure(error))?;
         }
         sleep_until(self.next_whole_save).await;
         let began = Instant::now();
@@ -278,7 +280,7 @@ impl<'a> Saver<'a> {
             })?;
         journal.note_measured(last.index, excerpt.usage.bytes);
         self.note_usage(&excerpt.usage);
-        let position = CopyPosition::new(self.leader.origin(), last);
+        let position = DataPosition::new(self.leader.origin(), last);
         let bytes = excerpt.bytes.as_ref().map_or(self.anchor.bytes_max, |bytes| bytes.len());
         let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
         self.next_whole_save = began + WHOLE_SAVES_APART.mul_f64(part_of_limit);
@@ -287,9 +289,9 @@ impl<'a> Saver<'a> {
         if bug(Bug::ChangesAreDroppedFirst) {
             self.record(&save, None).await?;
         }
-        let backup = self.anchor.backup_at(position, data);
-        self.store(&backup, excerpt.level).await.map_err(|error| self.failure(error))?;
-        point(Point::BackupStored);
+        let saved_state = self.anchor.saved_state_at(position, data);
+        self.store(&saved_state, excerpt.level).await.map_err(|error| self.failure(error))?;
+        point(Point::SavedStateStored);
         self.written = Some(position);
         self.note_in_store(began);
         if bug(Bug::WholeSaveNeedsNoRecord) {
@@ -301,17 +303,19 @@ impl<'a> Saver<'a> {
         self.record(&save, may_append.then_some(appended)).await
     }
 
-    async fn store(&mut self, backup: &AnchorBackup, level: Level) -> Result<(), AnchorError> {
-        let position = backup.position;
+    async fn store(&mut self, saved_state: &SavedState, level: Level) -> Result<(), AnchorError> {
+        let position = saved_state.position;
         let mut read_at = Instant::now();
         let mut outcome = SwapOutcome::Refused;
         if let Some(old) = self.verified.take().filter(|old| old.position < position) {
-            outcome = self.anchor.swap_backup(Some(old.version), backup, level).await?;
+            outcome = self.anchor.swap_saved_state(Some(old.version), saved_state, level).await?;
             read_at = old.read_at;
         }
         let version = match outcome {
             SwapOutcome::Written(version) => version,
-            SwapOutcome::Refused => self.anchor.store_backup(backup, level, false).await?,
+            SwapOutcome::Refused => {
+                self.anchor.store_saved_state(saved_state, level, false).await?
+            }
         };
         self.verified = version.map(|version| VerifiedVersion { version, position, read_at });
         Ok(())
@@ -320,20 +324,20 @@ impl<'a> Saver<'a> {
     /// Records that the store has had the saved state in a call that has begun at `began`.
     fn note_in_store(&mut self, began: Instant) {
         self.next_check = began + self.anchor.period() * 2;
-        let report = &mut self.anchor.troubles().backup;
+        let report = &mut self.anchor.troubles().saved_state;
         report.check_error = None;
         report.is_in_store = self.written.is_some();
     }
 
     /// Records that the anchor has all that was applied at `time`.
     fn note_current(&mut self, time: Instant) {
-        let report = &mut self.anchor.troubles().backup;
+        let report = &mut self.anchor.troubles().saved_state;
         report.current_at = report.current_at.max(Some(time));
     }
 
     /// By how much appends have changed the size of the state since it was last measured.
     fn unmeasured_bytes(&self) -> u64 {
-        let measured = self.anchor.troubles().backup.usage.as_ref().map(|usage| usage.bytes);
+        let measured = self.anchor.troubles().saved_state.usage.as_ref().map(|usage| usage.bytes);
         let both = measured.zip(self.leader.state.journal.used());
         both.map_or(0, |(measured, used)| measured.abs_diff(used))
     }
@@ -351,7 +355,7 @@ impl<'a> Saver<'a> {
     /// Makes the next save a whole one if the store has lost the saved state.
     async fn check(&mut self) {
         let began = Instant::now();
-        match self.has_backup().await {
+        match self.has_saved_state().await {
             Ok(true) => {
                 self.note_in_store(began);
                 let saved = self.anchor.saving.borrow().saved;
@@ -366,7 +370,7 @@ impl<'a> Saver<'a> {
             Ok(false) => {
                 self.written = None;
                 self.note_in_store(began);
-                self.anchor.doubt_backup();
+                self.anchor.doubt_saved_state();
                 if self.logged.missing.holds().is_some() {
                     tracing::warn!(
                         "the anchor's store has lost the latest saved state: the leader writes it \
@@ -376,18 +380,18 @@ impl<'a> Saver<'a> {
             }
             Err(error) => {
                 self.next_check = Instant::now() + self.anchor.short_pause();
-                if self.anchor.lacks_backup() {
+                if self.anchor.lacks_saved_state() {
                     let error = self.anchor.explain(error).to_string();
                     self.log(Some(&error));
-                    self.anchor.troubles().backup.check_error = Some(error);
+                    self.anchor.troubles().saved_state.check_error = Some(error);
                 }
             }
         }
     }
 
     /// Whether the store has this task's changes, and its saved state or a later one.
-    async fn has_backup(&mut self) -> Result<bool, AnchorError> {
-        if bug(Bug::BackupIsNotChecked) {
+    async fn has_saved_state(&mut self) -> Result<bool, AnchorError> {
+        if bug(Bug::SavedStateIsNotChecked) {
             return Ok(true);
         }
         let Some(written) = self.written else { return Ok(true) };
@@ -398,13 +402,13 @@ impl<'a> Saver<'a> {
         }
         if let Some(known) = &self.verified
             && known.read_at.elapsed() < TRUSTED_FOR
-            && self.anchor.backup_version().await?.as_ref() == Some(&known.version)
+            && self.anchor.saved_state_version().await?.as_ref() == Some(&known.version)
         {
             return Ok(true);
         }
         self.verified = None;
-        let found = self.anchor.fetch_backup().await?;
-        let FoundBackup { version: Some(version), opened: Some(found), .. } = found else {
+        let found = self.anchor.fetch_saved_state().await?;
+        let FoundSavedState { version: Some(version), opened: Some(found), .. } = found else {
             return Ok(false);
         };
         let position = found.position;
@@ -416,7 +420,7 @@ impl<'a> Saver<'a> {
     }
 
     fn note_usage(&mut self, usage: &AnchorUsage) {
-        let is_nearly_full = self.anchor.troubles().backup.note_usage(usage.clone());
+        let is_nearly_full = self.anchor.troubles().saved_state.note_usage(usage.clone());
         if self.logged.nearly_full.is_due(is_nearly_full) {
             tracing::warn!("{usage}: delete keys, because a full anchor refuses writes that grow");
         }

@@ -134,7 +134,7 @@ impl StoredGroup {
     /// Fails if a write of this tool would decide that the anchor is unencrypted.
     async fn check_keys(&self) -> Result<()> {
         let link = self.link(self.permit);
-        link.fetch_backup().await.map_err(|error| self.error(error))?;
+        link.fetch_saved_state().await.map_err(|error| self.error(error))?;
         if self.keys.has_choice() || link.keys.is_stored_plain() {
             return Ok(());
         }
@@ -236,7 +236,9 @@ impl StoredGroup {
         let mut fault = None;
         let mut note_damage = |error| match error {
             AnchorError::OtherSecret if !self.keys.replaces_sealed => Err(error),
-            AnchorError::DamagedRecord | AnchorError::DamagedBackup | AnchorError::OtherSecret => {
+            AnchorError::DamagedRecord
+            | AnchorError::DamagedSavedState
+            | AnchorError::OtherSecret => {
                 fault = Some(error);
                 Ok(())
             }
@@ -245,9 +247,9 @@ impl StoredGroup {
         // Read the record first. A saved state that was read before a save would seem to lack
         // writes.
         let record = self.fetch_record().await.or_else(|it| note_damage(it).map(|()| None))?;
-        let backup = link.read_backup().await.or_else(|it| note_damage(it).map(|()| None))?;
+        let backup = link.read_saved_state().await.or_else(|it| note_damage(it).map(|()| None))?;
         let mut damaged = None;
-        if matches!(fault, Some(AnchorError::DamagedBackup | AnchorError::OtherSecret)) {
+        if matches!(fault, Some(AnchorError::DamagedSavedState | AnchorError::OtherSecret)) {
             damaged = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
         }
         let position = backup.as_ref().map(|it| it.position);

@@ -11,9 +11,9 @@
 use super::{AnchorContents, POLL, StoredGroup};
 use crate::anchor::AnchorSlot;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorError, CopyPosition, PERIODS, RecordPhase, RecordedGroup};
+use crate::anchor::objects::{AnchorError, DataPosition, PERIODS, RecordPhase, RecordedGroup};
 use crate::anchor::rules::{
-    ClaimReason, Claimant, ClaimedCopy, RecordSwap, SeenRecord, lease_deadlines,
+    ClaimReason, Claimant, ClaimedData, RecordSwap, SeenRecord, lease_deadlines,
 };
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines};
 use crate::error::{Error, Reason, Result};
@@ -287,8 +287,8 @@ impl Takeover {
             let file = backup.map(Path::to_owned);
             let info =
                 run_blocking(move || file.map(|it| inspect(&it, &|| true)).transpose()).await??;
-            let is_present_backup = info == contents.backup && contents.fault.is_none();
-            if !is_present_backup {
+            let is_present_state = info == contents.backup && contents.fault.is_none();
+            if !is_present_state {
                 block.outlast_permit().await?;
             }
             let old = block.read().await?;
@@ -297,10 +297,10 @@ impl Takeover {
             let claimant = Claimant {
                 reason: block.reason,
                 address: String::new(),
-                copy: old
+                data: old
                     .record
                     .group
-                    .map(|group| ClaimedCopy { group, revision: revision_of(&info) }),
+                    .map(|group| ClaimedData { group, revision: revision_of(&info) }),
                 restored: Some(
                     EarlierRevisions::default().and_up_to(revision_of(&contents.backup)),
                 ),
@@ -311,7 +311,7 @@ impl Takeover {
             claim.record.members.clone_from(&old.record.members);
             if let Some(file) = backup.map(Path::to_owned) {
                 let gap = Some(claim.record.revision - revision_of(&info));
-                let deadlines = match is_present_backup {
+                let deadlines = match is_present_state {
                     true => lease_deadlines(block.reason, &old.record),
                     false => LeaseDeadlines::Restart,
                 };
@@ -355,12 +355,12 @@ impl AnchorDraft {
             let (last, excerpt) = block.group.excerpt_of(&node, group.id).await?;
             node.shutdown().await?;
             let too_large = || Error::from(Reason::TooLargeToSave).worded(excerpt.usage.excess());
-            let position = CopyPosition::new(group.into(), last);
-            let backup = block.link.backup_at(position, excerpt.bytes.ok_or_else(too_large)?);
+            let position = DataPosition::new(group.into(), last);
+            let backup = block.link.saved_state_at(position, excerpt.bytes.ok_or_else(too_large)?);
             block.write(&claim).await?;
             point(Point::ClaimWritten);
             let closed = async {
-                let stored = block.link.store_backup(&backup, excerpt.level, true).await;
+                let stored = block.link.store_saved_state(&backup, excerpt.level, true).await;
                 stored.map_err(|error| block.group.error(error))?;
                 point(Point::ClosingStored);
                 block.read().await?;

@@ -1,6 +1,6 @@
 //! The fuzz target for the objects of an anchor.
 
-use super::objects::{AnchorBackup, AnchorChange, AnchorRecord};
+use super::objects::{AnchorChange, AnchorRecord, SavedState};
 
 /// Decodes the input as each object. Also adds correct checksums, which a fuzzer would not find.
 pub(crate) fn objects(input: &[u8]) {
@@ -10,8 +10,8 @@ pub(crate) fn objects(input: &[u8]) {
         assert_eq!(AnchorRecord::decode(&record.encode(), &record.name), Ok(record));
     }
     let sealed = [input, &crc32c::crc32c(input).to_be_bytes()].concat();
-    if let Ok((backup, form)) = AnchorBackup::decode(&sealed, "a") {
-        assert_eq!(AnchorBackup::decode(&backup.encode(form), "a"), Ok((backup, form)));
+    if let Ok((saved_state, form)) = SavedState::decode(&sealed, "a") {
+        assert_eq!(SavedState::decode(&saved_state.encode(form), "a"), Ok((saved_state, form)));
     }
     if let Ok((change, form)) = AnchorChange::decode(&sealed) {
         assert_eq!(AnchorChange::decode(&change.encode(form)), Ok((change, form)));

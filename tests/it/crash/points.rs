@@ -40,7 +40,7 @@ const OF_REPLICAS: [Point; 14] = [
     Point::RefoundingRetired,
     Point::RestoreRenumbered,
     Point::PermitConfirmed,
-    Point::BackupStored,
+    Point::SavedStateStored,
     Point::SaveRecorded,
     Point::ClaimPrepared,
     Point::ClaimWritten,

@@ -171,7 +171,7 @@ impl Run {
             }
             self.wait(5, 20);
             if self.dice.percent(50) {
-                let point = *self.dice.pick(&[Point::BackupStored, Point::SaveRecorded]);
+                let point = *self.dice.pick(&[Point::SavedStateStored, Point::SaveRecorded]);
                 self.fleet.traps.arm(point, Effect::Replace);
                 self.fleet.until(20, |it| it.traps.state().armed.is_empty());
             }
@@ -213,7 +213,7 @@ impl Run {
     fn paused_saver(&mut self) {
         self.found(3);
         for _ in 0..3 {
-            let point = *self.dice.pick(&[Point::BackupStored, Point::SaveRecorded]);
+            let point = *self.dice.pick(&[Point::SavedStateStored, Point::SaveRecorded]);
             self.fleet.traps.arm(point, Effect::Pause);
             self.wait(15, 25);
         }

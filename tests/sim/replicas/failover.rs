@@ -17,7 +17,7 @@ pub(super) const PLOTS: [(&str, Plot); 6] = [
     ("a lost claim", Run::lost_claim),
     ("two primaries", Run::two_primaries),
     ("a replaced group returns", Run::returning_group),
-    ("a watcher misses a claim", Run::blind_watcher),
+    ("a watcher misses a claim", Run::blind_waiter),
     ("two primaries", Run::two_primaries),
     ("a standby that lacks nothing", Run::synchronous_standby),
 ];
@@ -70,7 +70,7 @@ impl Run {
 
     /// A replica waits for the permit of one nonce to expire before the claim, and finds that nonce
     /// again after the failover.
-    fn blind_watcher(&mut self) {
+    fn blind_waiter(&mut self) {
         self.found_with_timeline();
         self.vanish();
         let watcher = self.add(1);

@@ -409,12 +409,14 @@ impl Fleet {
         }
         let health = pod.with(Replica::health);
         pod.has_been_ready |= health.as_ref().is_some_and(|it| it.is_ready);
-        let may_miss_backup = pod.was_anchor_wiped && !pod.has_been_ready;
+        let may_miss_saved_state = pod.was_anchor_wiped && !pod.has_been_ready;
         let failure = health.filter(|it| !it.is_alive).map(|it| format!("{it:?}"));
         let (ended, is_copy) = (pod.seen.lock().unwrap().ended.take(), pod.is_copy);
         match ended {
             None => match failure {
-                Some(health) if may_miss_backup && health.contains("saved state is missing") => {
+                Some(health)
+                    if may_miss_saved_state && health.contains("saved state is missing") =>
+                {
                     self.restart(host, 0)
                 }
                 Some(health) if is_wiped && health.contains("has had data") => {

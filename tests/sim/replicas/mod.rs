@@ -51,7 +51,7 @@ pub const POINTS: [Point; 12] = [
     Point::AutopilotSteps,
     Point::RefoundingRetired,
     Point::PermitConfirmed,
-    Point::BackupStored,
+    Point::SavedStateStored,
     Point::SaveRecorded,
     Point::ClaimPrepared,
     Point::ClaimWritten,

@@ -158,7 +158,7 @@ impl Run {
         }
         changes.lost_at = self.fleet.now;
         if self.dice.percent(15) {
-            self.break_store(&self.fleet.hosts(), StoreFault::RefusesBackups);
+            self.break_store(&self.fleet.hosts(), StoreFault::RefusesSavedStates);
             self.watch_health(35, changes);
             self.store().faults.clear();
             changes.lost_at = self.fleet.now;

@@ -29,7 +29,7 @@ pub enum StoreFault {
     Late,
     ReadOnly,
     /// Only swaps of the saved state fail. Random faults do not include this one.
-    RefusesBackups,
+    RefusesSavedStates,
     /// The replica uses [`Store::standby`]. Random faults do not include this one either.
     UsesStandby,
     /// Nor this one: the answer to the next renewal of the record is slow, and the store then refuses.
@@ -359,7 +359,7 @@ impl StoreClient {
                 Err(io::ErrorKind::TimedOut.into())
             }
             Some(StoreFault::ReadOnly) => Err(io::Error::other("the store is read-only")),
-            Some(StoreFault::RefusesBackups) if slot == AnchorSlot::Backup => {
+            Some(StoreFault::RefusesSavedStates) if slot == AnchorSlot::Backup => {
                 Err(io::ErrorKind::StorageFull.into())
             }
             Some(StoreFault::UsesStandby) => Ok(swap.apply_to(&store.standby)),

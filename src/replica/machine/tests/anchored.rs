@@ -48,10 +48,10 @@ fn without_a_record_the_saved_state_decides_whether_a_folder_counts() {
     let blank = AnchorRecord { permit_ms: 30_000, ..AnchorRecord::default() };
     let mut replica = Transcript::anchored(leader(1).of(OTHER), blank);
     replica.at(0, [], "wait for Anchor");
-    replica.rules().note_backup(None);
+    replica.rules().note_saved_state(None);
     replica.at(1, [], "serve");
     replica.at(32, [], "claim: Expired");
-    replica.rules().note_backup(Some(GROUP.into()));
+    replica.rules().note_saved_state(Some(GROUP.into()));
     replica.at(33, [], "leave: Foreign");
 }
 

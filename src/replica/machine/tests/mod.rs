@@ -2,10 +2,10 @@
 //! replicas in a probe that ends then, and the steps that follow. A heartbeat is 0.2 s.
 
 mod anchored;
-mod copies;
 mod moved;
 mod phases;
 mod rig;
+mod sources;
 mod versions;
 
 use crate::api::locate::Instruction::{Join, Stop, Wait};

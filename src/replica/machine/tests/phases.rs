@@ -6,12 +6,12 @@ use super::rig::{
 };
 use crate::anchor::objects::AnchorRecord;
 use crate::api::locate::Instruction::{Leave, Wait};
-use crate::replica::machine::asking::RoundPlan;
+use crate::replica::machine::asking::ProbePlan;
 use crate::replica::machine::observed::RolloutState::{Holds, Joined, Released};
 use crate::replica::machine::observed::{Observed, ServedBy};
 use crate::replica::machine::readiness::{DataSize, MemberReadiness, of_member, of_size};
 use crate::replica::peers::Listed;
-use crate::replica::round::Round;
+use crate::replica::probe::Probe;
 use crate::types::{AnchorStatus, AnchorUsage, Problem};
 use crate::wire::PortState::{Accepts, Refuses, Silent};
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn a_replica_with_a_list_seeks_follows_and_loses_its_group() {
     replica.in_full(0, [], &format!("Seeking: {NO_LEADER}"));
     replica.in_full(
         1,
-        [leader(1).seeing_two_groups()],
+        [leader(1).seeing_split_brain()],
         "Following: leader, wait for OneGroup, serve",
     );
     replica.in_full(2, [member(1).founding()], "Following: found as named");
@@ -132,7 +132,7 @@ fn a_member_whose_store_is_away_is_ready_only_if_it_has_used_that_store_before()
     replica.record = None;
     replica.served_by = Some(ServedBy::OwnMember);
     let readiness = |replica: &Transcript, problems: &[Problem]| {
-        of_member(&replica.observe(&Round::default()), replica.rules.as_ref(), problems)
+        of_member(&replica.observe(&Probe::default()), replica.rules.as_ref(), problems)
     };
     assert_eq!(readiness(&replica, &[Problem::NoLeader]), MemberReadiness::Unusable);
     assert_eq!(readiness(&replica, &[Problem::NoPermit]), MemberReadiness::LacksStore);
@@ -146,27 +146,27 @@ fn a_member_whose_store_is_away_is_ready_only_if_it_has_used_that_store_before()
 fn with_consent_only_refused_connections_release_a_rollout_and_a_leader_holds_it_again() {
     let mut replica = Transcript::of(vacant(1));
     replica.accepts_data_loss = true;
-    replica.probes(0, vacant(3), Silent, "no proof");
-    replica.probes(10, vacant(3), Accepts, "no proof");
-    replica.probes(20, vacant(3), Refuses, "no proof");
-    replica.probes(25, vacant(3), Refuses, "no proof, Released");
-    replica.probes(26, vacant(3), Refuses, "deleted []");
-    replica.probes(27, vacant(3), Silent, "deleted [h2:1]");
-    replica.probes(86, vacant(3), Silent, "no proof");
-    replica.probes(87, leader(3).of(GROUP), Refuses, "no proof");
+    replica.checks_ports(0, vacant(3), Silent, "no proof");
+    replica.checks_ports(10, vacant(3), Accepts, "no proof");
+    replica.checks_ports(20, vacant(3), Refuses, "no proof");
+    replica.checks_ports(25, vacant(3), Refuses, "no proof, Released");
+    replica.checks_ports(26, vacant(3), Refuses, "deleted []");
+    replica.checks_ports(27, vacant(3), Silent, "deleted [h2:1]");
+    replica.checks_ports(86, vacant(3), Silent, "no proof");
+    replica.checks_ports(87, leader(3).of(GROUP), Refuses, "no proof");
     assert_eq!(replica.rollout, Released);
-    replica.probes(92, leader(3).of(GROUP), Refuses, "no proof, Holds");
+    replica.checks_ports(92, leader(3).of(GROUP), Refuses, "no proof, Holds");
     assert_eq!(replica.rollout, Holds);
 }
 
 #[test]
 fn without_consent_refused_connections_release_no_rollout() {
     let mut replica = Transcript::of(vacant(1));
-    replica.probes(0, vacant(3), Refuses, "no proof");
-    replica.probes(600, vacant(3), Refuses, "no proof");
+    replica.checks_ports(0, vacant(3), Refuses, "no proof");
+    replica.checks_ports(600, vacant(3), Refuses, "no proof");
     // Only the folders of a group that has had this replica are known to be durable.
     replica.is_folder_durable = true;
-    replica.probes(1200, vacant(3), Refuses, "no proof");
+    replica.checks_ports(1200, vacant(3), Refuses, "no proof");
     assert_eq!(replica.rollout, Holds);
 }
 
@@ -196,9 +196,9 @@ fn a_joiner_waits_for_the_size_of_the_data_only_while_its_leader_can_measure_it(
 
 #[test]
 fn a_leaving_member_also_asks_the_unlisted_members_that_its_log_names() {
-    let no_round = Round::default();
+    let no_probe = Probe::default();
     let mut replica = Transcript::of(member(1));
-    let staying = replica.observe(&no_round);
+    let staying = replica.observe(&no_probe);
     let leaving = Observed { is_stopping: true, ..staying.clone() };
     let mut asked = |seen| {
         let lookup = Listed { addresses: ["h1:1".to_owned()].into(), failure: None };
@@ -210,19 +210,19 @@ fn a_leaving_member_also_asks_the_unlisted_members_that_its_log_names() {
 
 #[test]
 fn a_client_asks_its_leader_first_and_a_leader_searches_only_now_and_then() {
-    let no_round = Round::default();
-    let plan = |replica: &Transcript| replica.machine.plan_round(&replica.observe(&no_round), None);
-    let search = || RoundPlan { searches: true, ..RoundPlan::default() };
+    let no_probe = Probe::default();
+    let plan = |replica: &Transcript| replica.machine.plan_probe(&replica.observe(&no_probe), None);
+    let search = || ProbePlan { searches: true, ..ProbePlan::default() };
     let mut replica = Transcript::of(client(4));
     replica.at(0, [leader(1)], "Connect, serve");
-    let leader_first = RoundPlan { leader: Some("h1:1".into()), asks_members: true, ..search() };
+    let leader_first = ProbePlan { leader: Some("h1:1".into()), asks_members: true, ..search() };
     assert_eq!(plan(&replica), leader_first);
 
     let mut replica = Transcript::of(leader(1).of_two());
-    replica.machine.searched = Some(replica.observe(&no_round).now);
-    assert_eq!(plan(&replica), RoundPlan::default());
+    replica.machine.searched = Some(replica.observe(&no_probe).now);
+    assert_eq!(plan(&replica), ProbePlan::default());
     replica.silent_for = SECOND;
-    assert_eq!(plan(&replica), RoundPlan { reads_record: true, ..search() });
+    assert_eq!(plan(&replica), ProbePlan { reads_record: true, ..search() });
     replica.silent_for = SECOND / 2;
     replica.at(5, [silent(2)], "serve");
     assert_eq!(plan(&replica), search());

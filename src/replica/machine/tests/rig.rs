@@ -1,6 +1,6 @@
 //! Makes probes from short descriptions of replicas, and shows the machine's steps as text.
 
-use crate::anchor::objects::{AnchorRecord, CopyPosition, RecordPhase};
+use crate::anchor::objects::{AnchorRecord, DataPosition, RecordPhase};
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::{
     AnchorReport, GroupOrigin, Instruction, LastEntry, Located, MemberPresence, Presence,
@@ -14,8 +14,8 @@ use crate::replica::machine::observed::{Observed, RolloutState, ServedBy};
 use crate::replica::machine::steps::{
     Awaiting, Conclusion, Following, FoundingReason, ReplicaStep,
 };
+use crate::replica::probe::Probe;
 use crate::replica::roster::OwnState;
-use crate::replica::round::Round;
 use crate::wire::PortState;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -79,7 +79,7 @@ pub(super) fn record(nonce: u64) -> AnchorRecord {
         group: Some(GROUP.into()),
         permit_ms: 30_000,
         members: Vec::from_iter((1..=3).map(|id| format!("h{id}:1"))),
-        saved: Some(CopyPosition::new(GROUP, ENTRY)),
+        saved: Some(DataPosition::new(GROUP, ENTRY)),
         ..Default::default()
     }
 }
@@ -144,8 +144,8 @@ impl Described {
         self
     }
 
-    pub(super) fn seeing_two_groups(self) -> Self {
-        self.with_report(|report| report.sees_two_groups = true)
+    pub(super) fn seeing_split_brain(self) -> Self {
+        self.with_report(|report| report.sees_split_brain = true)
     }
 
     /// The first founder, whose record names the incarnation that all described replicas have.
@@ -255,10 +255,16 @@ impl Transcript {
 
     /// Checks the steps of a replica with a list, when the connections to `h2` have this result.
     #[track_caller]
-    pub(super) fn probes(&mut self, second: u32, other: Described, port: PortState, text: &str) {
+    pub(super) fn checks_ports(
+        &mut self,
+        second: u32,
+        other: Described,
+        port: PortState,
+        text: &str,
+    ) {
         self.now = self.began + SECOND * second;
-        let round = self.round(vec![silent(2), other]);
-        let seen = self.observe(&round);
+        let probe = self.probe(vec![silent(2), other]);
+        let seen = self.observe(&probe);
         let ports = [("h2:1".to_owned(), port)].into_iter().collect();
         let are_needed = crate::replica::machine::readiness::PortChecks::are_needed(&seen);
         let steps = self.machine.ports.next(&seen, are_needed.then_some(&ports));
@@ -273,8 +279,8 @@ impl Transcript {
             }
         }
         self.now = self.began + SECOND * second;
-        let round = self.round(others);
-        let steps = self.machine.next(&self.observe(&round), self.rules.as_mut());
+        let probe = self.probe(others);
+        let steps = self.machine.next(&self.observe(&probe), self.rules.as_mut());
         let lacks_leader =
             steps.iter().any(|step| matches!(step, ReplicaStep::Report(Conclusion::NoLeader)));
         self.leaderless_since = lacks_leader.then(|| self.leaderless_since.unwrap_or(self.now));
@@ -298,9 +304,9 @@ impl Transcript {
         if let (Some(rules), Some(record)) = (&mut self.rules, &self.record) {
             rules.note_record(self.now, record.clone(), Some("v".into()));
         }
-        let round = other.map_or_else(Round::default, |other| self.round(vec![other]));
+        let probe = other.map_or_else(Probe::default, |other| self.probe(vec![other]));
         let member = LeavingMember { is_last: self.is_last, reaches_store: true };
-        leaving::next(&self.observe(&round), self.rules.as_ref(), member)
+        leaving::next(&self.observe(&probe), self.rules.as_ref(), member)
     }
 
     fn answer(&self, mut replica: Described) -> Located {
@@ -316,7 +322,7 @@ impl Transcript {
         replica.answer
     }
 
-    fn round(&self, others: Vec<Described>) -> Round {
+    fn probe(&self, others: Vec<Described>) -> Probe {
         let ask = |replica: Described| {
             let address = replica.answer.callee.address.clone();
             if let Some(reason) = replica.error.clone() {
@@ -325,10 +331,10 @@ impl Transcript {
             (address, Ok(self.answer(replica)))
         };
         let asked = others.into_iter().chain([self.own.clone()]).map(ask).collect();
-        Round { has_asked_all: self.has_asked_all, ..Round::new("", asked, None) }
+        Probe { has_asked_all: self.has_asked_all, ..Probe::new("", asked, None) }
     }
 
-    pub(super) fn observe<'a>(&self, round: &'a Round) -> Observed<'a> {
+    pub(super) fn observe<'a>(&self, probe: &'a Probe) -> Observed<'a> {
         let own = self.answer(self.own.clone()).callee;
         let state = OwnState {
             address: Some(own.address.clone()),
@@ -338,7 +344,7 @@ impl Transcript {
         Observed {
             asked: self.now,
             now: self.now,
-            round,
+            probe,
             options: options(),
             has_list: self.has_list,
             list_name: "peers".into(),
@@ -369,7 +375,7 @@ fn is_routine(step: &ReplicaStep) -> bool {
         | ReplicaStep::SetRollout(_)
         | ReplicaStep::ReleaseIfSaved
         | ReplicaStep::WriteNotes(_)
-        | ReplicaStep::FollowBackup
+        | ReplicaStep::FollowSavedState
         | ReplicaStep::ServeWithoutLeader
         | ReplicaStep::RenewPatience => true,
         _ => false,
@@ -401,8 +407,8 @@ fn show(step: &ReplicaStep) -> String {
         ReplicaStep::WriteNotes(_) => "write notes".into(),
         ReplicaStep::SetRollout(state) => format!("{state:?}"),
         ReplicaStep::ReleaseIfSaved => "Released if saved".into(),
-        ReplicaStep::FollowBackup => "follow the saved state".into(),
-        ReplicaStep::GiveUpCopy(_) => "give up the disk".into(),
+        ReplicaStep::FollowSavedState => "follow the saved state".into(),
+        ReplicaStep::GiveUpDisk(_) => "give up the disk".into(),
         ReplicaStep::Wait(Awaiting::Sessions { left }) => format!("wait {left:?} for sessions"),
         ReplicaStep::Wait(awaiting) => format!("wait for {awaiting:?}"),
         ReplicaStep::RenewPatience => "renew the patience".into(),

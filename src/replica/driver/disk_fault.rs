@@ -18,7 +18,7 @@ use crate::member::space::quota::has_room;
 use crate::raft::folders::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::machine::disk::{self, TEST_HEARTBEATS};
-use crate::replica::round::Round;
+use crate::replica::probe::Probe;
 use crate::telemetry::meters::Meters;
 use crate::types::{Alarm, GroupEvent};
 use crate::util::erased::Tasks;
@@ -54,7 +54,7 @@ impl ReplicaDriver {
         match outcome {
             Err(error) if disk::outlasts(&error, self.shared.has_been_ready()) => {
                 self.machine.disk.note_stop(self.group());
-                self.give_up_copy(error).boxed().await;
+                self.give_up_disk(error).boxed().await;
                 Ok(())
             }
             outcome => outcome,
@@ -64,10 +64,10 @@ impl ReplicaDriver {
     pub(super) async fn give_up_bad_disk(&mut self, why: &str) {
         let detail = format!("{why}, in {}", self.options.folder().display());
         self.machine.disk.note_stop(self.group());
-        self.give_up_copy(Reason::DiskFailed { detail }.into()).boxed().await;
+        self.give_up_disk(Reason::DiskFailed { detail }.into()).boxed().await;
     }
 
-    async fn give_up_copy(&mut self, fault: Error) {
+    async fn give_up_disk(&mut self, fault: Error) {
         let node = self.detach_member().await;
         if node.is_some() {
             // A member without a leader stops without a hand-over, which would wait for the disk.
@@ -78,7 +78,7 @@ impl ReplicaDriver {
         self.restored = None;
         let was_full = fault.is_disk_full();
         self.set_disk_fault(Some(fault));
-        let first_pause = self.machine.disk.count_fault(&self.observe(&Round::default()));
+        let first_pause = self.machine.disk.count_fault(&self.observe(&Probe::default()));
         let pause = self.roster.heartbeats(TEST_HEARTBEATS);
         let folders = [Some(self.options.folder().to_owned()), self.options.log_dir.clone()];
         self.disk_test.spawn(async move {
@@ -121,14 +121,14 @@ impl ReplicaDriver {
         // A repair of the state must not keep the driver from its probes for minutes.
         self.options.patience = Some(self.roster.heartbeats(ATTEMPT_HEARTBEATS));
         self.set_disk_fault(None);
-        let opened = match self.machine.disk.note_test(&self.observe(&Round::default()), &fault) {
+        let opened = match self.machine.disk.note_test(&self.observe(&Probe::default()), &fault) {
             Some(disposal) => self.begin_empty(disposal).await,
             None => self.open_folder().await,
         };
         match opened {
             Ok(()) => self.log.lacks_disk(None),
             // The threads of the old member may still hold the folder, and a repair needs a group.
-            Err(error) => self.give_up_copy(error).boxed().await,
+            Err(error) => self.give_up_disk(error).boxed().await,
         }
     }
 

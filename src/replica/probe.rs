@@ -35,7 +35,7 @@ pub(super) struct Survivor {
 
 /// The answers of one probe.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
+pub(crate) struct Probe {
     /// The nodes with this replica's group name, by process. This replica is one if it is listed.
     pub(super) answers: VecMap<u64, Answer>,
     /// What keeps the probe from showing all replicas: a failed lookup, a silent address, or an
@@ -53,10 +53,10 @@ pub(crate) struct Round {
     pub(super) other_version: Option<Error>,
 }
 
-impl Round {
+impl Probe {
     pub(super) fn new(name: &str, asked: Vec<Asked>, failure: Option<String>) -> Self {
         let lacks_list = failure.is_some();
-        let mut round = Self { gaps: Vec::from_iter(failure), lacks_list, ..Self::default() };
+        let mut probe = Self { gaps: Vec::from_iter(failure), lacks_list, ..Self::default() };
         for (address, answer) in asked {
             if bug(Bug::FoundsBesideSilent) {
                 // A replica that does not answer is overlooked.
@@ -75,28 +75,28 @@ impl Round {
             }
             match answer {
                 Ok(located) if located.callee.name == name => {
-                    round.answers.insert(located.callee.process, Answer { address, located });
+                    probe.answers.insert(located.callee.process, Answer { address, located });
                 }
                 Ok(Located { callee, .. }) => {
-                    round.foreign += 1;
-                    round.gaps.push(format!(
+                    probe.foreign += 1;
+                    probe.gaps.push(format!(
                         "{address} belongs to the group {:?}, not to {name:?}",
                         callee.name
                     ));
                 }
                 Err(error) => {
-                    round.gaps.push(match error.reason() {
+                    probe.gaps.push(match error.reason() {
                         Reason::Unreachable { detail } => detail.clone(),
                         _ => format!("{address}: {error}"),
                     });
-                    round.unanswered.push(address);
+                    probe.unanswered.push(address);
                     if matches!(error.reason(), Reason::VersionsDiffer { .. }) {
-                        round.other_version = Some(error);
+                        probe.other_version = Some(error);
                     }
                 }
             }
         }
-        round
+        probe
     }
 
     pub(super) fn first_gaps(&self) -> String {

@@ -213,7 +213,7 @@ impl Command {
 
     fn only_reads_keys(&self) -> bool {
         match self {
-            Self::Config(args) => args.can_read_backup(),
+            Self::Config(args) => args.can_read_saved_state(),
             other => matches!(other, Self::Get(_) | Self::Export(_)),
         }
     }

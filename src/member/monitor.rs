@@ -236,7 +236,7 @@ impl Monitor {
             (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
             (
                 Alarm::AuthIsOff,
-                context.present_closure().is_some()
+                context.present_refusal().is_some()
                     && context.leader.changed_at().elapsed() > PROTECTING_TIME,
             ),
             (Alarm::NoSpace, context.space.is_short_of_room()),

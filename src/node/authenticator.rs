@@ -82,7 +82,7 @@ impl Authenticator {
     /// Also `true` while the member [refuses all callers](crate::NodeBuilder::require_auth).
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.context.present_closure().is_some()
+        self.context.present_refusal().is_some()
             || self.context.state.version().is_ok_and(|version| version.policy().is_enabled())
     }
 

@@ -30,7 +30,7 @@
 
 use super::support::session_key::SessionKey;
 use super::support::shared_queue::{
-    Admits, LocalWaiter, QueueCopy, ReleaseMark, SharedQueue, Wake,
+    Admits, LocalWaiter, QueueMirror, ReleaseMark, SharedQueue, Wake,
 };
 use super::support::sized_queue::SizedQueue;
 use crate::client::Session;
@@ -131,11 +131,11 @@ impl Barrier {
     async fn pass_or_withdraw(&self, own: &SessionKey, queue: &SharedQueue) -> Result<bool> {
         let mut outdated = None;
         loop {
-            let decide = |copy: &QueueCopy| {
-                let is_decided = !copy.is_release_due() && outdated != Some(copy.revision);
-                match copy.has_admitted(own) {
-                    true => Some((Ok(None), copy.revision)),
-                    false => is_decided.then(|| (copy.release_mark(), copy.revision)),
+            let decide = |mirror: &QueueMirror| {
+                let is_decided = !mirror.is_release_due() && outdated != Some(mirror.revision);
+                match mirror.has_admitted(own) {
+                    true => Some((Ok(None), mirror.revision)),
+                    false => is_decided.then(|| (mirror.release_mark(), mirror.revision)),
                 }
             };
             let (mark, revision) = queue.until(own, Wake::ForAnyChange, decide).await?;

@@ -85,7 +85,7 @@ impl Counter {
     /// If the future is dropped, the amount may be added or not.
     pub async fn add(&self, amount: i64) -> Result<i64> {
         let (client, map) = (self.map.parts().0, self.map.clone());
-        let added = client.in_round(&self.prefix, amount, |amounts| add_all(map, amounts).boxed());
+        let added = client.in_batch(&self.prefix, amount, |amounts| add_all(map, amounts).boxed());
         let Addition { before, written } = added.await?;
         // Another client of the same node may have made the write.
         client.sender().observe_revision(written);

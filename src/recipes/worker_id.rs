@@ -31,7 +31,7 @@ use super::bad_option;
 use super::support::guard::guard_methods;
 use super::support::offers::{Offer, Offers};
 use super::support::process_name::process_name;
-use super::support::range_copy::{RangeCopy, number_after};
+use super::support::range_mirror::{RangeMirror, number_after};
 use super::support::retry::until_answered;
 use super::support::session_key::SessionKey;
 use crate::client::{Client, Session};
@@ -69,13 +69,13 @@ impl Session {
             if let Some(id) = WorkerId::try_take(self, &prefix, limit).await? {
                 return Ok(id);
             }
-            let mut copy = RangeCopy::read(self, KeyRange::prefix(&prefix)).await?;
-            if has_free(&copy, &prefix, limit) {
+            let mut mirror = RangeMirror::read(self, KeyRange::prefix(&prefix)).await?;
+            if has_free(&mirror, &prefix, limit) {
                 // Another caller of this process is about to take it.
                 self.client().sleep(pauses.next()).await;
             }
-            while !has_free(&copy, &prefix, limit) {
-                copy.changed().await?;
+            while !has_free(&mirror, &prefix, limit) {
+                mirror.changed().await?;
             }
         }
     }
@@ -100,9 +100,9 @@ impl Session {
     }
 }
 
-fn has_free(copy: &RangeCopy, prefix: &str, limit: u32) -> bool {
+fn has_free(mirror: &RangeMirror, prefix: &str, limit: u32) -> bool {
     let taken: BTreeSet<u32> =
-        copy.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
+        mirror.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
     taken.range(..limit).count() < limit as usize
 }
 
@@ -134,7 +134,7 @@ impl WorkerId {
         let ask = || {
             let (client, own_prefix) = (session.client().clone(), prefix.to_owned());
             let offer = |limits| offer_numbers(client, own_prefix, limits).boxed();
-            session.client().in_round(prefix, limit, offer)
+            session.client().in_batch(prefix, limit, offer)
         };
         let mut pauses = Backoff::contention();
         loop {

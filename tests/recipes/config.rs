@@ -14,7 +14,7 @@ use tokio::time::sleep;
 const KEY: &str = "api/workers";
 const DEFAULT: u32 = 4;
 /// Longer than a reader waits before it writes a copy.
-const COPY_TIME: Duration = Duration::from_millis(2500);
+const HISTORY_TIME: Duration = Duration::from_millis(2500);
 
 fn check(workers: &u32) -> Result<(), &'static str> {
     assert_ne!(*workers, 13, "a panic that this test wants");
@@ -55,7 +55,7 @@ async fn a_refused_value_does_not_take_effect_at_a_restart() {
         let config = open(&client).await;
         let good = client.put(KEY, "8").await.unwrap();
         client.put(KEY, "0").await.unwrap();
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         assert_eq!((config.current(), copies(&client).await.len()), ((Arc::new(8), good), 1));
         compact_all(&client).await;
         good
@@ -106,7 +106,7 @@ async fn a_start_finds_a_good_value_that_no_reader_has_seen_and_a_plain_config_k
         client.put(KEY, "8").await.unwrap();
         let plain = client.config(KEY, DEFAULT).await.unwrap();
         plain.set(&9).await.unwrap();
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         assert!(copies(&client).await.is_empty());
     })
     .await;
@@ -174,7 +174,7 @@ async fn the_history_has_the_last_20_values_and_a_rollback_to_an_older_one_fails
         assert_eq!(revision(&client).await, before);
 
         config.rollback(config.history().await.unwrap()[19].revision).await.unwrap();
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         assert_eq!((*config.get(), copies(&client).await.len()), (106, 20));
     })
     .await;
@@ -208,11 +208,11 @@ async fn few_of_a_thousand_readers_write_the_copy() {
     let test = async |client: Client| {
         let _first = open(&client).await;
         let readers = futures::future::join_all((0..1000).map(|_| open(&client))).await;
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         let before = client.status().await.unwrap().applied_index.unwrap();
         client.put(KEY, "8").await.unwrap();
         until("the change arrives", || readers.iter().all(|reader| *reader.get() == 8)).await;
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         assert_eq!(copies(&client).await, ["8"]);
         let entries = client.status().await.unwrap().applied_index.unwrap() - before;
         assert!(entries <= 20, "{entries} log entries");
@@ -325,7 +325,7 @@ async fn a_user_that_may_only_read_the_key_gets_each_value_and_a_prefix_gives_it
         for value in [7, 8] {
             root.put(KEY, value.to_string()).await.unwrap();
             assert_eq!(*config.changed().await.unwrap(), value);
-            sleep(COPY_TIME).await;
+            sleep(HISTORY_TIME).await;
         }
         assert_eq!(config.history().await.unwrap_err().kind(), ErrorKind::PermissionDenied);
         root.put(KEY, "0").await.unwrap();
@@ -439,7 +439,7 @@ async fn a_deletion_of_the_key_deletes_its_history() {
         // This value still waits for its copy when the key is deleted.
         client.put(KEY, "9").await.unwrap();
         client.delete(KEY).await.unwrap();
-        sleep(COPY_TIME).await;
+        sleep(HISTORY_TIME).await;
         assert_eq!((*config.get(), copies(&client).await), (DEFAULT, Vec::new()));
 
         config.set(&10).await.unwrap();

@@ -81,7 +81,7 @@ pub(crate) fn require_data<'a>(
 ) -> Result<&'a [u8], Failure> {
     data_of(contents).ok_or_else(|| match &contents.fault {
         Some(fault) => Failure::new(Exit::Failed, fault),
-        None => no_backup(group),
+        None => no_saved_state(group),
     })
 }
 
@@ -91,7 +91,7 @@ pub(super) fn is_empty(contents: &AnchorContents) -> bool {
 }
 
 /// The exit code is not `NotFound`, which a script would take for a missing key.
-pub(super) fn no_backup(group: &StoredGroup) -> Failure {
+pub(super) fn no_saved_state(group: &StoredGroup) -> Failure {
     let object = group.object_name(AnchorSlot::Backup);
     Failure::new(
         Exit::Unavailable,

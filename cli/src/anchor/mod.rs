@@ -99,7 +99,7 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
     let record = contents.record.as_ref();
     let backup = contents.backup.as_ref();
     if record.is_none() && backup.is_none() && contents.fault.is_none() {
-        return Err(copy::no_backup(group));
+        return Err(copy::no_saved_state(group));
     }
     let usage = match copy::data_of(&contents) {
         Some(data) => Some(group.usage_of(&BackupCopy::of_bytes(data).await?.node).await?),

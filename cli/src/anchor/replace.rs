@@ -135,7 +135,7 @@ pub(super) async fn accept_loss(
     // A replica that has had data leaves a record before it refuses an empty anchor.
     let is_emptied = contents.record.is_some() && copy::is_empty(&contents);
     if contents.fault.is_none() && !is_emptied {
-        contents.bytes.as_ref().ok_or_else(|| copy::no_backup(group))?;
+        contents.bytes.as_ref().ok_or_else(|| copy::no_saved_state(group))?;
         let text = "the anchor shows no loss, so nothing was changed";
         return Err(Failure::new(Exit::Refused, text).hint("see `quorate anchor show`"));
     }
@@ -169,7 +169,7 @@ fn complete_data<'a>(
 ) -> Result<&'a [u8], Failure> {
     match &contents.fault {
         Some(fault) => Err(Failure::new(Exit::Refused, fault)),
-        None => data_of(contents).ok_or_else(|| copy::no_backup(group)),
+        None => data_of(contents).ok_or_else(|| copy::no_saved_state(group)),
     }
 }
 

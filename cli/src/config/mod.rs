@@ -123,7 +123,7 @@ impl Args {
         }
     }
 
-    pub(crate) fn can_read_backup(&self) -> bool {
+    pub(crate) fn can_read_saved_state(&self) -> bool {
         // The saved state can have the reports of processes that have ended.
         self.replacing().is_none() && !matches!(self.action, Action::Status { .. })
     }

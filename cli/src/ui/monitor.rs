@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const ROUND: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 /// A member that has answered before, and takes longer than this, counts as not answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The monitor sleeps when no page has asked for this long.
@@ -130,7 +130,7 @@ impl Monitor {
                 Some(answer) = self.requests.join_next() => {
                     self.take(answer.expect("a request does not panic"));
                 }
-                () = sleep(ROUND) => {}
+                () = sleep(POLL_EVERY) => {}
             }
             self.start_lists();
             let now = Instant::now();
@@ -252,6 +252,6 @@ async fn check_repeatedly(
             serves = verdict.health != Health::Unavailable;
         }
         _ = checkups.send((checkup, began)).await;
-        sleep_until(began + ROUND).await;
+        sleep_until(began + POLL_EVERY).await;
     }
 }

@@ -4,16 +4,16 @@
 //! Client::local_state ─▶ what the callers of a key have in common
 //!     ├─ Line, one caller at a time, in the order of arrival
 //!     │    ├─ KeyTurn            updates and transactions
-//!     │    └─ Client::in_round   one request serves all waiters: counters, tasks, worker ids
+//!     │    └─ Client::in_batch   one request serves all waiters: counters, tasks, worker ids
 //!     └─ any other type          the mirror of a wait queue, in `recipes/support/shared_queue`
 //! ```
 //!
 //! Invariant: a line is only advice. Each write still has its conditions, so a caller may go on
 //! without its turn, and does so if the line has stalled.
 
+mod batches;
 mod key_turn;
 mod line;
-mod rounds;
 
 pub(crate) use key_turn::KeyTurn;
 

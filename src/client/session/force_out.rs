@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// The temporary lease's TTL exceeds the holder's by this much, to cover the steps before the revocation.
 const EXTRA_TTL: Duration = Duration::from_secs(10);
 /// The maximum number of passes in which `force_out` reads the holder's keys and moves them to the temporary lease.
-const ROUNDS_MAX: usize = 8;
+const PASSES_MAX: usize = 8;
 /// The maximum number of keys that are moved to the temporary lease concurrently.
 const MOVES_MAX: usize = 1024;
 /// The shortest and the longest pause between two reads of the temporary lease.
@@ -46,7 +46,7 @@ impl Client {
         let temporary = client.grant_at_least(ttl + EXTRA_TTL).await?;
         let mut has_all_keys = true;
         // The session may take further locks meanwhile. The number of passes is limited, because it may do so for ever.
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..PASSES_MAX {
             has_all_keys &= client.move_keys(&keys, lease, temporary).await?;
             match client.held_keys(lease).await? {
                 Some((_, later)) if !later.is_empty() => keys = later,

@@ -1,8 +1,8 @@
 //! The context of a running member: its [`LocalMember`], and the state of each subject.
-//! [`status`] computes the status and the health from it. [`closure`] says whether it serves
+//! [`status`] computes the status and the health from it. [`client_refusal`] says whether it serves
 //! clients.
 
-mod closure;
+mod client_refusal;
 mod status;
 
 use super::admission::Admission;

@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long an incoming snapshot waits for a running defragmentation to stop. The wait must be shorter than the
 /// sender's time limit for a call.
-const COPY_LIMIT: Duration = CHUNK_TIMEOUT.checked_div(2).expect("by two");
+const DEFRAGMENTATION_WAIT_MAX: Duration = CHUNK_TIMEOUT.checked_div(2).expect("by two");
 
 /// Answers the messages of other members.
 #[derive(Debug)]
@@ -323,7 +323,7 @@ impl PeerServer {
             Ok(state.begin_receiving())
         });
         let pause = pause.await?;
-        self.wait_for_copy().await;
+        self.wait_for_defragmentation().await;
         let server = Arc::clone(self);
         let draft = self.blocking(move || {
             let has_space = server.has_space_for(bytes);
@@ -373,9 +373,9 @@ impl PeerServer {
 
     /// Waits until a running defragmentation has stopped. Its copy of the state takes disk space that the snapshot
     /// needs.
-    async fn wait_for_copy(&self) {
-        let until = Instant::now() + COPY_LIMIT;
-        while self.context.state.is_copying() && Instant::now() < until {
+    async fn wait_for_defragmentation(&self) {
+        let until = Instant::now() + DEFRAGMENTATION_WAIT_MAX;
+        while self.context.state.is_defragmenting() && Instant::now() < until {
             sleep(self.context.timing.heartbeat / 4).await;
         }
     }

@@ -504,7 +504,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
 async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_space() {
     let (_folder, member, leader) = follower(1).await;
     let state = Arc::clone(&member.context.state);
-    let copying = state.pretend_to_copy();
+    let copying = state.pretend_to_defragment();
     let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });
     *state.pretended.lock().unwrap() = disk(0);
     let mut call = Box::pin(leader.try_call(method::SNAPSHOT_BEGIN, begin(7)));

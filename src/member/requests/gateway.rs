@@ -142,7 +142,7 @@ impl Gateway {
         {
             return Some(Obstacle::NotJoined);
         }
-        if self.context.present_closure().is_none() || self.caller.is_trusted() {
+        if self.context.present_refusal().is_none() || self.caller.is_trusted() {
             return None;
         }
         let is_shut_out = match request {
@@ -169,7 +169,7 @@ impl Gateway {
                     // This member may only lack the entry that has switched authentication on.
                     Obstacle::ClosedToClients => {
                         let is_current = self.context.catch_up_with_policy(deadline).await?;
-                        if let Some(reason) = self.context.present_closure() {
+                        if let Some(reason) = self.context.present_refusal() {
                             return Err(if is_current { reason } else { Reason::NoLeader }.into());
                         }
                     }

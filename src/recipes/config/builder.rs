@@ -190,7 +190,7 @@ impl<T> ConfigBuilder<T> {
     /// if the key is not set there. The value [is stale](Config::is_stale) until the group answers.
     /// Without a good value there, opening waits for the group without a limit.
     pub fn open_in_outage(mut self) -> Self {
-        self.in_outage = self.in_outage.max(InOutage::TakeCopy);
+        self.in_outage = self.in_outage.max(InOutage::TakeStale);
         self
     }
 
@@ -199,7 +199,7 @@ impl<T> ConfigBuilder<T> {
     /// process then differs from those that have the stored value, until it gets that value. The
     /// work of an `App` waits for it.
     pub fn default_in_outage(mut self) -> Self {
-        self.in_outage = InOutage::TakeCopyOrDefault;
+        self.in_outage = InOutage::TakeStaleOrDefault;
         self
     }
 
@@ -296,8 +296,8 @@ where
     let local = LocalValue::updated_by(&client, updater, async move |updater| {
         select_biased! {
             () = updater.run_to_end(reload.follow(opened, &updater)).fuse() => {}
-            never = reload.history.copy_in_background(has_anchor).fuse() => never,
-            never = reload.follow_backup(&updater).fuse() => never,
+            never = reload.history.append_in_background(has_anchor).fuse() => never,
+            never = reload.follow_saved_state(&updater).fuse() => never,
             never = updater.sample_staleness(&own_client).fuse() => never,
         }
     });

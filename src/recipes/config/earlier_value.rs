@@ -35,7 +35,7 @@ pub(super) async fn is_outdated(
     for _ in 0..READS {
         client.sleep(READ_PAUSE).await;
         if answered(client, || client.admin().config_uses(key)).await.iter().any(has_later)
-            || (!is_derived && answered(client, || history.has_copy_after(earlier)).await)
+            || (!is_derived && answered(client, || history.has_entry_after(earlier)).await)
         {
             return true;
         }

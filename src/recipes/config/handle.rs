@@ -212,16 +212,16 @@ impl<T> Config<T> {
     /// Dropping the future has no effect on the value.
     pub async fn history(&self) -> Result<Vec<ConfigVersion<T>>> {
         // Without the value in use, the second entry would be the value before the previous one.
-        self.history.copy_now().await;
-        let mut copies = self.history.all_copies().await?;
+        self.history.append_now().await;
+        let mut history_entries = self.history.all_entries().await?;
         // A history from version 0.1.5 begins with an entry for the default.
-        if self.history.has_room(copies.len())
+        if self.history.has_room(history_entries.len())
             && let Ok(default) = self.rules.encode(&self.default)
-            && copies.last().is_none_or(|(_, oldest)| *oldest != default)
+            && history_entries.last().is_none_or(|(_, oldest)| *oldest != default)
         {
-            copies.push((0.into(), default));
+            history_entries.push((0.into(), default));
         }
-        let good = copies.into_iter().filter_map(|(revision, stored)| {
+        let good = history_entries.into_iter().filter_map(|(revision, stored)| {
             Some(ConfigVersion { revision, value: self.rules.decode_good(&stored).ok()? })
         });
         Ok(good.collect())
@@ -258,7 +258,7 @@ impl<T> Config<T> {
     ///
     /// If the future is dropped, the write may still happen.
     pub async fn rollback(&self, revision: Revision) -> Result<Revision> {
-        self.history.copy_now().await;
+        self.history.append_now().await;
         let stored = match revision.get() {
             0 => Some(self.rules.encode(&self.default)?),
             _ => self.history.value_of(revision).await?,
@@ -287,7 +287,7 @@ impl<T> Config<T> {
         }
         self.local.has_written.store(true, Ordering::Relaxed);
         self.history.note_own_write(revision).await;
-        self.history.copy_now().await;
+        self.history.append_now().await;
         // The writes of the history do not wait for the anchor themselves.
         self.local.client.saved(revision).await?;
         Ok(revision)

@@ -74,7 +74,7 @@ pub(super) struct ValueHistory {
     /// How many history entries stay. With 0 this process writes none.
     kept: usize,
     /// The newest values that this process has accepted, and whose history entries may be missing.
-    uncopied: Mutex<Values>,
+    unappended: Mutex<Values>,
     /// A revision at which the key did not exist, while the history entries before it may be left.
     deleted_at: Mutex<Option<Revision>>,
     accepted: Notify,
@@ -93,7 +93,7 @@ impl ValueHistory {
             key: key.to_owned(),
             prefix: recipe_prefix("config", key),
             kept,
-            uncopied: Mutex::default(),
+            unappended: Mutex::default(),
             deleted_at: Mutex::default(),
             accepted: Notify::new(),
             is_of_service,
@@ -127,16 +127,16 @@ impl ValueHistory {
         if self.kept == 0 {
             return;
         }
-        let mut uncopied = self.uncopied.lock().ignore_poison();
+        let mut unappended = self.unappended.lock().ignore_poison();
         let value = AcceptedValue { stored: Bytes::copy_from_slice(stored), created };
         // The first and the last of several equal values are enough.
-        let mut equal = uncopied.before(&revision).rev().take_while(|it| *it.1 == value);
+        let mut equal = unappended.before(&revision).rev().take_while(|it| *it.1 == value);
         if let (Some((&last, _)), Some(_)) = (equal.next(), equal.next()) {
-            uncopied.remove(&last);
+            unappended.remove(&last);
         }
-        uncopied.insert(revision, value);
-        if uncopied.len() > 2 * self.kept {
-            uncopied.pop_first();
+        unappended.insert(revision, value);
+        if unappended.len() > 2 * self.kept {
+            unappended.pop_first();
         }
         self.accepted.notify_one();
     }
@@ -194,32 +194,32 @@ impl ValueHistory {
         self.kept > 0 && self.is_of_service
     }
 
-    /// Writes the missing history entries without a delay. After a failure they are left to `copy_in_background`.
-    pub(super) async fn copy_now(&self) {
+    /// Writes the missing history entries without a delay. After a failure they are left to `append_in_background`.
+    pub(super) async fn append_now(&self) {
         let seen = *self.seen.lock().ignore_poison();
-        let values = self.uncopied.lock().ignore_poison().clone();
-        if self.copy_missing(&values).await.is_ok() {
+        let values = self.unappended.lock().ignore_poison().clone();
+        if self.append_missing(&values).await.is_ok() {
             self.settle(&values);
             _ = self.record_seen(seen).await;
         }
     }
 
-    /// Deletes the history entries of a deleted key. After a failure they are left to `copy_in_background`.
+    /// Deletes the history entries of a deleted key. After a failure they are left to `append_in_background`.
     pub(super) async fn delete_now(&self) {
         let deleted_at = *self.deleted_at.lock().ignore_poison();
-        if self.delete_copies(deleted_at).await.is_ok() {
+        if self.delete_entries(deleted_at).await.is_ok() {
             self.deleted_at.lock().ignore_poison().take_if(|at| Some(*at) == deleted_at);
         }
     }
 
-    pub(super) async fn copy_in_background(&self, has_anchor: bool) -> ! {
+    pub(super) async fn append_in_background(&self, has_anchor: bool) -> ! {
         let mut was_reported = false;
         loop {
             self.accepted.notified().await;
             // This comes first, so that the record is never ahead of the history entries.
             let seen = *self.seen.lock().ignore_poison();
             // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
-            let values = self.uncopied.lock().ignore_poison().clone();
+            let values = self.unappended.lock().ignore_poison().clone();
             let deleted_at = self.deleted_at.lock().ignore_poison().take();
             if values.is_empty() && seen.is_none() && deleted_at.is_none() {
                 continue;
@@ -231,8 +231,8 @@ impl ValueHistory {
                 self.client.sleep(delay(random() as u32)).await;
             }
             let update = || async {
-                self.delete_copies(deleted_at).await?;
-                self.copy_missing(&values).await?;
+                self.delete_entries(deleted_at).await?;
+                self.append_missing(&values).await?;
                 self.record_seen(seen).await
             };
             let copied =
@@ -250,14 +250,14 @@ impl ValueHistory {
     }
 
     fn settle(&self, values: &Values) {
-        self.uncopied.lock().ignore_poison().retain(|revision, _| !values.contains_key(revision));
+        self.unappended.lock().ignore_poison().retain(|revision, _| !values.contains_key(revision));
     }
 
     /// Deletes the history entries up to `revision`, and the whole history if the key is still missing.
-    async fn delete_copies(&self, revision: Option<Revision>) -> Result<()> {
+    async fn delete_entries(&self, revision: Option<Revision>) -> Result<()> {
         let Some(revision) = revision else { return Ok(()) };
-        let (copies, _) = self.revisions(Consistency::Linearizable).await?;
-        if copies.first().is_none_or(|oldest| *oldest > revision) {
+        let (history_entries, _) = self.revisions(Consistency::Linearizable).await?;
+        if history_entries.first().is_none_or(|oldest| *oldest > revision) {
             return Ok(());
         }
         let earlier = self.prefix.clone()..self.key_of(revision.next());
@@ -265,36 +265,39 @@ impl ValueHistory {
         txn.then(Op::delete(self.all_keys())).otherwise(Op::delete(earlier)).await.map(drop)
     }
 
-    async fn copy_missing(&self, values: &Values) -> Result<()> {
+    async fn append_missing(&self, values: &Values) -> Result<()> {
         let mut left: BTreeSet<Revision> = values.keys().copied().collect();
         while !left.is_empty() {
             // The list may be stale. The comparison below then fails, and the next list is newer.
-            let (mut copies, listed_at) = self.revisions(Consistency::Serializable).await?;
+            let (mut history_entries, listed_at) =
+                self.revisions(Consistency::Serializable).await?;
             // The key was deleted and created again while no process ran.
             if let Some(AcceptedValue { created, .. }) = values.values().next_back()
-                && copies.first().is_some_and(|oldest| oldest < created)
+                && history_entries.first().is_some_and(|oldest| oldest < created)
             {
                 self.client.delete(self.prefix.clone()..self.key_of(*created)).await?;
-                copies.retain(|copy| copy >= created);
+                history_entries.retain(|history_entry| history_entry >= created);
             }
             left.retain(|revision| {
-                !copies.contains(revision) && copies.range(revision..).count() < self.kept
+                !history_entries.contains(revision)
+                    && history_entries.range(revision..).count() < self.kept
             });
             let Some(&revision) = left.first() else { break };
             let AcceptedValue { stored, created } = &values[&revision];
             // `newest_before` ignores the history entries from before a deletion of the key.
-            if let Some(&before) = copies.range(..revision).next_back().filter(|it| *it >= created)
-                && self.copy_of(before).await?.as_ref() == Some(stored)
+            if let Some(&before) =
+                history_entries.range(..revision).next_back().filter(|it| *it >= created)
+                && self.value_in_entry(before).await?.as_ref() == Some(stored)
             {
                 self.note_rewrite(before, revision).await?;
                 left.remove(&revision);
                 continue;
             }
-            copies.insert(revision);
+            history_entries.insert(revision);
             let is_unchanged = Compare::mod_revision(self.all_keys()).below(listed_at.next());
             let put = Op::put(self.key_of(revision), stored.clone());
             let mut txn = self.client.txn().when(is_unchanged).then(put);
-            if let Some(&oldest) = copies.iter().nth_back(self.kept - 1) {
+            if let Some(&oldest) = history_entries.iter().nth_back(self.kept - 1) {
                 txn = txn.then(Op::delete(self.prefix.clone()..self.key_of(oldest)));
             }
             let creation = || Compare::create_revision(&self.key);
@@ -329,10 +332,10 @@ impl ValueHistory {
         }
     }
 
-    async fn note_rewrite(&self, copy: Revision, revision: Revision) -> Result<()> {
+    async fn note_rewrite(&self, history_entry: Revision, revision: Revision) -> Result<()> {
         loop {
-            let (last, written) = self.last_rewrite(copy).await?;
-            let key = self.key_of(copy) + "+";
+            let (last, written) = self.last_rewrite(history_entry).await?;
+            let key = self.key_of(history_entry) + "+";
             if last >= revision
                 || self.client.update_if(key, written, revision.to_string()).await?.is_some()
             {
@@ -342,18 +345,21 @@ impl ValueHistory {
     }
 
     /// The revision of the last rewrite of a history entry's value, and that of the key that names it.
-    pub(super) async fn last_rewrite(&self, copy: Revision) -> Result<(Revision, Revision)> {
-        let Some(entry) = self.client.get(self.key_of(copy) + "+").await? else {
-            return Ok((copy, 0.into()));
+    pub(super) async fn last_rewrite(
+        &self,
+        history_entry: Revision,
+    ) -> Result<(Revision, Revision)> {
+        let Some(entry) = self.client.get(self.key_of(history_entry) + "+").await? else {
+            return Ok((history_entry, 0.into()));
         };
-        Ok((Codec::Json.decode(b"", &entry.value).unwrap_or(copy), entry.mod_revision))
+        Ok((Codec::Json.decode(b"", &entry.value).unwrap_or(history_entry), entry.mod_revision))
     }
 
     /// Records that this process has used the default, and refuses `first`, which created the key.
     pub(super) async fn record_default_before(&self, first: &KeyValue) {
         self.has_seen_unset.store(true, Ordering::Relaxed);
         self.note_seen(first, false);
-        self.copy_now().await;
+        self.append_now().await;
     }
 
     /// Whether the default is the value before all writes up to `entry`. It is not if the key was
@@ -383,12 +389,12 @@ impl ValueHistory {
     }
 
     /// Whether the history may still have all values since the key was created.
-    pub(super) fn has_room(&self, copies: usize) -> bool {
-        copies < self.kept
+    pub(super) fn has_room(&self, history_entries: usize) -> bool {
+        history_entries < self.kept
     }
 
     /// Whether a process has accepted a value after `revision`.
-    pub(super) async fn has_copy_after(&self, revision: Revision) -> Result<bool> {
+    pub(super) async fn has_entry_after(&self, revision: Revision) -> Result<bool> {
         Ok(self.revisions(Consistency::Linearizable).await?.0.last() > Some(&revision))
     }
 
@@ -403,12 +409,16 @@ impl ValueHistory {
         }
         let first = Bytes::from(self.key_of(entry.create_revision));
         let last = Bytes::from(self.key_of(u64::MAX.into()));
-        let copies = saved.1.range(first..=last).filter_map(|(_, copy)| self.revision_of(copy));
-        let copies = BTreeSet::from_iter(copies);
-        let revision = *copies.last()?;
+        let history_entries = saved
+            .1
+            .range(first..=last)
+            .filter_map(|(_, history_entry)| self.revision_of(history_entry));
+        let history_entries = BTreeSet::from_iter(history_entries);
+        let revision = *history_entries.last()?;
         let stored = saved.1.get(self.key_of(revision).as_bytes())?.value.clone();
         let seen = saved.1.get(self.seen_key().as_bytes()).and_then(seen_in);
-        let may_lack_later = seen.is_some_and(|seen| seen.has_gap(&copies, revision, entry));
+        let may_lack_later =
+            seen.is_some_and(|seen| seen.has_gap(&history_entries, revision, entry));
         Some(EarlierValue { value: (), revision, stored, version: 0, may_lack_later })
     }
 
@@ -420,35 +430,34 @@ impl ValueHistory {
     }
 
     /// All history entries, the newest first.
-    pub(super) async fn all_copies(&self) -> Result<Vec<(Revision, Bytes)>> {
+    pub(super) async fn all_entries(&self) -> Result<Vec<(Revision, Bytes)>> {
         let (entries, _) = self.client.range(self.all_keys()).read_all().await?;
-        let copy = |entry: KeyValue| Some((self.revision_of(&entry)?, entry.value));
-        let mut copies: Vec<_> = entries.into_iter().filter_map(copy).collect();
+        let history_entry = |entry: KeyValue| Some((self.revision_of(&entry)?, entry.value));
+        let mut history_entries: Vec<_> = entries.into_iter().filter_map(history_entry).collect();
         // A history that version 0.1.2 has stored also has history entries of unchanged values.
-        copies.dedup_by(|one, other| one.1 == other.1);
-        copies.reverse();
-        Ok(copies)
+        history_entries.dedup_by(|one, other| one.1 == other.1);
+        history_entries.reverse();
+        Ok(history_entries)
     }
 
     /// The value of `revision`, if the history has it. A rewrite shares the history entry before it.
     pub(super) async fn value_of(&self, revision: Revision) -> Result<Option<Bytes>> {
-        if let Some(copy) = self.copy_of(revision).await? {
-            return Ok(Some(copy));
+        if let Some(history_entry) = self.value_in_entry(revision).await? {
+            return Ok(Some(history_entry));
         }
-        let (copies, _) = self.revisions(Consistency::Linearizable).await?;
-        let Some(&before) = copies.range(..revision).next_back() else { return Ok(None) };
-        let copy = self.copy_of(before).await?;
+        let (history_entries, _) = self.revisions(Consistency::Linearizable).await?;
+        let Some(&before) = history_entries.range(..revision).next_back() else { return Ok(None) };
+        let history_entry = self.value_in_entry(before).await?;
         let is_rewrite = match self.client.get(&self.key).at(revision).await {
             Err(error) if error.is_retryable() => return Err(error),
             Err(_) => self.last_rewrite(before).await?.0 >= revision,
-            Ok(read) => {
-                read.is_some_and(|it| it.mod_revision == revision && Some(it.value) == copy)
-            }
+            Ok(read) => read
+                .is_some_and(|it| it.mod_revision == revision && Some(it.value) == history_entry),
         };
-        Ok(copy.filter(|_| is_rewrite))
+        Ok(history_entry.filter(|_| is_rewrite))
     }
 
-    async fn copy_of(&self, revision: Revision) -> Result<Option<Bytes>> {
+    async fn value_in_entry(&self, revision: Revision) -> Result<Option<Bytes>> {
         Ok(self.client.get(self.key_of(revision)).await?.map(|entry| entry.value))
     }
 
@@ -487,20 +496,22 @@ impl ValueHistory {
             }
             refused = before;
         }
-        let copies = match self.revisions(Consistency::Linearizable).await {
+        let history_entries = match self.revisions(Consistency::Linearizable).await {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
-            copies => copies?.0,
+            history_entries => history_entries?.0,
         };
-        for &revision in copies.range(entry.create_revision..refused.mod_revision).rev() {
-            let copy = self.copy_of(revision).await?;
-            let Some(mut good) = copy.and_then(|copy| accepted(revision, 0, copy)) else {
+        for &revision in history_entries.range(entry.create_revision..refused.mod_revision).rev() {
+            let history_entry = self.value_in_entry(revision).await?;
+            let Some(mut good) =
+                history_entry.and_then(|history_entry| accepted(revision, 0, history_entry))
+            else {
                 continue;
             };
             if self.is_of_service
                 && let Some(seen) =
                     self.client.get(self.seen_key()).await?.as_ref().and_then(seen_in)
             {
-                good.may_lack_later = seen.has_gap(&copies, revision, &refused);
+                good.may_lack_later = seen.has_gap(&history_entries, revision, &refused);
             }
             return Ok(Some(good));
         }

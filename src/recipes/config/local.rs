@@ -233,15 +233,15 @@ impl<T> ValueUpdater<T> {
         });
     }
 
-    pub(super) fn set_fits_backup(&self, fits_backup: bool) {
-        self.change_silently(|state| state.status.fits_backup = fits_backup);
+    pub(super) fn set_fits_saved_state(&self, fits_saved_state: bool) {
+        self.change_silently(|state| state.status.fits_saved_state = fits_saved_state);
     }
 
-    pub(super) fn note_unset_in_copy(&self) {
-        self.change_silently(|state| state.status.is_unset_in_copy = true);
+    pub(super) fn note_unset_at_member(&self) {
+        self.change_silently(|state| state.status.is_unset_at_member = true);
     }
 
-    pub(super) fn backup_reader(&self) -> Option<&SavedKeysReader> {
+    pub(super) fn saved_state_reader(&self) -> Option<&SavedKeysReader> {
         self.row.as_ref()?.configs.read_saved.as_ref()
     }
 

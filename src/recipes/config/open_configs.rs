@@ -73,9 +73,9 @@ pub(super) struct ValueStatus {
     pub(super) refused: Option<ConfigRefusal>,
     pub(super) unknown_fields: Option<String>,
     /// Whether the anchor's saved state had no better value at the latest read.
-    pub(super) fits_backup: bool,
+    pub(super) fits_saved_state: bool,
     /// Whether the member's data lacked the key. The default is then as good as a value from there.
-    pub(super) is_unset_in_copy: bool,
+    pub(super) is_unset_at_member: bool,
     /// Whether the process has started with an earlier value, and cannot read all later ones.
     pub(super) may_lack_later: bool,
     /// Whether the group has shown that the key was not set, so that the default was the value.
@@ -160,7 +160,8 @@ impl OpenValue {
             ValueStanding::Provisional if self.is_refused(source) => !self.allows_fallback,
             ValueStanding::Provisional => {
                 let of_config = &source.unwrap_or(self).status;
-                self.status.is_default() && !(of_config.is_default() && of_config.is_unset_in_copy)
+                self.status.is_default()
+                    && !(of_config.is_default() && of_config.is_unset_at_member)
             }
             ValueStanding::Outdated | ValueStanding::Confirmed => {
                 self.lags_behind(source) && self.status.is_default()
@@ -181,8 +182,10 @@ impl OpenValue {
     }
 
     fn matches_anchor(&self, source: Option<&Self>) -> bool {
-        let Some(of_source) = source else { return self.status.fits_backup };
-        of_source.status.fits_backup && self.status.refused.is_none() && !self.lags_behind(source)
+        let Some(of_source) = source else { return self.status.fits_saved_state };
+        of_source.status.fits_saved_state
+            && self.status.refused.is_none()
+            && !self.lags_behind(source)
     }
 
     fn explain_unfitness(&self, key: &str) -> Option<String> {

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long the group may take to answer before a configuration opens without it.
 const OUTAGE_AFTER: Duration = Duration::from_secs(2);
 /// The timeout of a read of the member's data, and the pause before the next one.
-const COPY_TIME: Duration = Duration::from_secs(1);
+const MEMBER_READ_TIME: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 /// The subject under which a service remembers that it has found a key missing.
@@ -33,7 +33,7 @@ pub(super) struct Patience {
 }
 
 impl Patience {
-    pub(super) const USUAL: Self = Self { group: OUTAGE_AFTER, member: COPY_TIME };
+    pub(super) const USUAL: Self = Self { group: OUTAGE_AFTER, member: MEMBER_READ_TIME };
     /// A service opens its configurations one after the other, so the usual waits would add up.
     pub(super) const IN_KNOWN_OUTAGE: Self =
         Self { group: Duration::from_millis(50), member: Duration::from_millis(50) };
@@ -43,8 +43,8 @@ impl Patience {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum InOutage {
     Fail,
-    TakeCopy,
-    TakeCopyOrDefault,
+    TakeStale,
+    TakeStaleOrDefault,
 }
 
 /// Turns what is stored under the key into the local value.
@@ -96,7 +96,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
                 self.begin_with(entry, read_at, updater).await?;
                 // A handler may drop the configuration before its task has written the history.
                 if updater.row.is_some() && updater.is_first_time("history", entry.mod_revision) {
-                    history.copy_now().await;
+                    history.append_now().await;
                 }
             }
             None => {
@@ -129,27 +129,27 @@ impl<T: Send + Sync + 'static> Reload<T> {
             return pending().await;
         }
         self.client.sleep(patience.group).await;
-        if in_outage == InOutage::TakeCopyOrDefault {
+        if in_outage == InOutage::TakeStaleOrDefault {
             // A store that does not answer must not delay the default.
             return select_biased! {
-                _ = self.take_copy(updater, patience.member).fuse() => {}
-                () = self.client.sleep(COPY_TIME + COPY_TIME / 10).fuse() => {}
+                _ = self.take_stale_value(updater, patience.member).fuse() => {}
+                () = self.client.sleep(MEMBER_READ_TIME + MEMBER_READ_TIME / 10).fuse() => {}
             };
         }
         let mut timeout = patience.member;
         while self.client.ended().is_none() {
-            if self.take_copy(updater, timeout).await {
+            if self.take_stale_value(updater, timeout).await {
                 return;
             }
             self.client.sleep(timeout).await;
-            timeout = COPY_TIME;
+            timeout = MEMBER_READ_TIME;
         }
         pending().await
     }
 
     /// Takes the value from the member's data or the anchor's saved state, whichever is newer. Returns
     /// whether the configuration can open. With an answer of the anchor it always can.
-    fn take_copy<'a>(
+    fn take_stale_value<'a>(
         &'a self,
         updater: &'a ValueUpdater<T>,
         timeout: Duration,
@@ -162,20 +162,20 @@ impl<T: Send + Sync + 'static> Reload<T> {
                 // A new member lacks all keys until it has received the group's data.
                 None if page.revision == Revision::FIRST => false,
                 None => {
-                    updater.note_unset_in_copy();
+                    updater.note_unset_at_member();
                     true
                 }
             }
         };
-        join(of_member, self.take_backup(updater))
+        join(of_member, self.take_saved_state(updater))
             .map(|(is_good, is_read)| is_good || is_read)
             .boxed()
     }
 
     /// Takes the value in the anchor's saved state, unless the process knows a later state of the key.
     /// Returns whether the anchor has answered.
-    async fn take_backup(&self, updater: &ValueUpdater<T>) -> bool {
-        let Some(reader) = updater.backup_reader() else { return false };
+    async fn take_saved_state(&self, updater: &ValueUpdater<T>) -> bool {
+        let Some(reader) = updater.saved_state_reader() else { return false };
         let Some(saved) = (reader.read)().await else { return false };
         let (revision, keys) = &*saved;
         let has_value = match keys.get(self.rules.key.as_bytes()) {
@@ -185,20 +185,23 @@ impl<T: Send + Sync + 'static> Reload<T> {
                 true
             }
         };
-        updater.set_fits_backup(has_value);
+        updater.set_fits_saved_state(has_value);
         true
     }
 
     /// Keeps the value as current as the anchor's saved state, whenever no group serves the process.
-    pub(super) fn follow_backup<'a>(&'a self, updater: &'a ValueUpdater<T>) -> BoxFuture<'a, !> {
+    pub(super) fn follow_saved_state<'a>(
+        &'a self,
+        updater: &'a ValueUpdater<T>,
+    ) -> BoxFuture<'a, !> {
         Box::pin(async move {
-            let Some(reader) = updater.backup_reader() else { return pending().await };
+            let Some(reader) = updater.saved_state_reader() else { return pending().await };
             let mut changes = reader.changes.clone();
             if !updater.is_provisional() {
                 changes.mark_unchanged();
             }
             while changes.changed().await.is_ok() {
-                while !self.take_backup(updater).await && self.client.ended().is_none() {
+                while !self.take_saved_state(updater).await && self.client.ended().is_none() {
                     self.client.sleep(REFUSAL_PAUSE).await;
                 }
             }
@@ -224,15 +227,15 @@ impl<T: Send + Sync + 'static> Reload<T> {
             Err(_) => return false,
         };
         let mut has_value = false;
-        if let Some(copy) = saved.and_then(|it| self.history.newest_in(it, entry))
-            && let earlier = earlier_entry(entry, &copy)
+        if let Some(history_entry) = saved.and_then(|it| self.history.newest_in(it, entry))
+            && let earlier = earlier_entry(entry, &history_entry)
             && let Ok(Ok(decoded)) = self.decode_in_background(&earlier).await
         {
             has_value = true;
             if earlier.mod_revision > updater.revision() {
                 self.put_into_effect(&earlier, decoded, known_at, updater);
             }
-            updater.set_may_lack_later(copy.may_lack_later);
+            updater.set_may_lack_later(history_entry.may_lack_later);
         }
         if !updater.has_refused(entry.mod_revision) {
             updater.report_refusal(error, entry.mod_revision, known_at);
@@ -250,8 +253,8 @@ impl<T: Send + Sync + 'static> Reload<T> {
         let opened = match opened {
             Some(opened) => Ok(opened),
             None => select_biased! {
-                opened = self.read_group(updater, InOutage::TakeCopy).fuse() => opened,
-                never = self.open_without_group(updater, InOutage::TakeCopy, Patience::USUAL).then(|()| pending()) => never,
+                opened = self.read_group(updater, InOutage::TakeStale).fuse() => opened,
+                never = self.open_without_group(updater, InOutage::TakeStale, Patience::USUAL).then(|()| pending()) => never,
             },
         };
         let (range, seen) = match opened {

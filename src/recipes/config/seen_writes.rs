@@ -65,18 +65,21 @@ impl SeenWrites {
     /// has seen.
     pub(super) fn has_gap(
         &self,
-        copies: &BTreeSet<Revision>,
+        history_entries: &BTreeSet<Revision>,
         earlier: Revision,
         refused: &KeyValue,
     ) -> bool {
         if self.created != refused.create_revision {
             return false;
         }
-        let begins_later = copies.iter().any(|copy| earlier < *copy && *copy <= self.first);
+        let begins_later = history_entries
+            .iter()
+            .any(|history_entry| earlier < *history_entry && *history_entry <= self.first);
         // Clients outside of a service add history entries without updating this record.
         // Each such entry counts as one more write that was seen.
-        let added =
-            copies.iter().filter(|copy| self.last < **copy && **copy < refused.mod_revision);
+        let added = history_entries.iter().filter(|history_entry| {
+            self.last < **history_entry && **history_entry < refused.mod_revision
+        });
         let seen = self.last_version.saturating_add(added.count() as u64);
         begins_later || refused.version.saturating_sub(seen) > 1
     }

@@ -12,7 +12,7 @@ use super::missed::StoredMisses;
 use super::schedule::{ScheduleText, from_millis};
 use crate::client::operator::Admin;
 use crate::error::Result;
-use crate::recipes::support::range_copy::{RangeCopy, from_json};
+use crate::recipes::support::range_mirror::{RangeMirror, from_json};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision, recipe_of, recipe_prefix};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -135,9 +135,9 @@ impl JobKeys {
     }
 
     /// The recorded runs, the newest first. Empty if another program has overwritten one.
-    pub(super) fn runs_in(&self, copy: &RangeCopy) -> Vec<RunRecord> {
-        let running = copy.below(&self.running).find(|kv| self.is_of_running(kv));
-        newest_first(copy.below(&self.runs).collect(), running).unwrap_or_default()
+    pub(super) fn runs_in(&self, mirror: &RangeMirror) -> Vec<RunRecord> {
+        let running = mirror.below(&self.running).find(|kv| self.is_of_running(kv));
+        newest_first(mirror.below(&self.runs).collect(), running).unwrap_or_default()
     }
 }
 

@@ -13,7 +13,7 @@
 //!
 //! Invariant: workers of 0.2.0 find and decode each key that a task can have. They ignore `shared`.
 
-use crate::recipes::support::range_copy::number_after;
+use crate::recipes::support::range_mirror::number_after;
 use crate::types::{KeyRange, KeyValue};
 use bytes::Bytes;
 

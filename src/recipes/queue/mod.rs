@@ -71,7 +71,7 @@ mod suspects;
 
 use super::bad_option;
 use super::support::guard::guard_methods;
-use super::support::range_copy::from_json;
+use super::support::range_mirror::from_json;
 use super::support::retry::{report_retry, until_answered};
 use crate::client::{Client, Codec, Session};
 use crate::error::{ErrorKind, Reason, Result};
@@ -247,7 +247,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
         };
         let mut choice = 1;
         loop {
-            let found = until_answered(session, || search.join_round(choice)).await?;
+            let found = until_answered(session, || search.join_batch(choice)).await?;
             let (entry, state, _offer) = match found {
                 Found::Task(entry, state, offer) => (entry, state, offer),
                 Found::Nothing(idle) if idle.has_suspects && search.turns.is_available() => {

@@ -124,12 +124,12 @@ impl Selection {
 
 impl TaskSearch {
     /// The search looks at `choice` times as many tasks as it needs.
-    pub(super) async fn join_round(&self, choice: usize) -> Result<Found> {
+    pub(super) async fn join_batch(&self, choice: usize) -> Result<Found> {
         // Workers of different types can decode different tasks.
-        let round = format!("{}{:p}/{}", self.keys.prefix, self.decode, self.may_share);
+        let batch_key = format!("{}{:p}/{}", self.keys.prefix, self.decode, self.may_share);
         let search = self.clone();
         let run = |choices: Vec<usize>| async move { search.run(&choices).await }.boxed();
-        self.client.in_round(&round, choice, run).await
+        self.client.in_batch(&batch_key, choice, run).await
     }
 
     /// Has a result for each of `choices`.

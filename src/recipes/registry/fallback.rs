@@ -11,7 +11,7 @@
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::recipes::support::range_copy::by_key;
+use crate::recipes::support::range_mirror::by_key;
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
 use crate::types::{Changes, Consistency, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;

@@ -16,7 +16,7 @@ use super::shard::{ClaimedShard, Shard};
 use crate::client::Session;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::recipes::support::range_copy::{by_key, is_stored, number_after};
+use crate::recipes::support::range_mirror::{by_key, is_stored, number_after};
 use crate::recipes::support::range_watch::RangeWatch;
 use crate::recipes::support::retry::{report_retry, until_answered};
 use crate::recipes::support::session_key::SessionKey;

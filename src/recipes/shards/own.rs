@@ -11,7 +11,7 @@ use crate::client::{Codec, Session};
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::recipes::bad_option;
 use crate::recipes::support::lost_session::{Recovery, unless_closed};
-use crate::recipes::support::range_copy::from_json;
+use crate::recipes::support::range_mirror::from_json;
 use crate::recipes::support::retry::until_answered;
 use crate::recipes::support::session_key::{SessionKey, existing};
 use crate::types::{Compare, KeyRange, Op, limits};

@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::client::operator::Admin;
 use crate::error::{Error, Result};
 use crate::recipes::mirror::Mirror;
-use crate::recipes::support::range_copy::{from_json, number_after};
+use crate::recipes::support::range_mirror::{from_json, number_after};
 use crate::types::{FencingToken, KeyRange, LeaseId};
 use serde::Deserialize;
 use std::collections::BTreeMap;

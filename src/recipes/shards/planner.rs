@@ -18,7 +18,7 @@ use super::keys::{ProcessValue, ShardKeys};
 use super::plan::{ShardPlan, Weights};
 use crate::client::Codec;
 use crate::error::Result;
-use crate::recipes::support::range_copy::{RangeCopy, from_json};
+use crate::recipes::support::range_mirror::{RangeMirror, from_json};
 use crate::recipes::support::retry::report_retry;
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::{KeyRange, KeyValue, Op, Revision};
@@ -44,7 +44,7 @@ pub(super) struct Planner<'a> {
     settle_after: Duration,
     /// The key that lists this process.
     own: &'a SessionKey,
-    copy: RangeCopy,
+    mirror: RangeMirror,
     live: Weights,
     /// `None` if no valid plan is stored.
     plan: Option<ShardPlan>,
@@ -73,7 +73,7 @@ impl<'a> Planner<'a> {
             count,
             settle_after,
             own,
-            copy: RangeCopy::read(own.session(), KeyRange::prefix(&keys.planning)).await?,
+            mirror: RangeMirror::read(own.session(), KeyRange::prefix(&keys.planning)).await?,
             live: Weights::new(),
             plan: None,
             plan_revision: None,
@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
     /// Waits for a change of the stored keys, or for a shard that should be passed on.
     async fn changed(&mut self) -> Result<()> {
         select_biased! {
-            changed = self.copy.changed().fuse() => changed,
+            changed = self.mirror.changed().fuse() => changed,
             shard = self.to_pass_on.select_next_some() => {
                 self.unwanted.insert(shard);
                 self.due.get_or_insert(Instant::now() + PASSES_JOINED);
@@ -141,7 +141,7 @@ impl<'a> Planner<'a> {
             (id, self.live.get(&id).copied().unwrap_or_else(stored))
         };
         // A key without a lease belongs to no process, and would keep its shards without an owner for ever.
-        let leased = self.copy.below(&self.keys.processes).filter(|kv| kv.lease.is_some());
+        let leased = self.mirror.below(&self.keys.processes).filter(|kv| kv.lease.is_some());
         let live: Weights = leased.map(with_weight).collect();
         if live != self.live {
             let now = Instant::now();
@@ -154,7 +154,7 @@ impl<'a> Planner<'a> {
 
     /// Returns whether the stored plan has changed.
     fn note_plan(&mut self) -> bool {
-        let stored = self.copy.get(&self.keys.plan);
+        let stored = self.mirror.get(&self.keys.plan);
         let revision = stored.map(|kv| kv.mod_revision);
         if revision == self.plan_revision {
             return false;
@@ -182,7 +182,7 @@ impl<'a> Planner<'a> {
             let client = self.own.session().client().for_sessions();
             let txn = client.txn().when(self.own.held());
             let put = Op::put(&self.keys.plan, Codec::Json.encode(&next)?);
-            if !txn.when(self.copy.unchanged(&self.keys.plan)).then(put).await?.succeeded {
+            if !txn.when(self.mirror.unchanged(&self.keys.plan)).then(put).await?.succeeded {
                 return Ok(());
             }
         }

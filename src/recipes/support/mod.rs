@@ -4,7 +4,7 @@ pub(super) mod guard;
 pub(super) mod lost_session;
 pub(super) mod offers;
 pub(super) mod process_name;
-pub(super) mod range_copy;
+pub(super) mod range_mirror;
 pub(super) mod range_watch;
 pub(super) mod retry;
 pub(super) mod session_key;

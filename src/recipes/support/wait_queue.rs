@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 
 /// From this many waiters of one lock on, a process keeps a mirror of the queue for them. Each read
 /// of a predecessor scans the whole queue, whereas a mirror costs an event for each change.
-const COPY_FROM_WAITERS: usize = 8;
+const MIRROR_FROM_WAITERS: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(crate) struct WaitQueue {
@@ -126,7 +126,7 @@ impl WaitQueue {
     ) -> Result<()> {
         let waiter = LocalWaiter::new(entry.session().client(), &self.prefix, Admits::Oldest(1));
         loop {
-            if self.notes.is_none() && waiter.count() >= COPY_FROM_WAITERS {
+            if self.notes.is_none() && waiter.count() >= MIRROR_FROM_WAITERS {
                 return waiter.until_admitted(entry).await;
             }
             if known.is_none() {

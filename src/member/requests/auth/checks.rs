@@ -26,7 +26,9 @@ impl Gateway {
     }
 
     pub(super) fn rights<'a>(&self, policy: &'a PolicyState) -> Result<Rights<'a>, Reason> {
-        if let Some(reason) = self.context.closure(policy).filter(|_| !self.caller.is_trusted()) {
+        if let Some(reason) =
+            self.context.client_refusal(policy).filter(|_| !self.caller.is_trusted())
+        {
             return Err(reason);
         }
         let caller = if policy.is_enabled() { self.identity(policy)? } else { Caller::Member };

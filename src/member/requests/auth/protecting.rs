@@ -41,7 +41,10 @@ pub(crate) fn keep_protected(context: Arc<MemberContext>) -> BoxFuture<'static, 
                     deployment.protection().store(is_on, Ordering::Relaxed);
                 }
             }
-            match context.closure(version.policy()).filter(|_| context.known_leader().is_some()) {
+            match context
+                .client_refusal(version.policy())
+                .filter(|_| context.known_leader().is_some())
+            {
                 Some(reason) if closed.holds().is_some() => {
                     let cause = failure.unwrap_or(reason.into());
                     tracing::warn!(%cause, "authentication is off, so this member serves no client");

@@ -72,7 +72,7 @@ pub(crate) fn propose_checked(
                 _ if gateway.context.catch_up_with_policy(deadline).await? => is_current = true,
                 // This member may lack the entry that gives the right. Leave the decision to
                 // apply.
-                Ok(_) if gateway.context.present_closure().is_none() => break VecMap::new(),
+                Ok(_) if gateway.context.present_refusal().is_none() => break VecMap::new(),
                 _ => return Err(Reason::NoLeader.into()),
             }
         };
@@ -122,7 +122,7 @@ fn check_writes(
 ) -> Result<VecMap<usize, Reason>, Reason> {
     let mut refusals = VecMap::new();
     if !policy.is_enabled() {
-        let why_closed = gateway.context.closure(policy);
+        let why_closed = gateway.context.client_refusal(policy);
         for (at, proposal) in proposals.iter_mut().enumerate() {
             match why_closed.as_ref().filter(|_| !is_from_member(gateway, proposal)) {
                 Some(reason) => drop(refusals.insert(at, reason.clone())),

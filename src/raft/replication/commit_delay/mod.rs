@@ -80,21 +80,21 @@ impl Streak {
 /// Passes on openraft's messages to one follower, without the commit messages that the next message can replace. Poll
 /// the stream only after the follower has answered the previous message.
 pub(crate) fn delaying_commits(
-    rounds: GroupCommit,
+    commits: GroupCommit,
     appends: impl Stream<Item = Append> + Send + Unpin,
 ) -> impl Stream<Item = Append> + Send {
     let streak = Streak { length: 0, needed: NEEDED_MIN, is_after_commit: false };
-    unfold((rounds, appends.fuse(), streak), |(rounds, mut appends, mut streak)| async move {
+    unfold((commits, appends.fuse(), streak), |(commits, mut appends, mut streak)| async move {
         let answered = Instant::now();
         let mut append = appends.next().await?;
         streak.note_message(!append.entries.is_empty(), answered.elapsed());
-        if append.entries.is_empty() && (streak.expects_entries() || rounds.expects_round()) {
+        if append.entries.is_empty() && (streak.expects_entries() || commits.expects_another()) {
             let next = timeout(COMMIT_DELAY, appends.next()).await.ok().flatten();
             streak.note_wait(next.is_some());
             append = next.unwrap_or(append);
         }
         streak.is_after_commit = append.entries.is_empty();
-        Some((append, (rounds, appends, streak)))
+        Some((append, (commits, appends, streak)))
     })
 }
 

@@ -14,7 +14,7 @@
 //! calls without holding them, and that number doubles with each such failure.
 //!
 //! Invariants
-//! - A write is held until the latest group commit ends (at most [`ROUND_MAX`]), and then for at most twice as long as
+//! - A write is held until the latest group commit ends (at most [`COMMIT_WAIT_MAX`]), and then for at most twice as long as
 //!   that commit took. If it had a single caller and no other call has arrived, the caller's next write is not held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
@@ -34,7 +34,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 /// The longest time for which held writes wait for a running group commit to end.
-const ROUND_MAX: Duration = Duration::from_millis(20);
+const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
 /// A group commit with this many writes or bytes is large enough: waiting for more would only leave the members idle.
 const ENOUGH_WRITES: usize = 256;
 const ENOUGH_BYTES: usize = 128 << 10;
@@ -46,11 +46,11 @@ pub(crate) type WriteAnswers = BoxStream<'static, Result<WriteResult<Types>, Fat
 
 /// Passes writes to openraft, at once or together with others.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GroupCommit(Arc<(Mutex<Rounds>, Notify)>);
+pub(crate) struct GroupCommit(Arc<(Mutex<CommitState>, Notify)>);
 
 #[derive(Debug, Default)]
-struct Rounds {
-    latest: Option<Round>,
+struct CommitState {
+    latest: Option<CommitProgress>,
     held: Vec<HeldCall>,
     held_size: CallSize,
     /// The back-off: the next `skips` calls are appended at once. When holding times out, `skips` becomes `next_skips`.
@@ -61,7 +61,7 @@ struct Rounds {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Round {
+struct CommitProgress {
     number: u64,
     began: Instant,
     /// The time after which the next group commit no longer waits for this one, nor for its callers.
@@ -92,7 +92,7 @@ impl CallSize {
 
 struct HeldCall {
     payloads: Vec<Payload>,
-    appended: oneshot::Sender<(WriteAnswers, InRound)>,
+    appended: oneshot::Sender<(WriteAnswers, InGroupCommit)>,
 }
 
 impl std::fmt::Debug for HeldCall {
@@ -102,68 +102,68 @@ impl std::fmt::Debug for HeldCall {
 }
 
 /// A guard that counts one call of a group commit as unanswered until the guard is dropped.
-pub(crate) struct InRound {
+pub(crate) struct InGroupCommit {
     owner: GroupCommit,
     number: u64,
 }
 
-impl Drop for InRound {
+impl Drop for InGroupCommit {
     fn drop(&mut self) {
-        let mut rounds = self.owner.rounds();
-        let Some(round) = rounds.latest.as_mut().filter(|it| it.number == self.number) else {
+        let mut state = self.owner.state();
+        let Some(commit) = state.latest.as_mut().filter(|it| it.number == self.number) else {
             return;
         };
-        round.unanswered -= 1;
-        if round.unanswered > 0 {
+        commit.unanswered -= 1;
+        if commit.unanswered > 0 {
             return;
         }
         let now = Instant::now();
-        if now < round.until {
-            round.until = now + 2 * (now - round.began);
+        if now < commit.until {
+            commit.until = now + 2 * (now - commit.began);
         }
-        if !rounds.held.is_empty() {
+        if !state.held.is_empty() {
             self.owner.0.1.notify_one();
         }
     }
 }
 
-impl Rounds {
+impl CommitState {
     /// Until when held writes with a total of `size` must wait for more writes. `None` if their group commit can begin
     /// now.
     fn waits_until(&self, size: CallSize) -> Option<Instant> {
-        let round = self.latest?;
-        let are_all_back = round.unanswered == 0 && size.writes >= round.expected;
-        (!size.is_enough() && !are_all_back).then_some(round.until)
+        let commit = self.latest?;
+        let are_all_back = commit.unanswered == 0 && size.writes >= commit.expected;
+        (!size.is_enough() && !are_all_back).then_some(commit.until)
     }
 
     /// Begins a group commit, and returns its number.
     fn begin(&mut self, calls: usize, writes: usize) -> u64 {
         let (number, began) = (self.latest.map_or(0, |it| it.number + 1), Instant::now());
-        let (until, unanswered, expected) = (began + ROUND_MAX, calls, writes);
-        self.latest = Some(Round { number, began, until, calls, unanswered, expected });
+        let (until, unanswered, expected) = (began + COMMIT_WAIT_MAX, calls, writes);
+        self.latest = Some(CommitProgress { number, began, until, calls, unanswered, expected });
         number
     }
 }
 
 impl GroupCommit {
-    fn rounds(&self) -> MutexGuard<'_, Rounds> {
+    fn state(&self) -> MutexGuard<'_, CommitState> {
         self.0.0.lock().ignore_poison()
     }
 
-    /// Passes writes to openraft. Keep the `InRound` guard until they are answered. `None` means that openraft has
+    /// Passes writes to openraft. Keep the `InGroupCommit` guard until they are answered. `None` means that openraft has
     /// ended, and that nothing was appended.
     pub(crate) async fn append(
         &self,
         raft: &Raft,
         batch: &[&Payload],
-    ) -> Option<(WriteAnswers, Option<InRound>)> {
-        let in_round = match self.hold(batch) {
+    ) -> Option<(WriteAnswers, Option<InGroupCommit>)> {
+        let in_group_commit = match self.hold(batch) {
             Ok(appended) => return appended.await.ok().map(|(answers, it)| (answers, Some(it))),
-            Err(in_round) => in_round,
+            Err(in_group_commit) => in_group_commit,
         };
         let payloads = batch.iter().copied().cloned().collect();
         let answers = calls::client_write_many(raft, payloads).await;
-        Some((answers.ok()?, in_round))
+        Some((answers.ok()?, in_group_commit))
     }
 
     /// Queues the writes of a call for the next group commit. Returns `Err` if the caller must instead append them at
@@ -171,30 +171,30 @@ impl GroupCommit {
     fn hold(
         &self,
         batch: &[&Payload],
-    ) -> Result<oneshot::Receiver<(WriteAnswers, InRound)>, Option<InRound>> {
+    ) -> Result<oneshot::Receiver<(WriteAnswers, InGroupCommit)>, Option<InGroupCommit>> {
         let bytes = batch.iter().map(|payload| payload.proposal.bytes().len()).sum();
         let size = CallSize { writes: batch.len(), bytes };
-        let mut rounds = self.rounds();
+        let mut state = self.state();
         // A cancelled call stays in `held` until the next group commit. The check of `held_size` keeps `held` from
         // growing without limit if openraft stalls.
-        if rounds.skips > 0 || !rounds.is_open || rounds.held_size.is_enough() {
-            rounds.skips = rounds.skips.saturating_sub(1);
+        if state.skips > 0 || !state.is_open || state.held_size.is_enough() {
+            state.skips = state.skips.saturating_sub(1);
             return Err(None);
         }
-        let is_first = rounds.held.is_empty();
-        if is_first && rounds.waits_until(size).is_none_or(|until| until <= Instant::now()) {
-            return Err(Some(InRound {
+        let is_first = state.held.is_empty();
+        if is_first && state.waits_until(size).is_none_or(|until| until <= Instant::now()) {
+            return Err(Some(InGroupCommit {
                 owner: self.clone(),
-                number: rounds.begin(1, size.writes),
+                number: state.begin(1, size.writes),
             }));
         }
-        if let Some(round) = rounds.latest.as_mut().filter(|round| round.unanswered > 0) {
-            round.expected += size.writes;
+        if let Some(commit) = state.latest.as_mut().filter(|commit| commit.unanswered > 0) {
+            commit.expected += size.writes;
         }
         let (appended, receiver) = oneshot::channel();
-        rounds.held.push(HeldCall { payloads: batch.iter().copied().cloned().collect(), appended });
-        rounds.held_size = rounds.held_size.plus(size);
-        if is_first || rounds.waits_until(rounds.held_size).is_none() {
+        state.held.push(HeldCall { payloads: batch.iter().copied().cloned().collect(), appended });
+        state.held_size = state.held_size.plus(size);
+        if is_first || state.waits_until(state.held_size).is_none() {
             self.0.1.notify_one();
         }
         Ok(receiver)
@@ -206,23 +206,25 @@ impl GroupCommit {
         Box::pin(async move {
             let _open = Open::new(&self);
             loop {
-                for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
+                for (HeldCall { payloads, mut appended }, in_group_commit) in
+                    self.next_commit().await
+                {
                     let append = calls::client_write_many(&raft, payloads);
                     let answers = select_biased! {
                         () = unconstrained(appended.closed()).fuse() => continue,
                         answers = append.fuse() => answers,
                     };
                     let Ok(answers) = answers else { continue };
-                    drop(appended.send((answers, in_round)));
+                    drop(appended.send((answers, in_group_commit)));
                 }
             }
         })
     }
 
     /// Waits until the next group commit is due, begins it, and returns the held calls that belong to it.
-    async fn next_round(&self) -> Vec<(HeldCall, InRound)> {
+    async fn next_commit(&self) -> Vec<(HeldCall, InGroupCommit)> {
         loop {
-            match self.try_next_round() {
+            match self.try_next_commit() {
                 Ok(calls) => return calls,
                 Err(None) => self.0.1.notified().await,
                 Err(Some(until)) => drop(timeout_at(until, self.0.1.notified()).await),
@@ -232,32 +234,34 @@ impl GroupCommit {
 
     /// Begins the next group commit if it is due. Otherwise `Err` has the time to check again, or `None` if no call is
     /// held.
-    fn try_next_round(&self) -> Result<Vec<(HeldCall, InRound)>, Option<Instant>> {
-        let mut rounds = self.rounds();
-        if rounds.held.is_empty() {
+    fn try_next_commit(&self) -> Result<Vec<(HeldCall, InGroupCommit)>, Option<Instant>> {
+        let mut state = self.state();
+        if state.held.is_empty() {
             return Err(None);
         }
-        let is_late = rounds.latest.is_some_and(|round| round.until <= Instant::now());
+        let is_late = state.latest.is_some_and(|commit| commit.until <= Instant::now());
         if is_late {
-            rounds.skips = rounds.next_skips;
-            rounds.next_skips = (2 * rounds.next_skips + 1).min(SKIPS_MAX);
-        } else if let Some(until) = rounds.waits_until(rounds.held_size) {
+            state.skips = state.next_skips;
+            state.next_skips = (2 * state.next_skips + 1).min(SKIPS_MAX);
+        } else if let Some(until) = state.waits_until(state.held_size) {
             return Err(Some(until));
         } else {
-            rounds.next_skips = rounds.next_skips * 3 / 4;
+            state.next_skips = state.next_skips * 3 / 4;
         }
-        let (calls, size) =
-            (std::mem::take(&mut rounds.held), std::mem::take(&mut rounds.held_size));
-        let number = rounds.begin(calls.len(), size.writes);
-        Ok(calls.into_iter().map(|call| (call, InRound { owner: self.clone(), number })).collect())
+        let (calls, size) = (std::mem::take(&mut state.held), std::mem::take(&mut state.held_size));
+        let number = state.begin(calls.len(), size.writes);
+        Ok(calls
+            .into_iter()
+            .map(|call| (call, InGroupCommit { owner: self.clone(), number }))
+            .collect())
     }
 
     /// Whether the next group commit will probably follow the latest one at once.
-    pub(crate) fn expects_round(&self) -> bool {
-        let rounds = self.rounds();
-        let has_company = |round: Round| round.calls > 1 || !rounds.held.is_empty();
-        rounds.skips == 0
-            && rounds.latest.is_some_and(|it| has_company(it) && Instant::now() < it.until)
+    pub(crate) fn expects_another(&self) -> bool {
+        let state = self.state();
+        let has_company = |commit: CommitProgress| commit.calls > 1 || !state.held.is_empty();
+        state.skips == 0
+            && state.latest.is_some_and(|it| has_company(it) && Instant::now() < it.until)
     }
 }
 
@@ -266,16 +270,16 @@ struct Open<'a>(&'a GroupCommit);
 
 impl<'a> Open<'a> {
     fn new(owner: &'a GroupCommit) -> Self {
-        owner.rounds().is_open = true;
+        owner.state().is_open = true;
         Self(owner)
     }
 }
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        let mut rounds = self.0.rounds();
-        rounds.is_open = false;
-        rounds.held.clear();
+        let mut state = self.0.state();
+        state.is_open = false;
+        state.held.clear();
     }
 }
 

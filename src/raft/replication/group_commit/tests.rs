@@ -8,16 +8,16 @@ use futures::StreamExt;
 use futures::channel::mpsc::unbounded;
 use tokio::time::advance;
 
-const ROUND: Duration = Duration::from_millis(3);
+const COMMIT_TIME: Duration = Duration::from_millis(3);
 
-type Held = oneshot::Receiver<(WriteAnswers, InRound)>;
+type Held = oneshot::Receiver<(WriteAnswers, InGroupCommit)>;
 
-fn call(owner: &GroupCommit, writes: usize) -> Result<Held, Option<InRound>> {
+fn call(owner: &GroupCommit, writes: usize) -> Result<Held, Option<InGroupCommit>> {
     let payload = Payload::from(Proposal::from(Command::Register));
     owner.hold(&vec![&payload; writes])
 }
 
-fn at_once(owner: &GroupCommit, writes: usize) -> Option<InRound> {
+fn at_once(owner: &GroupCommit, writes: usize) -> Option<InGroupCommit> {
     call(owner, writes).err().expect("the call must not be held")
 }
 
@@ -28,9 +28,9 @@ fn held(owner: &GroupCommit, writes: usize) -> Held {
 /// Runs a group commit of one call to its end. A second call arrives meanwhile and is held; returns the receiver of
 /// that call.
 async fn two_callers(owner: &GroupCommit) -> Held {
-    let first = at_once(owner, 1).expect("it begins a round");
+    let first = at_once(owner, 1).expect("it begins a commit");
     let second = held(owner, 1);
-    advance(ROUND).await;
+    advance(COMMIT_TIME).await;
     drop(first);
     second
 }
@@ -40,10 +40,10 @@ async fn the_writes_of_a_single_caller_are_never_delayed() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     for _ in 0..10 {
-        let round = at_once(&owner, 1);
-        advance(ROUND).await;
-        assert!(!owner.expects_round());
-        drop(round);
+        let commit = at_once(&owner, 1);
+        advance(COMMIT_TIME).await;
+        assert!(!owner.expects_another());
+        drop(commit);
     }
 }
 
@@ -52,9 +52,9 @@ async fn delayed_writes_are_released_once_all_callers_of_the_last_group_commit_w
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _second = two_callers(&owner).await;
-    assert!(owner.try_next_round().is_err());
+    assert!(owner.try_next_commit().is_err());
     let (_first, began) = (held(&owner, 1), Instant::now());
-    assert_eq!((owner.next_round().await.len(), began.elapsed()), (2, Duration::ZERO));
+    assert_eq!((owner.next_commit().await.len(), began.elapsed()), (2, Duration::ZERO));
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn the_leader_backs_off_exponentially_from_batching_if_callers_do_not_writ
     let _open = Open::new(&owner);
     for skips in [0, 1, 3, 7, 15, 31, 63, 127, 255, SKIPS_MAX, SKIPS_MAX] {
         let (_second, began) = (two_callers(&owner).await, Instant::now());
-        assert_eq!((owner.next_round().await.len(), began.elapsed()), (1, 2 * ROUND));
+        assert_eq!((owner.next_commit().await.len(), began.elapsed()), (1, 2 * COMMIT_TIME));
         assert!((0..skips).all(|_| at_once(&owner, 1).is_none()));
     }
 }
@@ -74,8 +74,8 @@ async fn an_unanswered_group_commit_delays_only_the_next_one_and_only_briefly() 
     let _open = Open::new(&owner);
     let (_never_polled, began) = (at_once(&owner, 1), Instant::now());
     let _held = held(&owner, 1);
-    drop(owner.next_round().await);
-    assert_eq!(began.elapsed(), ROUND_MAX);
+    drop(owner.next_commit().await);
+    assert_eq!(began.elapsed(), COMMIT_WAIT_MAX);
     assert!(at_once(&owner, 1).is_some());
 }
 
@@ -85,8 +85,8 @@ async fn a_full_batch_of_writes_does_not_wait_for_the_running_group_commit() {
     let _open = Open::new(&owner);
     let _running = (at_once(&owner, 1), at_once(&owner, ENOUGH_WRITES));
     let _held = (held(&owner, ENOUGH_WRITES - 1), held(&owner, 1));
-    assert!(at_once(&owner, 1).is_none(), "the held calls must not grow beyond a round");
-    assert_eq!(owner.try_next_round().ok().map(|calls| calls.len()), Some(2));
+    assert!(at_once(&owner, 1).is_none(), "the held calls must not grow beyond a commit");
+    assert_eq!(owner.try_next_commit().ok().map(|calls| calls.len()), Some(2));
 }
 
 #[tokio::test(start_paused = true)]

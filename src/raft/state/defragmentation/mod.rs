@@ -42,7 +42,7 @@
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
-use super::threads::{ApplyJob, FlushJob, TablesCopy, replying};
+use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
@@ -64,7 +64,7 @@ mod tests;
 const SPACE_CHECK_PIECES: usize = 64;
 /// The defragmentation is aborted if the copy has not caught up after this many passes over the recorded flushes. Each
 /// pass is shorter than the previous one, unless the flushes alone keep the disk busy.
-const ROUNDS: usize = 16;
+const CATCH_UP_PASSES_MAX: usize = 16;
 
 /// The tuning of defragmentation, and the limits of the machine, which unit tests replace.
 #[derive(Clone, Copy, Debug)]
@@ -292,7 +292,7 @@ impl State {
     }
 
     /// Whether a defragmentation is in progress. If so, part of the used disk space will be free again soon.
-    pub(crate) fn is_copying(&self) -> bool {
+    pub(crate) fn is_defragmenting(&self) -> bool {
         self.flush_recorder.with_tail(|tail| tail.is_some())
     }
 
@@ -330,7 +330,7 @@ impl State {
         copy: &mut Option<Loaded>,
         source: Store,
     ) -> Result<u64, DefragmentError> {
-        for _ in 0..ROUNDS {
+        for _ in 0..CATCH_UP_PASSES_MAX {
             if self.catch_up(copy, &source).await? > 1 {
                 continue;
             }
@@ -479,8 +479,11 @@ impl State {
         let (done, result) = oneshot::channel();
         let original = source.clone();
         let take_place = Box::new(move |state: &Arc<Self>| take_place(state, &original, copy));
-        let work =
-            ApplyJob::SwitchTables(Arc::clone(self), TablesCopy { source, take_place }, done);
+        let work = ApplyJob::SwitchTables(
+            Arc::clone(self),
+            DefragmentedTables { source, take_place },
+            done,
+        );
         self.send(work).map_err(|_| DefragmentError::Ended)?;
         result.await.map_err(|_| DefragmentError::Ended)?
     }

@@ -23,7 +23,7 @@ use std::task::Poll;
 
 impl State {
     /// Simulates a defragmentation in progress until the guard is dropped.
-    pub(crate) fn pretend_to_copy(self: &Arc<Self>) -> impl Sized + use<> {
+    pub(crate) fn pretend_to_defragment(self: &Arc<Self>) -> impl Sized + use<> {
         RecordingGuard::begin(self, self.store().unwrap(), SHIPPED.tail_bytes)
     }
 }

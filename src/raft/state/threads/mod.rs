@@ -58,13 +58,13 @@ pub(super) enum ApplyJob {
     /// Replaces the state with a loaded snapshot.
     Swap(Arc<State>, Box<Loaded>, oneshot::Sender<Result<(), Fault>>),
     /// Replaces the tables with their defragmented copy.
-    SwitchTables(Arc<State>, TablesCopy, SwitchReply),
+    SwitchTables(Arc<State>, DefragmentedTables, SwitchReply),
     /// Reports that the flush thread has replaced the tables with their copy, or the error that prevented it.
     TablesSwitched(Arc<State>, Result<Store, DefragmentError>, SwitchReply),
 }
 
 /// A defragmented copy of the tables.
-pub(super) struct TablesCopy {
+pub(super) struct DefragmentedTables {
     /// The tables that were copied.
     pub(super) source: Store,
     /// Called by the flush thread: completes the copy, makes it current and returns it.
@@ -271,7 +271,7 @@ pub(super) struct Applier {
 enum TableSwitch {
     No,
     /// The copy replaces the tables after the current flush.
-    Soon(TablesCopy, SwitchReply),
+    Soon(DefragmentedTables, SwitchReply),
     /// The flush thread is replacing the tables.
     Now,
 }

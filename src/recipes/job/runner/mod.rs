@@ -15,7 +15,7 @@ use crate::client::{Codec, Session};
 use crate::error::{AnyError, DefaultsTo, Reason, Result, Work, with_causes};
 use crate::recipes::support::guard::guard_methods;
 use crate::recipes::support::lost_session::{Recovery, unless_closed};
-use crate::recipes::support::range_copy::{RangeCopy, from_json};
+use crate::recipes::support::range_mirror::{RangeMirror, from_json};
 use crate::recipes::support::retry::until_answered;
 use crate::recipes::support::session_key::SessionKey;
 use crate::recipes::work_reports::shortened;
@@ -102,9 +102,9 @@ struct Runner<'a> {
 /// Makes a future that completes when the work of a run may begin.
 type Precondition = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// A run that is due, by the keys in `copy`.
+/// A run that is due, by the keys in `mirror`.
 struct DueRun {
-    copy: RangeCopy,
+    mirror: RangeMirror,
     state: JobState,
     slot_ms: u64,
     attempt: u32,
@@ -337,60 +337,67 @@ impl Runner<'_> {
 
     async fn until_due(&mut self) -> Result<DueRun> {
         let (keys, session) = (&self.job.keys, self.session.clone());
-        let mut copy = RangeCopy::read(&session, keys.all.clone()).await?;
+        let mut mirror = RangeMirror::read(&session, keys.all.clone()).await?;
         loop {
-            let stored: Option<JobState> = copy.get(&keys.state).map(from_json).transpose()?;
+            let stored: Option<JobState> = mirror.get(&keys.state).map(from_json).transpose()?;
             self.has_set_schedule |=
                 stored.as_ref().is_some_and(|it| it.schedule == self.job.schedule.text);
             let state = match stored {
                 Some(state) if self.has_set_schedule => state,
                 stored => {
-                    self.set_schedule(&copy, stored).await?;
-                    copy = RangeCopy::read(&session, keys.all.clone()).await?;
+                    self.set_schedule(&mirror, stored).await?;
+                    mirror = RangeMirror::read(&session, keys.all.clone()).await?;
                     continue;
                 }
             };
-            let is_idle = copy.below(&keys.running).all(|kv| kv.key == keys.suspended);
-            let is_active = copy.get(&keys.suspended).is_none();
-            let is_requested = copy.get(&keys.requested).is_some();
-            self.failures.set(&if is_active { keys.runs_in(&copy) } else { Vec::new() });
+            let is_idle = mirror.below(&keys.running).all(|kv| kv.key == keys.suspended);
+            let is_active = mirror.get(&keys.suspended).is_none();
+            let is_requested = mirror.get(&keys.requested).is_some();
+            self.failures.set(&if is_active { keys.runs_in(&mirror) } else { Vec::new() });
             let may_start = is_idle && (is_active || is_requested);
             let Some(schedule) = self.schedule_in(&state).filter(|_| may_start) else {
-                copy.changed().await?;
+                mirror.changed().await?;
                 continue;
             };
-            if let Some((slot_ms, attempt)) = self.interrupted_run(&copy) {
+            if let Some((slot_ms, attempt)) = self.interrupted_run(&mirror) {
                 // The slot may have been given back for an outage, which this start must not meet.
                 self.until_work_can_begin().await?;
                 let cause = RunCause::Interruption;
-                return Ok(DueRun { copy, state, slot_ms, attempt, cause, missed: None });
+                return Ok(DueRun { mirror, state, slot_ms, attempt, cause, missed: None });
             }
             if is_requested {
                 // The slot is an idempotency key, so it has to differ from those of the schedule.
                 let now = self.now();
                 let slot_ms = now + u64::from(schedule.at_or_before(now) == Some(now));
-                let missed = self.abandoned_slot(&copy);
+                let missed = self.abandoned_slot(&mirror);
                 let cause = RunCause::Request;
-                return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause, missed });
+                return Ok(DueRun { mirror, state, slot_ms, attempt: 1, cause, missed });
             }
             let slot_ms = select_biased! {
-                changed = copy.changed().fuse() => { changed?; continue }
+                changed = mirror.changed().fuse() => { changed?; continue }
                 slot_ms = self.until_slot(&schedule, state.done_ms).fuse() => slot_ms?,
             };
             let passed = StoredMisses::between(&schedule, state.done_ms, slot_ms);
-            let missed = StoredMisses::joined(self.abandoned_slot(&copy), passed);
-            return Ok(DueRun { copy, state, slot_ms, attempt: 1, cause: RunCause::Slot, missed });
+            let missed = StoredMisses::joined(self.abandoned_slot(&mirror), passed);
+            return Ok(DueRun {
+                mirror,
+                state,
+                slot_ms,
+                attempt: 1,
+                cause: RunCause::Slot,
+                missed,
+            });
         }
     }
 
     /// The slot of the newest record, if it was given back. The caller has found it too late.
-    fn abandoned_slot(&self, copy: &RangeCopy) -> Option<StoredMisses> {
-        let (_, run) = self.newest_run(copy)?;
+    fn abandoned_slot(&self, mirror: &RangeMirror) -> Option<StoredMisses> {
+        let (_, run) = self.newest_run(mirror)?;
         (run.attempt == 0).then(|| StoredMisses::one(run.slot_ms))
     }
 
-    fn newest_run<'c>(&'c self, copy: &'c RangeCopy) -> Option<(&'c KeyValue, StoredRun)> {
-        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
+    fn newest_run<'c>(&'c self, mirror: &'c RangeMirror) -> Option<(&'c KeyValue, StoredRun)> {
+        let newest = mirror.below(&self.job.keys.runs).max_by_key(|kv| order_of_run(kv))?;
         Some((newest, from_json(newest).ok()?))
     }
 
@@ -421,7 +428,7 @@ impl Runner<'_> {
 
     /// Stores this process's schedule. Its slots begin now, or a new job would at once run for a time before it existed.
     /// If a slot of the `old` schedule was missed, they begin at that slot, so that the change does not drop it.
-    async fn set_schedule(&self, copy: &RangeCopy, old: Option<JobState>) -> Result<()> {
+    async fn set_schedule(&self, mirror: &RangeMirror, old: Option<JobState>) -> Result<()> {
         let old_next = old.as_ref().and_then(|it| it.schedule.parse().ok()?.after(it.done_ms));
         let begin = self.now().min(old_next.unwrap_or(u64::MAX).saturating_sub(1));
         let done_ms = old.map_or(begin, |it| it.done_ms.max(begin));
@@ -429,7 +436,7 @@ impl Runner<'_> {
         let key = &self.job.keys.state;
         let put = Op::put(key, Codec::Json.encode(&state)?);
         let client = self.session.client().for_sessions();
-        let write = || client.txn().when(copy.unchanged(key)).then(put.clone()).into_future();
+        let write = || client.txn().when(mirror.unchanged(key)).then(put.clone()).into_future();
         until_answered(&self.session, write).await.map(drop)
     }
 
@@ -449,8 +456,8 @@ impl Runner<'_> {
     }
 
     /// The slot and the next attempt of the newest run, if it has no result and may start again.
-    fn interrupted_run(&self, copy: &RangeCopy) -> Option<(u64, u32)> {
-        let (newest, run) = self.newest_run(copy)?;
+    fn interrupted_run(&self, mirror: &RangeMirror) -> Option<(u64, u32)> {
+        let (newest, run) = self.newest_run(mirror)?;
         let is_too_late = self.is_too_late(run.slot_ms);
         let unused = self.unused_start().as_ref().and_then(|start| start.revision);
         let has_begun = unused != Some(newest.mod_revision);

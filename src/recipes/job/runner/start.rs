@@ -14,7 +14,7 @@ use crate::recipes::job::missed::StoredMisses;
 use crate::recipes::job::run_warnings::slot_text;
 use crate::recipes::job::state::{JobState, RUNS_KEPT, StoredRun, order_of_run, overdue_after};
 use crate::recipes::job::unused_start::UnusedStart;
-use crate::recipes::support::range_copy::RangeCopy;
+use crate::recipes::support::range_mirror::RangeMirror;
 use crate::recipes::support::retry::until_answered;
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::limits::CALL_TIMEOUT_MAX;
@@ -36,7 +36,7 @@ impl Runner<'_> {
     /// Returns `None` if another process was faster, or the slot has to be skipped by now.
     pub(super) async fn start(
         &self,
-        DueRun { copy, state, slot_ms, attempt, cause, mut missed }: DueRun,
+        DueRun { mirror, state, slot_ms, attempt, cause, mut missed }: DueRun,
     ) -> Result<Option<StartedRun>> {
         let (keys, process) = (&self.job.keys, self.process.clone());
         if bug(Bug::MissedSlotsLeaveNoTrace) {
@@ -54,7 +54,7 @@ impl Runner<'_> {
         let record_keys = (0..RUNS_KEPT).map(|it| format!("{}{it:02}", keys.runs));
         // A missing key gives `None`, which sorts before all revisions.
         let record_key =
-            record_keys.min_by_key(|it| copy.get(it).map(order_of_run)).unwrap_or_default();
+            record_keys.min_by_key(|it| mirror.get(it).map(order_of_run)).unwrap_or_default();
         let used_up = if cause == RunCause::Slot { slot_ms } else { 0 };
         let state = JobState { done_ms: state.done_ms.max(used_up), ..state };
         let mut writes = vec![
@@ -62,12 +62,12 @@ impl Runner<'_> {
             Op::put(&record_key, Codec::Json.encode(&record)?),
         ];
         writes.extend((cause == RunCause::Request).then(|| Op::delete(&keys.requested)));
-        let mut conditions = if copy.get(&keys.requested).is_some() {
+        let mut conditions = if mirror.get(&keys.requested).is_some() {
             vec![Compare::absent(&keys.running..&keys.suspended), Compare::exists(&keys.requested)]
         } else {
             vec![Compare::absent(KeyRange::prefix(&keys.running))]
         };
-        conditions.push(copy.unchanged(&keys.state));
+        conditions.push(mirror.unchanged(&keys.state));
         if bug(Bug::JobOnlyLocks) {
             conditions.pop();
         }
@@ -91,7 +91,7 @@ impl Runner<'_> {
         // Each start writes the state. Unlike the key, this condition outlasts the session.
         let is_newest = Compare::mod_revision(&keys.state).equals(key.created());
         *self.unused_start() = Some(unused(Some(key.created()), is_newest));
-        self.report_passed(&copy, cause, missed);
+        self.report_passed(&mirror, cause, missed);
         let mut patience = (self.last_begin_wait * 2).clamp(BEGIN_WAIT_MIN, BEGIN_WAIT_MAX);
         // A second start has waited before it was sent. So a slow store cannot put it off for ever.
         if cause == RunCause::Interruption {
@@ -125,13 +125,13 @@ impl Runner<'_> {
             is_stop_requested: watch::Sender::new(false),
             is_stop_seen: AtomicBool::new(false),
             is_complete: AtomicBool::new(false),
-            overdue_after: overdue_after(&keys.runs_in(&copy), self.next_slot_in()),
+            overdue_after: overdue_after(&keys.runs_in(&mirror), self.next_slot_in()),
         };
         Ok(Some(StartedRun(Arc::new(run))))
     }
 
     /// Logs and counts the slots that a start has left behind.
-    fn report_passed(&self, copy: &RangeCopy, cause: RunCause, missed: Option<StoredMisses>) {
+    fn report_passed(&self, mirror: &RangeMirror, cause: RunCause, missed: Option<StoredMisses>) {
         let job = &self.job.name;
         if let Some(missed) = missed {
             let store = self.session.client().metric_store();
@@ -139,7 +139,7 @@ impl Runner<'_> {
         }
         self.misses().note_recorded(job, missed);
         // A process that was killed has logged nothing.
-        if let Some((_, run)) = self.newest_run(copy)
+        if let Some((_, run)) = self.newest_run(mirror)
             && cause != RunCause::Interruption
             && run.took_ms.is_none()
             && run.attempt > 0

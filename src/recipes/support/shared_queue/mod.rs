@@ -4,9 +4,9 @@
 //! So one task follows the queue while any of them waits, and wakes only those that a change
 //! concerns. For a barrier, that task also writes the releases.
 
-mod copy;
+mod mirror;
 
-pub(crate) use copy::{Admits, QueueCopy, READER, ReleaseMark};
+pub(crate) use mirror::{Admits, QueueMirror, READER, ReleaseMark};
 
 use super::range_watch::{RangeUpdate, RangeWatch};
 use super::retry::repeat_until_answered;
@@ -15,8 +15,8 @@ use crate::client::{Client, Task};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Compare, KeyRange, Op, Revision};
 use crate::util::poison::IgnorePoison;
-use copy::QueuePlace;
 use futures::channel::oneshot;
+use mirror::QueuePlace;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::Notify;
@@ -46,7 +46,7 @@ struct FollowedQueue {
 
 /// Dropping a sender wakes its waiter.
 struct QueueState {
-    copy: QueueCopy,
+    mirror: QueueMirror,
     /// Why the task has ended.
     failure: Option<Error>,
     /// By the create revision of the waiter's entry.
@@ -82,7 +82,7 @@ impl LocalWaiter {
             return queue;
         }
         let state = QueueState {
-            copy: QueueCopy::new(self.admits.clone()),
+            mirror: QueueMirror::new(self.admits.clone()),
             failure: None,
             waiters: BTreeMap::new(),
             waiters_for_any_change: Vec::new(),
@@ -109,13 +109,13 @@ impl LocalWaiter {
 
     /// Whether `own` may go on now.
     pub(crate) async fn is_admitted(&self, own: &SessionKey) -> Result<bool> {
-        self.queue().until(own, Wake::ForOwnEntry, |copy| Some(copy.has_admitted(own))).await
+        self.queue().until(own, Wake::ForOwnEntry, |mirror| Some(mirror.has_admitted(own))).await
     }
 }
 
 impl SharedQueue {
     pub(crate) async fn until_admitted(&self, own: &SessionKey) -> Result<()> {
-        self.until(own, Wake::ForOwnEntry, |copy| copy.has_admitted(own).then_some(())).await
+        self.until(own, Wake::ForOwnEntry, |mirror| mirror.has_admitted(own).then_some(())).await
     }
 
     /// Waits until the mirror has `own`, and `decide` returns a result for it. Fails with
@@ -124,7 +124,7 @@ impl SharedQueue {
         &self,
         own: &SessionKey,
         wake: Wake,
-        decide: impl Fn(&QueueCopy) -> Option<T>,
+        decide: impl Fn(&QueueMirror) -> Option<T>,
     ) -> Result<T> {
         let decided = async {
             loop {
@@ -132,11 +132,11 @@ impl SharedQueue {
                 {
                     let mut state = self.followed.state();
                     state.failure.clone().map_or(Ok(()), Err)?;
-                    let has_arrived = state.copy.revision >= own.created();
-                    if has_arrived && !state.copy.has(own) {
+                    let has_arrived = state.mirror.revision >= own.created();
+                    if has_arrived && !state.mirror.has(own) {
                         return Err(Reason::SessionLost.into());
                     }
-                    if has_arrived && let Some(decision) = decide(&state.copy) {
+                    if has_arrived && let Some(decision) = decide(&state.mirror) {
                         return Ok(decision);
                     }
                     if has_arrived && wake == Wake::ForAnyChange {
@@ -144,7 +144,7 @@ impl SharedQueue {
                     } else {
                         state.waiters.insert(own.created(), waker);
                     }
-                    if state.copy.revision.get() > 0 {
+                    if state.mirror.revision.get() > 0 {
                         self.followed.needs_watch.notify_one();
                     }
                 }
@@ -164,11 +164,11 @@ impl QueueState {
     fn apply(&mut self, update: RangeUpdate) -> Result<()> {
         match update {
             RangeUpdate::Reread(entries, revision) => {
-                self.copy.replace(entries, revision)?;
+                self.mirror.replace(entries, revision)?;
                 self.wake_all();
             }
             RangeUpdate::Changes(changes) => {
-                for created in self.copy.apply(changes.events, changes.revision)? {
+                for created in self.mirror.apply(changes.events, changes.revision)? {
                     self.waiters.remove(&created);
                 }
                 self.waiters_for_any_change.clear();
@@ -205,18 +205,18 @@ impl FollowedQueue {
         last: &mut Option<(u64, QueuePlace)>,
     ) -> Result<()> {
         let (mark, party) = {
-            let copy = &self.state().copy;
-            let mark = match copy.release_mark()? {
-                Some(mark) if copy.is_release_due() => mark,
+            let mirror = &self.state().mirror;
+            let mark = match mirror.release_mark()? {
+                Some(mark) if mirror.is_release_due() => mark,
                 _ => return Ok(()),
             };
             // While those conditions hold in the mirror, it has yet to see the outcome.
             let is_behind =
-                |(written, party): &_| *written == mark.written && copy.has_place(party);
+                |(written, party): &_| *written == mark.written && mirror.has_place(party);
             if last.as_ref().is_some_and(is_behind) {
                 return Ok(());
             }
-            let Some(party) = copy.last_to_release() else { return Ok(()) };
+            let Some(party) = mirror.last_to_release() else { return Ok(()) };
             (mark, party)
         };
         let writer = client.for_sessions();

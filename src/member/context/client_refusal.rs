@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 impl MemberContext {
     /// The error for a caller that is not a member, if this member has to refuse all such callers.
-    pub(crate) fn closure(&self, policy: &PolicyState) -> Option<Reason> {
+    pub(crate) fn client_refusal(&self, policy: &PolicyState) -> Option<Reason> {
         if self.awaits_protection(policy) {
             return Some(Reason::Starting);
         }
@@ -21,9 +21,9 @@ impl MemberContext {
     }
 
     /// The same under the newest policy. Most members answer without reading their state.
-    pub(crate) fn present_closure(&self) -> Option<Reason> {
+    pub(crate) fn present_refusal(&self) -> Option<Reason> {
         let may_be_closed = self.auth.options.is_required || self.inherits_protection();
-        may_be_closed.then(|| self.closure(self.state.version().ok()?.policy()))?
+        may_be_closed.then(|| self.client_refusal(self.state.version().ok()?.policy()))?
     }
 
     /// Like `catch_up_if_possible`. First waits for a group that is about to switch
@@ -36,7 +36,7 @@ impl MemberContext {
             // Leave half of the time for the request, or for another member.
             let half = deadline.saturating_duration_since(Instant::now()) / 2;
             let _ =
-                timeout(half, self.reached(|_| self.present_closure() != Some(Reason::Starting)))
+                timeout(half, self.reached(|_| self.present_refusal() != Some(Reason::Starting)))
                     .await;
             self.catch_up_if_possible(deadline).await
         })

@@ -7,7 +7,7 @@
 //! writer that has become a reader, but it cannot miss an older entry.
 
 use crate::error::Result;
-use crate::recipes::support::range_copy::{from_json, is_stored};
+use crate::recipes::support::range_mirror::{from_json, is_stored};
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, Event, KeyValue, Revision};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub(crate) enum Admits {
 /// The create revision and the key of an entry.
 pub(super) type QueuePlace = (Revision, Bytes);
 
-pub(crate) struct QueueCopy {
+pub(crate) struct QueueMirror {
     admits: Admits,
     /// 0 until the queue has been read.
     pub(crate) revision: Revision,
@@ -57,7 +57,7 @@ impl ReleaseMark {
     }
 }
 
-impl QueueCopy {
+impl QueueMirror {
     pub(super) fn new(admits: Admits) -> Self {
         let (entries, admitted, waiting, waiting_values) = Default::default();
         Self { admits, revision: 0.into(), entries, admitted, waiting, waiting_values }
@@ -204,7 +204,7 @@ mod tests {
                 0 => Admits::ReadersOrWriter,
                 _ => Admits::Oldest(permits),
             };
-            let mut copy = QueueCopy::new(admits.clone());
+            let mut mirror = QueueMirror::new(admits.clone());
             let mut all = BTreeMap::<Bytes, KeyValue>::new();
             for (revision, (key, reads)) in (1u64..).map(Revision::from).zip(steps) {
                 let key = Bytes::from(vec![key]);
@@ -223,14 +223,14 @@ mod tests {
                     all.insert(key, kv.clone());
                     Event::Put { kv, prev: None }
                 };
-                let before = copy.admitted.clone();
-                let concerned = copy.apply(vec![event], revision).unwrap();
+                let before = mirror.admitted.clone();
+                let concerned = mirror.apply(vec![event], revision).unwrap();
                 let allowed = all.values().filter(|kv| may_go_on(&admits, kv, &all));
                 let places = allowed.map(|kv| (kv.create_revision, kv.key.clone()));
                 let allowed = BTreeSet::from_iter(places);
-                prop_assert_eq!(&copy.admitted, &allowed);
+                prop_assert_eq!(&mirror.admitted, &allowed);
                 prop_assert!(allowed.difference(&before).all(|new| concerned.contains(&new.0)));
-                prop_assert_eq!(copy.waiting_values.values().sum::<usize>(), copy.waiting.len());
+                prop_assert_eq!(mirror.waiting_values.values().sum::<usize>(), mirror.waiting.len());
             }
         }
     }

@@ -17,13 +17,13 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-pub(crate) struct RangeCopy {
+pub(crate) struct RangeMirror {
     session: Session,
     entries: BTreeMap<Bytes, KeyValue>,
     watch: RangeWatch,
 }
 
-impl RangeCopy {
+impl RangeMirror {
     pub(crate) async fn read(session: &Session, range: KeyRange) -> Result<Self> {
         let read = || session.client().range(range.clone()).read_all();
         let (entries, revision) = until_answered(session, read).await?;

@@ -13,21 +13,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The next batch waits at most this long, because that time adds to the timeout of its callers.
-const ROUND_MAX: Duration = Duration::from_secs(1);
+const BATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-struct KeyRounds<Q, A> {
+struct KeyBatches<Q, A> {
     line: Line,
-    next: Mutex<Option<NextRound<Q, A>>>,
+    next: Mutex<Option<NextBatch<Q, A>>>,
 }
 
 /// The calls that wait for the batch in flight.
-struct NextRound<Q, A> {
+struct NextBatch<Q, A> {
     calls: Vec<(Q, oneshot::Sender<Result<A>>)>,
     /// The callers own this future, and any of them can poll it.
     run: WeakShared<BoxFuture<'static, ()>>,
 }
 
-impl<Q, A> Default for KeyRounds<Q, A> {
+impl<Q, A> Default for KeyBatches<Q, A> {
     fn default() -> Self {
         Self { line: Line::default(), next: Mutex::default() }
     }
@@ -41,32 +41,33 @@ impl Client {
     /// # Cancel safety
     ///
     /// A batch that has begun goes on as long as any of its callers waits.
-    pub(crate) async fn in_round<Q: Send + 'static, A: Send + 'static>(
+    pub(crate) async fn in_batch<Q: Send + 'static, A: Send + 'static>(
         &self,
         key: &str,
         question: Q,
         serve: impl FnOnce(Vec<Q>) -> BoxFuture<'static, Result<Vec<A>>> + Send + 'static,
     ) -> Result<A> {
-        let rounds = self.local_state::<KeyRounds<Q, A>>(key);
+        let batches = self.local_state::<KeyBatches<Q, A>>(key);
         let (reply, answer) = oneshot::channel();
         let run = {
-            let mut next = rounds.next.lock().ignore_poison();
+            let mut next = batches.next.lock().ignore_poison();
             match next.as_mut().and_then(|next| Some((next.run.upgrade()?, &mut next.calls))) {
                 Some((run, calls)) => {
                     calls.push((question, reply));
                     run
                 }
                 None => {
-                    let (rounds, sender) = (rounds.clone(), self.sender().clone());
+                    let (batches, sender) = (batches.clone(), self.sender().clone());
                     let run = async move {
-                        let turn = rounds.line.enter(&sender, false).await;
-                        let alive_for = if turn.is_some() { ROUND_MAX } else { Duration::ZERO };
-                        let (until, work) = (Instant::now() + alive_for, rounds.serve_next(serve));
-                        rounds.line.alive_during(&sender, until, work).await;
+                        let turn = batches.line.enter(&sender, false).await;
+                        let alive_for =
+                            if turn.is_some() { BATCH_WAIT_MAX } else { Duration::ZERO };
+                        let (until, work) = (Instant::now() + alive_for, batches.serve_next(serve));
+                        batches.line.alive_during(&sender, until, work).await;
                     };
                     let run = run.boxed().shared();
                     let calls = vec![(question, reply)];
-                    *next = run.downgrade().map(|run| NextRound { calls, run });
+                    *next = run.downgrade().map(|run| NextBatch { calls, run });
                     run
                 }
             }
@@ -76,7 +77,7 @@ impl Client {
     }
 }
 
-impl<Q, A> KeyRounds<Q, A> {
+impl<Q, A> KeyBatches<Q, A> {
     async fn serve_next(&self, serve: impl FnOnce(Vec<Q>) -> BoxFuture<'static, Result<Vec<A>>>) {
         let next = self.next.lock().ignore_poison().take();
         let calls = next.into_iter().flat_map(|next| next.calls);
